@@ -22,7 +22,7 @@ use crate::cli::{Answer, print};
 #[command(after_help = "\
 Examples:
   pontoon bench backup
-  pontoon bench backup --plan hobbyist --before 5 --output json
+  pontoon bench backup --plan hobbyist --before 5 --pairs 3 --output json
   pontoon bench backup --archive /dev/shm        what it costs where the disk has no archive to write")]
 pub struct Args {
     /// The cluster's plan
@@ -54,16 +54,19 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
         "--output=json".to_string(),
     ];
     let of = [format!("--dir={}", half.dir.display())];
-    let taken = async {
-        let until = Instant::now() + Duration::from_secs(args.half.before);
-        let mut count = 0_u32;
-        while count == 0 || Instant::now() < until {
-            backup("take", &store, &of).await?;
-            count += 1;
-        }
-        anyhow::Ok(count)
-    };
-    let (during, count) = half.during("while backups were taken", taken).await?;
+    let (mut pairs, mut count) = (Vec::new(), 0_u32);
+    for _ in 0..args.half.pairs {
+        let taken = async {
+            let until = Instant::now() + Duration::from_secs(args.half.before);
+            while Instant::now() < until {
+                backup("take", &store, &of).await?;
+                count += 1;
+            }
+            Ok(())
+        };
+        pairs.push(half.pair("while backups were taken", taken).await?.0);
+    }
+    let slower = half::slower(&pairs)?;
     let service = half.pontoon.service()?.cluster_id;
     let leads = half.pontoon.leader()?.0;
     let proof = [
@@ -76,16 +79,15 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
         args.half.output,
         || {
             format!(
-                "Full backups of {} keys, {}, under half of their peak\n\n{}\n{count} taken in {:.1} s, p99 {:.2} times as before; the last brought back: {proven}; the primary was {leader} and is {leads}",
+                "Full backups of {} keys, {}, under half of their peak\n\n{}\n{count} taken, p99 {} times as before; the last brought back: {proven}; the primary was {leader} and is {leads}",
                 keys,
                 args.plan.name(),
-                half.table("while they are taken", &during),
-                during.seconds,
-                during.slower
+                half.table("while they are taken", &pairs),
+                slower.text()
             )
         },
         || {
-            let mut all = half.json(&during);
+            let mut all = half.json(&pairs, slower);
             all["keys"] = keys.into();
             all["plan"] = args.plan.name().into();
             all["backups"] = count.into();
@@ -93,7 +95,7 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
             all
         },
     );
-    let good = during.slower <= SLOWER_MAX && leader == leads;
+    let good = slower.median <= SLOWER_MAX && leader == leads;
     Ok(if good { Answer::Yes } else { Answer::No })
 }
 

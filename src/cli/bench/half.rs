@@ -1,9 +1,13 @@
 //! What something costs those who write at half of what a cluster can take: their latency while it goes on, held against that of
-//! the same load before.
+//! the same load just before.
+//!
+//! Always: the two are measured in alternation, and what counts is the median of the pairs. One stall of a disk or a host is the 99th
+//! percentile of the seconds that it falls in, whichever those are.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use anyhow::Context;
 use serde_json::{Value as Json, json};
 
 use super::client::Target;
@@ -12,6 +16,7 @@ use super::load::{Load, Measured, Shape};
 use super::mix::Mix;
 use super::place::{Place, Scratch};
 use super::pontoon::{self, Pontoon};
+use super::stats::{Spread, ms, rounded};
 use crate::cli::Output;
 use crate::cli::admin::table;
 use crate::cli::dev::Plan;
@@ -32,9 +37,12 @@ pub struct Args {
     /// Connections that write
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// How long the peak, and the load before, are measured, seconds
+    /// How long the peak, and the load before each time, are measured, seconds
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=600))]
     pub before: u64,
+    /// How often it is done, each time after the same load without it
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
+    pub pairs: u64,
     #[command(flatten)]
     place: Place,
     /// How to print the result
@@ -55,21 +63,31 @@ pub struct Half {
     target: Target,
     shape: Shape,
     peak: Measured,
-    before: Measured,
 }
 
-/// What was measured while something went on.
-pub struct During {
-    /// The load.
-    pub load: Measured,
-    /// How long it went on, seconds.
-    pub seconds: f64,
-    /// How many times as long as before a write takes at the 99th percentile.
-    pub slower: f64,
+/// The same load before something and while it goes on.
+pub struct Pair {
+    before: Measured,
+    during: Measured,
+}
+
+impl Pair {
+    /// The 99th percentiles during and before, microseconds.
+    fn p99(&self) -> (f64, f64) {
+        (self.during.percentile(99.0), self.before.percentile(99.0))
+    }
+}
+
+/// How many times as long as before a write takes at the 99th percentile.
+///
+/// # Errors
+/// Where nothing was answered before.
+pub fn slower(pairs: &[Pair]) -> anyhow::Result<Spread> {
+    Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was answered")
 }
 
 impl Half {
-    /// Begins a cluster, fills it, and measures both.
+    /// Begins a cluster, fills it, and measures its peak.
     ///
     /// # Errors
     /// When it does not begin, or does not take the load.
@@ -92,13 +110,11 @@ impl Half {
             rate: None,
         };
         let peak = Load::begin(target.clone(), shape, 1)?.done().await?;
-        progress!("peak: {:.0} writes/s", peak.rate());
+        progress!("peak: {}", told(&peak));
         let shape = Shape {
             rate: Some(peak.rate() * SHARE),
             ..shape
         };
-        let before = Load::begin(target.clone(), shape, 2)?.done().await?;
-        progress!("before: {}", told(&before));
         Ok(Half {
             pontoon,
             leader,
@@ -107,11 +123,26 @@ impl Half {
             target,
             shape,
             peak,
-            before,
         })
     }
 
-    /// Measures the same load while `work` goes on; what that answers.
+    /// Measures the load by itself, then while `work` goes on; what that answers.
+    ///
+    /// # Errors
+    /// When either fails.
+    pub async fn pair<T>(
+        &self,
+        what: &str,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<(Pair, T)> {
+        let before = Load::begin(self.target.clone(), self.shape, rand::random())?;
+        let before = before.done().await?;
+        progress!("before, {}", told(&before));
+        let (during, answer) = self.during(what, work).await?;
+        Ok((Pair { before, during }, answer))
+    }
+
+    /// Measures the load while `work` goes on; what that answers.
     ///
     /// # Errors
     /// When either fails.
@@ -119,60 +150,54 @@ impl Half {
         &self,
         what: &str,
         work: impl Future<Output = anyhow::Result<T>>,
-    ) -> anyhow::Result<(During, T)> {
+    ) -> anyhow::Result<(Measured, T)> {
         let shape = Shape {
             duration: PATIENCE,
             ..self.shape
         };
-        let mut load = Load::begin(self.target.clone(), shape, 3)?;
-        load.began().await?;
-        tokio::time::sleep(WARM_UP).await;
-        let began = Instant::now();
+        let mut load = Load::begin(self.target.clone(), shape, rand::random())?;
+        let began = load.began().await?;
+        tokio::time::sleep_until((began + WARM_UP).into()).await;
         let answer = work.await?;
-        let seconds = began.elapsed().as_secs_f64();
         load.finish();
         let load = load.done().await?;
-        progress!("{what}, {seconds:.1} s: {}", told(&load));
-        let slower = load.percentile(99.0) / self.before.percentile(99.0);
-        let during = During {
-            load,
-            seconds,
-            slower,
-        };
-        Ok((during, answer))
+        progress!("{what}, {}", told(&load));
+        Ok((load, answer))
     }
 
     /// For people.
-    pub fn table(&self, what: &str, during: &During) -> String {
+    pub fn table(&self, what: &str, pairs: &[Pair]) -> String {
         let row = |name: &str, m: &Measured| {
-            let ms = |p| format!("{:.2}", m.percentile(p) / 1000.0);
-            let rate = format!("{:.0}", m.rate());
-            vec![name.to_string(), rate, ms(50.0), ms(99.0), ms(100.0)]
+            let mut row = vec![name.to_string(), format!("{:.1}", m.seconds)];
+            row.push(format!("{:.0}", m.rate()));
+            row.extend([50.0, 99.0, 100.0].map(|percent| ms(m.percentile(percent))));
+            row.push(format!("{:.0} %", m.stolen * 100.0));
+            row
         };
-        let head = ["", "writes/s", "p50 ms", "p99 ms", "most ms"];
-        table(&[
-            head.map(String::from).to_vec(),
-            row("peak", &self.peak),
-            row("before", &self.before),
-            row(what, &during.load),
-        ])
+        let head = ["", "s", "writes/s", "p50 ms", "p99 ms", "most ms", "stolen"];
+        let mut rows = vec![head.map(String::from).to_vec(), row("peak", &self.peak)];
+        for pair in pairs {
+            rows.extend([row("before", &pair.before), row(what, &pair.during)]);
+        }
+        table(&rows)
     }
 
     /// For programs.
-    pub fn json(&self, during: &During) -> Json {
-        json!({
-            "peak_rate": self.peak.rate(), "before": json_of(&self.before), "during": json_of(&during.load),
-            "seconds": during.seconds, "p99_ratio": during.slower,
-        })
+    pub fn json(&self, pairs: &[Pair], slower: Spread) -> Json {
+        let pair = |p: &Pair| json!({ "before": json_of(&p.before), "during": json_of(&p.during) });
+        let pairs: Vec<Json> = pairs.iter().map(pair).collect();
+        json!({ "peak": json_of(&self.peak), "pairs": pairs, "p99_ratio": slower.json() })
     }
 }
 
 fn told(m: &Measured) -> String {
     format!(
-        "{:.0} writes/s, p50 {:.2} ms, p99 {:.2} ms",
+        "{:.1} s: {:.0} writes/s, p50 {} ms, p99 {} ms, {:.0} % stolen",
+        m.seconds,
         m.rate(),
-        m.percentile(50.0) / 1000.0,
-        m.percentile(99.0) / 1000.0
+        ms(m.percentile(50.0)),
+        ms(m.percentile(99.0)),
+        m.stolen * 100.0
     )
 }
 
@@ -180,5 +205,6 @@ fn json_of(m: &Measured) -> Json {
     json!({
         "rate": m.rate(), "seconds": m.seconds, "p50_ms": m.percentile(50.0) / 1000.0,
         "p99_ms": m.percentile(99.0) / 1000.0, "max_ms": m.percentile(100.0) / 1000.0,
+        "stolen": rounded(m.stolen),
     })
 }

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::client::{Client, Target};
 use super::mix::{CHANNEL, Mix, Random, Requests};
 use super::pipe::Pipe;
+use super::process::stolen_seconds;
 use super::replies::Counter;
 
 /// What is sent, by how many, for how long.
@@ -54,6 +55,8 @@ pub struct Measured {
     pub latency: Histogram<u64>,
     /// The share of one core that the generator used.
     pub generator_cpu: f64,
+    /// The share of this machine's processor time that its host gave to others.
+    pub stolen: f64,
 }
 
 impl Measured {
@@ -237,12 +240,13 @@ async fn drive(
     let (ended, finish) = (tally.clone(), finish.clone());
     let cpu = tokio::task::spawn_local(async move {
         tokio::time::sleep_until(from.into()).await;
-        let before = thread_cpu();
+        let before = (thread_cpu(), stolen_seconds());
         tokio::select! {
             () = tokio::time::sleep_until(until.into()) => {}
             () = told(&finish) => ended.borrow_mut().until = Instant::now(),
         }
-        thread_cpu().saturating_sub(before)
+        let used = thread_cpu().saturating_sub(before.0);
+        (used, stolen_seconds() - before.1)
     });
     let all = async {
         while let Some(ended) = tasks.join_next().await {
@@ -254,7 +258,7 @@ async fn drive(
         Ok(ended) => ended?,
         Err(_) => bail!("answers were missing {} s after the end", GRACE.as_secs()),
     }
-    let cpu = cpu.await?;
+    let (cpu, stolen) = cpu.await?;
     let tally = tally.borrow();
     let seconds = (tally.until - from).as_secs_f64();
     Ok(Measured {
@@ -262,6 +266,7 @@ async fn drive(
         seconds,
         latency: tally.latency.clone(),
         generator_cpu: cpu.as_secs_f64() / seconds,
+        stolen: stolen / seconds,
     })
 }
 
@@ -359,6 +364,7 @@ mod tests {
             seconds: 2.0,
             latency,
             generator_cpu: 0.5,
+            stolen: 0.0,
         };
         assert_eq!(measured.rate(), 500.0);
         assert_eq!(measured.percentile(50.0), 100.0);

@@ -165,13 +165,19 @@ impl Pontoon {
         let service = self.service()?;
         let node = service.nodes.iter().find(|n| n.id == id);
         let node = node.with_context(|| format!("there is no node {id}"))?;
-        let (own, addr) = (&self.credentials, &node.peer_addr);
-        Ok(operator::connect(own, addr, Some(id), ANSWER_WITHIN).await?)
+        self.operator_at(id, &node.peer_addr).await
+    }
+
+    /// The same at a peer address, for a node that `pontoon dev` does not know.
+    ///
+    /// # Errors
+    /// When it does not answer.
+    pub async fn operator_at(&self, id: u64, addr: &str) -> anyhow::Result<operator::Client> {
+        Ok(operator::connect(&self.credentials, addr, Some(id), ANSWER_WITHIN).await?)
     }
 
     async fn log_status(&self, id: u64, addr: &str) -> anyhow::Result<LogStatusReply> {
-        let mut client =
-            operator::connect(&self.credentials, addr, Some(id), ANSWER_WITHIN).await?;
+        let mut client = self.operator_at(id, addr).await?;
         let asked = tokio::time::timeout(ANSWER_WITHIN, client.log_status(Empty {})).await;
         match asked {
             Ok(Ok(reply)) => Ok(reply.into_inner()),

@@ -140,6 +140,21 @@ pub fn cpu_seconds(pids: &[u32]) -> f64 {
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
+/// For how long a processor of this virtual machine had work and its host ran another's, seconds, the mean of all; 0 where that is not
+/// known. Answers wait meanwhile, whoever gives them.
+pub fn stolen_seconds() -> f64 {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    stolen_ticks(&stat) / rustix::param::clock_ticks_per_second() as f64
+}
+
+/// The mean of the eighth numbers of each processor's line in `/proc/stat` (proc(5)).
+fn stolen_ticks(stat: &str) -> f64 {
+    let processors = stat.lines().skip(1).take_while(|l| l.starts_with("cpu"));
+    let steal = |line: &str| line.split_whitespace().nth(8)?.parse::<f64>().ok();
+    let each: Vec<f64> = processors.filter_map(steal).collect();
+    each.iter().sum::<f64>() / each.len().max(1) as f64
+}
+
 /// User and system time, clock ticks: fields 14 and 15 of `/proc/PID/stat` (proc(5)).
 fn cpu_ticks(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -165,6 +180,13 @@ mod tests {
     fn the_time_of_a_process_is_read() {
         assert!(cpu_ticks(std::process::id()).is_some());
         assert_eq!(cpu_ticks(0), None);
+    }
+
+    #[test]
+    fn what_was_stolen_is_the_mean_of_the_processors() {
+        let stat = "cpu  2 4 6 8 10 12 14 40 0 0\ncpu0 1 2 3 4 5 6 7 10 0 0\ncpu1 1 2 3 4 5 6 7 30 0 0\nintr 1 2 3 4 5 6 7 8 9\n";
+        assert_eq!(stolen_ticks(stat), 20.0);
+        assert_eq!(stolen_ticks(""), 0.0);
     }
 
     #[test]
