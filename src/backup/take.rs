@@ -1,7 +1,6 @@
 //! Fills an archive from a node: a base, or the log since what the archive has.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
@@ -12,8 +11,10 @@ use tonic::transport::Channel;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::manifest::{Hasher, Kind, LogPlace, Manifest, Part};
+use super::vault::Draft;
 use super::{Error, Vault, part, plain};
 use crate::base::gently::Gently;
+use crate::base::work;
 use crate::log::{Entry, Id};
 use crate::proto::admin_client::AdminClient;
 use crate::proto::snapshot_chunk::Part as Chunk;
@@ -28,7 +29,7 @@ const QUEUE: usize = 8;
 /// How much lower than others' the thread ranks that compresses and encrypts.
 const NICENESS: i32 = 19;
 /// So many bytes of what is sealed are synced at once.
-const SYNC_LEN: u64 = 1024 * 1024;
+const SYNC_LEN: u64 = 512 * 1024;
 /// How often a standby is asked whether it has all that was committed, and the pause in between.
 const LOOKS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
@@ -47,6 +48,7 @@ struct Pipe {
 
 impl Read for Pipe {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        work::give_way();
         loop {
             match self.rest.read(buf)? {
                 0 => match self.pieces.recv() {
@@ -63,7 +65,8 @@ impl Read for Pipe {
 struct Sealing {
     out: SyncSender<Vec<u8>>,
     done: oneshot::Receiver<io::Result<(u64, String)>>,
-    file: tempfile::NamedTempFile,
+    draft: Draft,
+    name: String,
 }
 
 /// Counts and hashes what goes through, on its way to a file.
@@ -75,6 +78,7 @@ struct Counted<W> {
 
 impl<W: Write> Write for Counted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        work::give_way();
         let n = self.out.write(bytes)?;
         self.len += n as u64;
         self.hash.update(&bytes[..n]);
@@ -87,12 +91,14 @@ impl<W: Write> Write for Counted<W> {
 }
 
 impl Sealing {
-    fn begin(vault: &Vault, name: &str) -> Result<Sealing, Error> {
-        let failed = |e| Error::Io(name.to_string(), e);
-        let file = vault.draft().map_err(failed)?;
-        let to: File = file.reopen().map_err(failed)?;
+    /// Of a part that begins at a log index.
+    fn begin(vault: &Vault, index: u64, kind: &str) -> Result<Sealing, Error> {
+        let name = vault.part_name(index, kind);
+        let failed = |e| Error::Io(name.clone(), e);
+        let draft = vault.draft().map_err(failed)?;
+        let to = draft.file.try_clone().map_err(failed)?;
         let (out, pieces) = sync_channel(QUEUE);
-        let (key, name) = (vault.key.clone(), name.to_string());
+        let (key, sealed_as) = (vault.key.clone(), name.clone());
         let sealing = move || {
             let mut counted = Counted {
                 out: BufWriter::new(Gently::new(to, SYNC_LEN)),
@@ -103,7 +109,7 @@ impl Sealing {
                 pieces,
                 rest: io::Cursor::default(),
             };
-            part::seal(&key, &name, pipe, &mut counted)?;
+            part::seal(&key, &sealed_as, pipe, &mut counted)?;
             counted.flush()?;
             Ok((counted.len, counted.hash.finish()))
         };
@@ -111,12 +117,16 @@ impl Sealing {
         let thread = std::thread::Builder::new().name("seal".into());
         // A thread of its own, since what yields its core once does so for good.
         let begun = thread.spawn(move || {
-            // Without it all works, less politely.
-            let _ = rustix::process::nice(NICENESS);
+            work::rank_lower(NICENESS);
             let _ = tell.send(sealing());
         });
         begun.map_err(failed)?;
-        Ok(Sealing { out, done, file })
+        Ok(Sealing {
+            out,
+            done,
+            draft,
+            name,
+        })
     }
 
     async fn send(&mut self, piece: Vec<u8>) -> Result<(), Error> {
@@ -130,23 +140,24 @@ impl Sealing {
                 let done = (&mut self.done).await.map_err(io::Error::other);
                 let why = done.and_then(|d| d).err();
                 let why = why.unwrap_or_else(|| io::Error::other("it could not be written"));
-                Err(Error::Io(self.file.path().display().to_string(), why))
+                Err(Error::Io(self.name.clone(), why))
             }
             Err(error) => Err(Error::Content(error.to_string())),
         }
     }
 
-    /// Ends it, and adds the part that `of` describes.
+    /// Ends it, and adds the part that `of` describes by its name, length and hash.
     async fn finish(
         self,
         vault: &Vault,
-        of: impl FnOnce(u64, String) -> Part,
+        of: impl FnOnce(String, u64, String) -> Part,
     ) -> Result<Manifest, Error> {
         drop(self.out);
-        let name = self.file.path().display().to_string();
         let done = self.done.await.map_err(io::Error::other);
-        let (len, hash) = done.and_then(|d| d).map_err(|e| Error::Io(name, e))?;
-        vault.add(self.file, of(len, hash)).await
+        let (len, hash) = done
+            .and_then(|d| d)
+            .map_err(|e| Error::Io(self.name.clone(), e))?;
+        vault.add(self.draft, of(self.name, len, hash)).await
     }
 }
 
@@ -168,12 +179,7 @@ pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> 
     if header.cluster_id != vault.service() {
         return Err(wrong("it is of another service"));
     }
-    let name = format!(
-        "part/{:020}-base-{:08x}",
-        header.index,
-        rand::random::<u32>()
-    );
-    let mut sealing = Sealing::begin(vault, &name)?;
+    let mut sealing = Sealing::begin(vault, header.index, "base")?;
     let (mut left, mut hash) = (0, Xxh3Default::new());
     let (mut files, mut bytes) = (0, 0);
     loop {
@@ -211,7 +217,7 @@ pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> 
         term: header.term,
         index: header.index,
     };
-    let describe = |len, sha256| Part {
+    let describe = |name, len, sha256| Part {
         name,
         kind: Kind::Base,
         first: place,
@@ -339,7 +345,7 @@ async fn part_from(
         from: last.index + 1,
     };
     let mut parts = client.entries(request).await.map_err(node)?.into_inner();
-    let mut sealing: Option<(String, Sealing)> = None;
+    let mut sealing: Option<Sealing> = None;
     let (mut first, mut end, mut time) = (None, last, 0);
     while let Some(entries) = parts.message().await.map_err(node)? {
         let mut piece = Vec::new();
@@ -368,20 +374,12 @@ async fn part_from(
             plain::entry(&entry, &mut piece).map_err(|e| Error::Content(e.to_string()))?;
         }
         let sealing = match &mut sealing {
-            Some((_, sealing)) => sealing,
-            none => {
-                let name = format!(
-                    "part/{:020}-log-{:08x}",
-                    last.index + 1,
-                    rand::random::<u32>()
-                );
-                let begun = Sealing::begin(vault, &name)?;
-                &mut none.insert((name, begun)).1
-            }
+            Some(sealing) => sealing,
+            none => none.insert(Sealing::begin(vault, last.index + 1, "log")?),
         };
         sealing.send(piece).await?;
     }
-    let (Some((name, sealing)), Some(first)) = (sealing, first) else {
+    let (Some(sealing), Some(first)) = (sealing, first) else {
         return Ok(None);
     };
     if end < newest {
@@ -389,7 +387,7 @@ async fn part_from(
         return Ok(None);
     }
     let newest = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
-    let describe = |len, sha256| Part {
+    let describe = |name, len, sha256| Part {
         name,
         kind: Kind::Log,
         first,

@@ -13,8 +13,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
-use tempfile::NamedTempFile;
-use tokio::io::AsyncReadExt;
+use tempfile::{NamedTempFile, TempPath};
+use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use super::Error;
 use super::key::{DataKey, MasterKey};
@@ -30,6 +30,15 @@ const PARTS_MAX: u64 = 9_000;
 const FETCH_LEN: u64 = 32 << 20;
 /// Manifests that are asked for at once.
 const MANIFESTS_AT_ONCE: usize = 32;
+/// In the names of a console's parts and drafts, before the number of its run.
+const OF_CONSOLE: &str = "-console-";
+
+/// A part that is being sealed. Dropped, it is gone.
+pub(super) struct Draft {
+    pub file: std::fs::File,
+    /// Where the archive is a folder. Otherwise the file has no name, and goes with a process that is killed.
+    path: Option<TempPath>,
+}
 
 /// The manifests of an archive as they were last read, by number: a chain that was checked. Those that are there as they were are not
 /// read again: a log that is archived every few minutes has thousands.
@@ -53,6 +62,8 @@ pub struct Vault {
     service: String,
     pub(super) key: DataKey,
     known: Arc<Known>,
+    /// What the names of its parts end with.
+    mark: String,
     /// Bytes of parts that were brought here, and that a restore needs; 0 while that is not known.
     read: AtomicU64,
     pub(super) needed: AtomicU64,
@@ -97,6 +108,7 @@ impl Vault {
             service: service.to_string(),
             key,
             known: Arc::default(),
+            mark: String::new(),
             read: AtomicU64::new(0),
             needed: AtomicU64::new(0),
         })
@@ -106,6 +118,13 @@ impl Vault {
     #[must_use]
     pub fn knowing(self, known: Arc<Known>) -> Vault {
         Vault { known, ..self }
+    }
+
+    /// The same for the one console that keeps this archive; `run` is another number each time that it is begun.
+    #[must_use]
+    pub fn of_console(self, run: u32) -> Vault {
+        let mark = format!("{OF_CONSOLE}{run:08x}");
+        Vault { mark, ..self }
     }
 
     /// The services that have an archive below `url`.
@@ -257,18 +276,28 @@ impl Vault {
         Ok((chain, hash))
     }
 
+    /// A name for a new part that begins at a log index.
+    pub(super) fn part_name(&self, index: u64, kind: &str) -> String {
+        let own = rand::random::<u32>();
+        format!("part/{index:020}-{kind}-{own:08x}{}", self.mark)
+    }
+
     /// A file for a part that is being sealed. An archive that is a folder has it there from the start: a copy would leave all of it to one
     /// sync, which everybody who syncs on that disk would wait for.
-    pub(super) fn draft(&self) -> io::Result<NamedTempFile> {
+    pub(super) fn draft(&self) -> io::Result<Draft> {
         let Some(folder) = &self.folder else {
-            return NamedTempFile::new();
+            let file = tempfile::tempfile()?;
+            return Ok(Draft { file, path: None });
         };
         let parts = folder.join(self.at("part").as_ref());
         std::fs::create_dir_all(&parts)?;
         // As readable as the rest of the archive.
         let open = std::fs::Permissions::from_mode(0o666);
         let mut named = tempfile::Builder::new();
-        named.prefix("draft-").permissions(open).tempfile_in(parts)
+        named.prefix("draft-").suffix(&self.mark).permissions(open);
+        let (file, path) = named.tempfile_in(parts)?.into_parts();
+        let path = Some(path);
+        Ok(Draft { file, path })
     }
 
     /// Checks that a file of `len` bytes leaves room in an archive that is a folder. Nodes may be on its disk, and where that is nearly
@@ -287,15 +316,18 @@ impl Vault {
     }
 
     /// Adds a part, which lies sealed in a [`Vault::draft`]: the object first, then its manifest.
-    pub(super) async fn add(&self, draft: NamedTempFile, part: Part) -> Result<Manifest, Error> {
+    pub(super) async fn add(&self, draft: Draft, part: Part) -> Result<Manifest, Error> {
         let at = self.at(&part.name);
-        if self.folder.is_none() {
-            self.upload(draft.path(), &at).await?;
-        }
+        let local = match draft.path.zip(self.folder.as_ref()) {
+            Some((path, folder)) => {
+                let draft = NamedTempFile::from_parts(draft.file, path);
+                Some((draft, folder.join(at.as_ref())))
+            }
+            None => self.upload(draft.file, &at).await.map(|()| None)?,
+        };
         // Only now: others may have added to it while that took its time.
         let (chain, previous) = self.chain_and_hash(0).await?;
-        if let Some(folder) = &self.folder {
-            let to = folder.join(at.as_ref());
+        if let Some((draft, to)) = local {
             let named = to.display().to_string();
             let naming = tokio::task::spawn_blocking(move || name(draft, &to));
             let done = naming.await.map_err(io::Error::other);
@@ -316,9 +348,10 @@ impl Vault {
         Ok(manifest)
     }
 
-    async fn upload(&self, file: &File, at: &Path) -> Result<(), Error> {
-        let failed = |e| Error::Io(file.display().to_string(), e);
-        let mut sealed = tokio::fs::File::open(file).await.map_err(failed)?;
+    async fn upload(&self, file: std::fs::File, at: &Path) -> Result<(), Error> {
+        let failed = |e| Error::Io(format!("the draft of {at}"), e);
+        let mut sealed = tokio::fs::File::from_std(file);
+        sealed.rewind().await.map_err(failed)?;
         let len = sealed.metadata().await.map_err(failed)?.len();
         let part = PIECE.max(usize::try_from(len / PARTS_MAX).unwrap_or(usize::MAX));
         let to = self.store.put_multipart(at).await?;
@@ -358,29 +391,46 @@ impl Vault {
             let at = self.at(&Manifest::name_of(manifest.number));
             self.store.delete(&at).await?;
         }
-        let at = |all: &[&Manifest]| -> Vec<Path> {
-            all.iter().map(|m| self.at(&m.part.name)).collect()
-        };
-        let (unnamed, named) = (at(&old), at(&kept));
-        let found: Vec<_> = self
-            .store
-            .list(Some(&self.at("part")))
-            .try_collect()
-            .await?;
+        let unneeded: BTreeSet<Path> = old.iter().map(|m| self.at(&m.part.name)).collect();
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
         let day_ago = i64::try_from(now.as_secs()).unwrap_or(i64::MAX) - 86_400;
-        let mut gone = 0;
-        for meta in found {
-            // One that no manifest names may be about to get its own.
-            let left = meta.last_modified.timestamp() < day_ago && !named.contains(&meta.location);
-            if left || unnamed.contains(&meta.location) {
-                self.store.delete(&meta.location).await?;
-                gone += 1;
-            }
+        // One that no manifest names may be about to get its own.
+        let goes = |meta: &ObjectMeta| {
+            meta.last_modified.timestamp() < day_ago || unneeded.contains(&meta.location)
+        };
+        self.remove_parts(kept, goes).await
+    }
+
+    /// Removes what earlier runs of this console had begun and not finished: nobody is about to give that a manifest. How many
+    /// parts went.
+    ///
+    /// # Errors
+    /// When the chain is not sound (then nothing is removed), or the store fails.
+    pub async fn remove_unfinished(&self, seen: u64) -> Result<usize, Error> {
+        let chain = self.chain(seen).await?;
+        let goes = |meta: &ObjectMeta| {
+            let name = meta.location.filename().unwrap_or_default();
+            name.contains(OF_CONSOLE) && !name.ends_with(&self.mark)
+        };
+        self.remove_parts(chain.iter().collect(), goes).await
+    }
+
+    /// Removes the parts that none of `kept` names, of those for which `goes` says so. How many.
+    async fn remove_parts(
+        &self,
+        kept: Vec<&Manifest>,
+        goes: impl Fn(&ObjectMeta) -> bool,
+    ) -> Result<usize, Error> {
+        let named: BTreeSet<Path> = kept.iter().map(|m| self.at(&m.part.name)).collect();
+        let parts = self.store.list(Some(&self.at("part")));
+        let mut found: Vec<ObjectMeta> = parts.try_collect().await?;
+        found.retain(|meta| !named.contains(&meta.location) && goes(meta));
+        for meta in &found {
+            self.store.delete(&meta.location).await?;
         }
-        Ok(gone)
+        Ok(found.len())
     }
 
     /// Removes the archive: its key first, so that nothing of the rest can be read from then on.
@@ -491,16 +541,11 @@ mod tests {
     use super::*;
     use crate::backup::manifest::{Kind, LogPlace};
 
-    #[tokio::test]
-    async fn a_manifest_is_read_once_and_again_where_it_was_written_over() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().display().to_string();
-        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-        let open = || Vault::open(&url, &master, "one", true);
-        let vault = open().await.unwrap();
+    /// The name of its part.
+    async fn add_base(vault: &Vault) -> String {
         let place = LogPlace { term: 1, index: 7 };
         let base = Part {
-            name: "part/x".into(),
+            name: vault.part_name(7, "base"),
             kind: Kind::Base,
             first: place,
             last: place,
@@ -509,8 +554,45 @@ mod tests {
             len: 0,
             sha256: String::new(),
         };
-        let draft = vault.draft().unwrap();
-        vault.add(draft, base).await.unwrap();
+        let added = vault.add(vault.draft().unwrap(), base).await;
+        added.unwrap().part.name
+    }
+
+    #[tokio::test]
+    async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let url = dir.path().display().to_string();
+        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+        let open = async || Vault::open(&url, &master, "one", true).await.unwrap();
+        let (killed, now) = (open().await.of_console(1), open().await.of_console(2));
+        let by_hand = open().await;
+        let archive = dir.path().join("one");
+        let finished = archive.join(add_base(&killed).await);
+        let unfinished = |vault: &Vault| {
+            let part = archive.join(vault.part_name(8, "log"));
+            std::fs::write(&part, b"without a manifest").unwrap();
+            [part, vault.draft().unwrap().path.unwrap().keep().unwrap()]
+        };
+        let (left, others) = (unfinished(&killed), [&now, &by_hand].map(unfinished));
+        let behind = now.remove_unfinished(2).await;
+        assert!(
+            matches!(behind, Err(Error::RolledBack { .. })),
+            "{behind:?}"
+        );
+        assert_eq!(by_hand.remove_unfinished(1).await.unwrap(), 0);
+        assert_eq!(now.remove_unfinished(1).await.unwrap(), 2);
+        assert!(left.iter().all(|path| !path.exists()));
+        assert!(finished.exists() && others.iter().flatten().all(|path| path.exists()));
+    }
+
+    #[tokio::test]
+    async fn a_manifest_is_read_once_and_again_where_it_was_written_over() {
+        let dir = tempfile::tempdir().unwrap();
+        let url = dir.path().display().to_string();
+        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+        let open = || Vault::open(&url, &master, "one", true);
+        let vault = open().await.unwrap();
+        add_base(&vault).await;
         assert_eq!(vault.chain(1).await.unwrap().len(), 1);
         // What is in it now is seen by who reads it alone.
         let path = dir.path().join("one").join(Manifest::name_of(1));

@@ -3,15 +3,49 @@
 //! A node's runtime has threads of its own for it. A simulation has one thread and time that stands still while it
 //! works: there it is done at once, in its place. Which of the two it is follows from the runtime.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinError;
 
 /// How much lower than others' threads rank that do what is not urgent.
 pub const NICENESS: i32 = 10;
+
+/// For how long work that is not urgent keeps a core before it asks who else wants it.
+const TURN: Duration = Duration::from_micros(150);
+/// Steps of such work between two looks at the clock.
+const STEPS: u32 = 32;
+
+/// This thread ranks lower by so much from now on, and those that it begins. It cannot be taken back.
+pub fn rank_lower(niceness: i32) {
+    // Without it all works, less politely.
+    let _ = rustix::process::nice(niceness);
+}
+
+/// To be called with each small step, a row say, of long work that is not urgent.
+///
+/// A lower rank is a smaller share of the time, and no more: whoever has a core keeps it for its slice, some milliseconds (Linux's
+/// `sched-eevdf.rst`). A write wakes ten threads one after the other, and each of them may have to wait for that.
+pub fn step() {
+    thread_local!(static COUNT: Cell<u32> = const { Cell::new(0) });
+    let count = COUNT.get().wrapping_add(1);
+    COUNT.set(count);
+    if count.is_multiple_of(STEPS) {
+        give_way();
+    }
+}
+
+/// The same after a step of some tens of microseconds or more.
+pub fn give_way() {
+    thread_local!(static SINCE: Cell<Instant> = Cell::new(Instant::now()));
+    if SINCE.get().elapsed() >= TURN {
+        std::thread::yield_now();
+        SINCE.set(Instant::now());
+    }
+}
 
 /// Where there are no threads: what log and store do on theirs is done by tasks, and this says how long each turn
 /// takes on the simulated disk.
@@ -47,8 +81,7 @@ pub async fn lower<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) ->
     std::thread::Builder::new()
         .name("lower".into())
         .spawn(move || {
-            // Without it all works, less politely.
-            let _ = rustix::process::nice(NICENESS);
+            rank_lower(NICENESS);
             let _ = done.send(f());
         })?;
     result

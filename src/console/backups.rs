@@ -75,6 +75,8 @@ pub struct Archives {
     key: MasterKey,
     /// Where proofs are made.
     scratch: PathBuf,
+    /// Tells the parts that this process writes from those of consoles before it.
+    run: u32,
 }
 
 impl Archives {
@@ -99,6 +101,7 @@ impl Archives {
             key_file,
             key,
             scratch,
+            run: rand::random(),
         })
     }
 }
@@ -564,7 +567,27 @@ impl Console {
     async fn vault(&self, id: &str, cluster: &str, make: bool) -> Result<Vault, Error> {
         let (url, key) = (self.store_of(id)?, &self.archives.key);
         let vault = Vault::open(&url, key, cluster, make).await;
-        Ok(vault.map_err(failed)?.knowing(self.read.of(cluster)))
+        let vault = vault.map_err(failed)?.of_console(self.archives.run);
+        Ok(vault.knowing(self.read.of(cluster)))
+    }
+
+    /// Removes the parts of a service's backups that a console before this one was killed over.
+    async fn remove_unfinished(&self, id: &str) -> Result<(), Error> {
+        let mut timelines = self.store.timelines(id)?;
+        // One whose first base was not finished is noted nowhere.
+        let now = self.cluster_of(id).filter(|now| !now.is_empty());
+        let now = now.filter(|now| timelines.iter().all(|(noted, _)| noted != now));
+        timelines.extend(now.map(|now| (now, 0)));
+        let _one = self.backing_up.of(id).await;
+        for (cluster, seen) in timelines {
+            match self.vault(id, &cluster, false).await {
+                Ok(vault) => vault.remove_unfinished(seen).await.map_err(failed)?,
+                // It has no archive yet.
+                Err(Error::Conflict(_)) => continue,
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(())
     }
 
     /// Where the archives of a service are: at its region's own store, or with all others.

@@ -115,6 +115,10 @@ impl Troubles {
 
 /// Takes the backups of a service by the schedule, and has each base proven, until it is gone.
 pub async fn keep(console: Arc<Console>, id: String) {
+    if let Err(error) = console.remove_unfinished(&id).await {
+        // They go by their age then; what is wrong with the archive is told when the next backup fails.
+        tracing::warn!(service = id, %error, "unfinished parts of backups stay for a day");
+    }
     // A proof takes long, and the log is archived meanwhile.
     tokio::join!(keep_archived(&console, &id), keep_proven(&console, &id));
     console.backing_up.services.lock().remove(&id);
