@@ -16,8 +16,8 @@ const MAGIC: &[u8; 8] = b"PTPART1\n";
 const CHUNK_LEN: usize = 64 << 10;
 /// What authentication adds to a chunk.
 const TAG_LEN: usize = 16;
-/// How much zstd compresses: its own default.
-const LEVEL: i32 = 3;
+/// How much zstd compresses. At its default, 3, a block of values that do not compress took 2.5 ms, in which writes waited for the core.
+const LEVEL: i32 = 1;
 
 fn stream(key: &DataKey, salt: &[u8; 32]) -> StreamBE32<Aes256Gcm> {
     // The key is this object's alone, so the nonce may be zeros and the counter.

@@ -45,6 +45,8 @@ pub const EXPIRE_PER_TICK_MAX: usize = 200;
 /// The most bytes of messages that a subscriber may leave unread, whatever client-output-buffer-limit says; 0, which is no bound in
 /// Redis, is this here. Beyond: it is disconnected, as in Redis.
 pub const SUBSCRIBER_BACKLOG_MAX: usize = 1024 * 1024 * 1024;
+/// `maxmemory-clients` is no less than this, bytes, as in Redis: an operator who mistyped it can still connect and set it again.
+pub const CLIENTS_MEMORY_LEAST: usize = 128 * 1024;
 /// Reply bytes held for one connection above which no further request of it is run. What it sends is read on, as far as one
 /// request may be long: many a driver sends a whole pipeline before it reads.
 pub const REPLY_BACKLOG_MAX: usize = 1024 * 1024;
@@ -178,14 +180,22 @@ pub const APPEND_INFLIGHT: usize = 256;
 /// Commits that wait to be applied at a node. Beyond: Raft answers nothing there until one is. Enough for the time in which a
 /// snapshot of ten million keys is loaded.
 pub const COMMITS_WAITING_MAX: u64 = 16 * 1024;
-/// Bytes a second of a snapshot that is sent to another node: what the disk and the cores have left is for clients.
+/// Bytes a second of a snapshot that is sent to another node, or of a base: what the disk and the cores have left is for clients.
 pub const SNAPSHOT_RATE_MAX: f64 = 64.0 * 1024.0 * 1024.0;
-/// The same while that holds up entries.
+/// The same of a snapshot while clients write.
+pub const SNAPSHOT_RATE_BUSY: f64 = 32.0 * 1024.0 * 1024.0;
+/// The same while that holds up their entries, and of a base while they write.
 pub const SNAPSHOT_RATE_MIN: f64 = 8.0 * 1024.0 * 1024.0;
+/// A base that would take longer at that rate goes faster: the log is archived every five minutes, and waits for it.
+pub const BASE_TIME: std::time::Duration = std::time::Duration::from_secs(240);
+/// Bytes a second of the log for a follower that is far behind, while clients write and that does not keep it from catching up.
+pub const CATCH_UP_RATE: f64 = 12.0 * 1024.0 * 1024.0;
+/// Bytes of it that are sent as one request.
+pub const CATCH_UP_LEN: usize = 64 * 1024;
 /// Bytes of a snapshot's file that its receiver leaves unsynced, at most.
-pub const SNAPSHOT_SYNC_LEN: u64 = 4 * 1024 * 1024;
+pub const SNAPSHOT_SYNC_LEN: u64 = 512 * 1024;
 /// Bytes of a snapshot's file that are sent as one message.
-pub const SNAPSHOT_CHUNK_LEN: usize = 256 * 1024;
+pub const SNAPSHOT_CHUNK_LEN: usize = 128 * 1024;
 /// Messages of a snapshot that wait between disk and network at its sender.
 pub const SNAPSHOT_QUEUE: usize = 8;
 /// Files of a snapshot. Beyond: refused.

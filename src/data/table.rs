@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 use super::Seed;
 use super::chunked::Chunked;
 use super::size::{reserve_class, shrink_class, vec_bytes};
+use crate::base::work;
 
 /// Items of a bucket, at most, unless too many hashes have a long prefix in common.
 const BUCKET_MAX: usize = 96;
@@ -396,6 +397,7 @@ impl<T> Raw<T> {
             divide(&items, (prefix as u32, first_depth), depth_max, &mut plan);
             let mut items = items.into_iter();
             for (prefix, depth, count) in plan {
+                work::give_way();
                 let mut bucket = Bucket::new(prefix, depth);
                 // As much slack as one has that grew.
                 reserve_class(&mut bucket.items, count + count / 16);

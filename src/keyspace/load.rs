@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use crate::base::limits::DATABASES_MAX;
+use crate::base::work;
 use crate::data::table::{self, Table};
 use crate::data::{Hash, List, Seed, Set, Small, Str, Stream, ZSet};
 
@@ -77,6 +78,7 @@ impl Strings {
         self.bytes += other.bytes;
         self.expires.extend(other.expires);
         for (mine, theirs) in self.items.iter_mut().zip(other.items) {
+            work::give_way();
             match mine.is_empty() {
                 true => *mine = theirs,
                 false => mine.extend(theirs),
@@ -230,12 +232,14 @@ pub fn build(
         db.bytes = strings.bytes;
     }
     for (generation, part) in elements {
+        work::step();
         // Elements without a key: a deletion of theirs that was not written with the key's. Ignored.
         if let Some((_, entry)) = owners.get_mut(&generation) {
             fill(entry, part, &ks)?;
         }
     }
     for (_, (db, mut entry)) in owners {
+        work::step();
         digest::resum(&mut entry.value);
         ks.put_entry(db, entry);
     }

@@ -33,10 +33,7 @@ impl Bulk {
             .worker_threads(1)
             .max_blocking_threads(READERS_MAX)
             .thread_name("bulk")
-            .on_thread_start(|| {
-                // Without it all works, less politely.
-                let _ = rustix::process::nice(work::NICENESS);
-            })
+            .on_thread_start(|| work::rank_lower(work::NICENESS))
             .enable_all()
             .build()?;
         Ok(Bulk {

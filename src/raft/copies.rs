@@ -13,6 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::group::Group;
+use super::pace::Pace;
 use super::snapshot_stream::{self, Progress, Sender, SnapshotDir};
 use crate::base::{limits, work};
 use crate::log::Entry;
@@ -76,9 +77,10 @@ pub async fn base(group: &Arc<Group>) -> Result<Parts<SnapshotChunk>, Status> {
     };
     let header = header.encode_to_vec().into();
     let (out, mut read) = mpsc::channel(limits::SNAPSHOT_QUEUE);
+    let load = group.peers.load().clone();
     let reading = group.peers.bulk().spawn(snapshot_stream::send(
         move || Sender::of(dir, header, Arc::<Progress>::default()),
-        group.peers.answers().clone(),
+        move |bytes| Pace::of_base(load, bytes),
         out,
     ));
     let (parts, answer) = mpsc::channel(limits::SNAPSHOT_QUEUE);

@@ -589,6 +589,8 @@ impl Group {
         loop {
             every.tick().await;
             self.log.note_others_space(self.space_of_majority());
+            let last = self.log.last().map_or(0, |id| id.index);
+            self.peers.load().note_log(last);
             if !self.engine.leading() || self.engine.pause.active() {
                 continue;
             }

@@ -6,6 +6,7 @@
 //! leaves, and a transfer of leadership revokes the lease before it leaves.
 
 use super::lease::Lease;
+use super::pace::{CatchUp, Pace};
 use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
 use super::snapshot_stream::{self, Progress, SnapshotDir};
@@ -341,13 +342,14 @@ impl RaftNetworkV2<Config> for Client {
             true => snapshot_stream::Sender::of(dir, header, progress),
             false => Ok(snapshot_stream::Sender::marker(dir, header)),
         };
-        let answers = self.shared.peers.answers().clone();
+        let load = self.shared.peers.load().clone();
+        let pace = move |_| Pace::of_snapshot(load);
         // It ends when `parts` is dropped, which is when this future is.
         let reading = self
             .shared
             .peers
             .bulk()
-            .spawn(snapshot_stream::send(begin, answers, out));
+            .spawn(snapshot_stream::send(begin, pace, out));
         // They are asked for once there is a connection.
         let parts =
             tokio_stream::wrappers::ReceiverStream::new(parts).inspect(move |_| taken.take());
@@ -513,20 +515,35 @@ impl Drop for Read {
     }
 }
 
-/// The requests as frames, cut to size, each as soon as there is room.
+/// The requests as frames, cut to size, each as soon as there is room; small ones at a pace for a follower that has time to catch up.
 fn outgoing<S>(input: S, session: Arc<Session>) -> impl Stream<Item = Frame> + Send + 'static
 where
     S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
 {
+    let paced = (CatchUp::default(), None::<Instant>);
     stream::unfold(
-        (Merged::new(input), VecDeque::new(), session),
-        |(mut input, mut parts, session)| async move {
+        (Merged::new(input), VecDeque::new(), paced, session),
+        |(mut input, mut parts, (mut catch_up, mut due), session)| async move {
+            if let Some(due) = due {
+                tokio::time::sleep_until(due).await;
+            }
             if parts.is_empty() {
-                parts = split(input.next().await?);
+                let request = input.next().await?;
+                let ends = request.entries.last().zip(request.leader_commit);
+                let has_time = ends.is_some_and(|(last, committed)| {
+                    catch_up.has_time(last.log_id.index, committed.index)
+                });
+                due = has_time.then(Instant::now);
+                parts = split(
+                    request,
+                    due.map_or(limits::APPEND_LEN, |_| limits::CATCH_UP_LEN),
+                );
             }
             let part = parts.pop_front()?;
             let body = session.take(&part).await?;
-            Some((Frame { body }, (input, parts, session)))
+            let takes = || Duration::from_secs_f64(body.len() as f64 / limits::CATCH_UP_RATE);
+            let due = due.map(|due| due + takes());
+            Some((Frame { body }, (input, parts, (catch_up, due), session)))
         },
     )
 }
@@ -573,11 +590,14 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> Merged<S> {
     }
 }
 
-/// Cuts a request into requests of about `APPEND_LEN` bytes. Raft counts acknowledgements by log id,
+/// Cuts a request into requests of about `most` bytes. Raft counts acknowledgements by log id,
 /// so more answers than requests are in order.
-fn split(request: AppendEntriesRequest<Config>) -> VecDeque<AppendEntriesRequest<Config>> {
+fn split(
+    request: AppendEntriesRequest<Config>,
+    most: usize,
+) -> VecDeque<AppendEntriesRequest<Config>> {
     let total: usize = request.entries.iter().map(wire::entry_len).sum();
-    if total <= limits::APPEND_LEN || request.entries.len() < 2 {
+    if total <= most || request.entries.len() < 2 {
         return VecDeque::from([request]);
     }
     let (vote, leader_commit) = (request.vote, request.leader_commit);
@@ -586,7 +606,7 @@ fn split(request: AppendEntriesRequest<Config>) -> VecDeque<AppendEntriesRequest
     let (mut entries, mut len) = (Vec::new(), 0);
     for entry in request.entries {
         let entry_len = wire::entry_len(&entry);
-        if !entries.is_empty() && len + entry_len > limits::APPEND_LEN {
+        if !entries.is_empty() && len + entry_len > most {
             let last = entries.last().map(|e: &super::types::Entry| e.log_id);
             let entries = std::mem::take(&mut entries);
             parts.push_back(AppendEntriesRequest {
@@ -636,7 +656,10 @@ impl Session {
         self.room.add_permits(sent.room);
         if answer.is_ok() {
             if sent.writes {
-                self.shared.peers.answers().note(sent.at, Instant::now());
+                self.shared
+                    .peers
+                    .load()
+                    .note_answer(sent.at, Instant::now());
             }
             let lease = &self.shared.lease;
             lease.acknowledged(self.target, sent.term, sent.stamp, promise_ms);
@@ -716,7 +739,7 @@ mod tests {
             (vec![limits::ENTRY_LEN_MAX, 1, 1], 2),
         ] {
             let whole = request(&lens);
-            let cut = split(whole.clone());
+            let cut = split(whole.clone(), limits::APPEND_LEN);
             assert_eq!(cut.len(), parts, "{lens:?}");
             let mut prev = whole.prev_log_id;
             let mut count = 0;

@@ -8,7 +8,7 @@
 use super::bulk::Bulk;
 use super::link::{Carries, Dial, Stream};
 use super::listener::{CONNECTION_WINDOW, HTTP2_FRAME, STREAM_WINDOW};
-use super::pace::Answers;
+use super::pace::Load;
 use super::types::NodeId;
 use crate::base::limits;
 use crate::proto::peer_client::PeerClient;
@@ -37,7 +37,7 @@ pub struct Peers {
     dial: Arc<dyn Dial>,
     channels: Mutex<HashMap<(NodeId, Lane), (String, Channel)>>,
     bulk: Bulk,
-    answers: Arc<Answers>,
+    load: Arc<Load>,
 }
 
 impl Peers {
@@ -50,7 +50,7 @@ impl Peers {
             dial,
             channels: Mutex::default(),
             bulk: Bulk::start()?,
-            answers: Arc::default(),
+            load: Arc::default(),
         }))
     }
 
@@ -59,9 +59,9 @@ impl Peers {
         self.bulk.handle()
     }
 
-    /// How long they take to answer entries.
-    pub fn answers(&self) -> &Arc<Answers> {
-        &self.answers
+    /// What transfers to them keep their pace by.
+    pub fn load(&self) -> &Arc<Load> {
+        &self.load
     }
 
     /// A client of the `Peer` service of `target` at `addr` (host:port). Does not connect. Must be

@@ -5,7 +5,7 @@
 //! agreed, each file and the directory itself is synced. Anything less is removed again. Names are
 //! plain: nothing is written outside the directory. Nothing is allocated for a declared length.
 
-use super::pace::{Answers, Pace};
+use super::pace::Pace;
 use crate::base::durable::sync_dir;
 use crate::base::gently::Gently;
 use crate::base::{limits, remains, work};
@@ -335,16 +335,16 @@ impl Outgoing {
     }
 }
 
-/// Reads and sends what `begin` makes, at a pace that leaves `answers` to entries as quick as they were, until [`Error::Ended`]:
+/// Reads and sends what `begin` makes, at the `pace` for its bytes, until [`Error::Ended`]:
 /// the receiver of `out` was dropped, which is how a transfer is cancelled.
 pub async fn send(
     begin: impl FnOnce() -> Result<Sender, Error> + Send + 'static,
-    answers: Arc<Answers>,
+    pace: impl FnOnce(u64) -> Pace,
     out: mpsc::Sender<SnapshotChunk>,
 ) -> Result<(), Error> {
     let gone = |_| Error::Ended;
     let mut sender = work::blocking(begin).await.map_err(gone)??;
-    let mut pace = Pace::new(answers, Instant::now());
+    let mut pace = pace(sender.progress.total());
     loop {
         let read = work::blocking(move || sender.read().map(|part| (part, sender)));
         let (part, back) = read.await.map_err(gone)??;
@@ -699,7 +699,7 @@ mod tests {
         let dir = SnapshotDir::at(from.path().into());
         let sent = send(
             || Sender::of(dir, Bytes::new(), Arc::default()),
-            Arc::default(),
+            |_| Pace::of_snapshot(Arc::default()),
             out,
         );
         assert!(matches!(sent.await, Err(Error::Ended)));

@@ -104,7 +104,7 @@ impl StateMachine {
             freed,
             dropped: Default::default(),
         };
-        sm.load(position)?;
+        sm.load(position, load_threads)?;
         Ok(sm)
     }
 
@@ -118,8 +118,8 @@ impl StateMachine {
         self.snapshots.drop_before(first)
     }
 
-    /// Replaces the engine's data by what the store has at a position.
-    fn load(&mut self, position: Option<Position>) -> anyhow::Result<()> {
+    /// Replaces the engine's data by what the store has at a position, read by so many threads.
+    fn load(&mut self, position: Option<Position>, threads: usize) -> anyhow::Result<()> {
         if self.witness {
             return self.load_marks(position);
         }
@@ -154,7 +154,7 @@ impl StateMachine {
             let core = self.engine.lock();
             (core.ks.limits, core.settings.eviction)
         };
-        let how = (self.databases, self.load_threads, limits);
+        let how = (self.databases, threads, limits);
         let ks = load_data(&self.store, &at, &extra, how, eviction)?;
         self.membership = if at.membership.is_empty() {
             Default::default()
@@ -193,7 +193,9 @@ impl StateMachine {
     fn load_installed(&mut self) -> io::Result<()> {
         if self.unloaded {
             let position = self.store.durable();
-            work::in_place(|| self.load(position)).map_err(io::Error::other)?;
+            // Others serve meanwhile, perhaps on the same cores.
+            let threads = self.load_threads.div_ceil(2);
+            work::in_place(|| self.load(position, threads)).map_err(io::Error::other)?;
             // Only now: where it failed, nothing may be applied.
             self.unloaded = false;
         }
@@ -236,7 +238,7 @@ impl StateMachine {
         let at = self.store.flush().await?;
         let first = at.as_ref().map_or(0, |p| p.index + 1);
         work::in_place(|| -> anyhow::Result<()> {
-            self.load(at)?;
+            self.load(at, self.load_threads)?;
             self.unloaded = false;
             let mut next = first;
             while applied.as_ref().is_some_and(|id| next <= id.index) {

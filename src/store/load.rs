@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use super::Error;
 use super::base::Directory;
 use super::rocks::FIRST_ROW;
-use crate::base::work::NICENESS;
+use crate::base::work::{NICENESS, rank_lower};
 
 /// Gives every row to `on_row` with the number of its part. `cuts`, ascending, divide the keys: part 0 holds
 /// those before the first cut, part `i` those from cut `i - 1` on. Returns how many rows there were.
@@ -43,7 +43,7 @@ where
     std::thread::scope(|scope| {
         let lower = || {
             // A node that loads may share its cores with one that serves.
-            let _ = rustix::process::nice(NICENESS);
+            rank_lower(NICENESS);
             work()
         };
         let workers: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(lower)).collect();

@@ -19,16 +19,16 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ChecksumType, DB, DBCompactionStyle, DBCompressionType, InfoLogger,
-    IngestExternalFileOptions, LogLevel, ReadOptions, SstFileWriter, UniversalCompactOptions,
-    WriteOptions, checkpoint::Checkpoint,
+    BlockBasedOptions, Cache, ChecksumType, CompactionDecision, DB, DBCompactionStyle,
+    DBCompressionType, InfoLogger, IngestExternalFileOptions, LogLevel, ReadOptions, SstFileWriter,
+    UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
 };
 
 use super::base::{Base, Directory, OnRow};
 use super::window::Window;
 use super::{Error, Position, RowOp, error, live};
 use crate::base::gently::Gently;
-use crate::base::{limits, remains};
+use crate::base::{limits, remains, work};
 
 /// The version of the rows' layout in RocksDB.
 pub const FORMAT: u8 = 1;
@@ -163,6 +163,7 @@ impl Db {
         let mut rows = db.db.raw_iterator_opt(read);
         rows.seek_to_first();
         while rows.valid() {
+            work::step();
             rows.next();
         }
         rows.status().map_err(|e| Error::rocks(dir, &e))?;
@@ -294,6 +295,7 @@ impl Directory for Db {
             if !on_row(key, value).map_err(Error::Row)? {
                 return Ok(());
             }
+            work::step();
             rows.next();
         }
         rows.status().map_err(|e| Error::rocks(&self.dir, &e))
@@ -442,6 +444,11 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     options.set_compaction_readahead_size(MERGE_READAHEAD);
     options.set_max_background_jobs(2);
     options.set_max_subcompactions(1);
+    // The one place at which a merge calls us between its rows.
+    options.set_compaction_filter("gives-way", |_: u32, _: &[u8], _: &[u8]| {
+        work::step();
+        CompactionDecision::Keep
+    });
 
     // Only the oldest run is worth compressing: the others are soon rewritten.
     options.set_compression_type(DBCompressionType::None);

@@ -7,6 +7,7 @@
 use std::collections::BinaryHeap;
 
 use crate::base::rows::{RowOp, Rows};
+use crate::base::work;
 
 /// Batches up to this size are copied behind one another instead of being kept one by one, bytes.
 const SMALL: usize = 4096;
@@ -129,6 +130,7 @@ impl Window {
         let all = &points[..];
         let mut points = all.iter().enumerate().peekable();
         while let Some((at, slot)) = points.next() {
+            work::step();
             if at % AT_ONCE == 0 {
                 self.fetch(&all[at..all.len().min(at + AT_ONCE)]);
             }
@@ -188,6 +190,7 @@ impl Window {
         let mut ranges = Vec::new();
         for (buffer, rows) in self.buffers.iter().enumerate() {
             for (offset, op) in rows.offsets() {
+                work::step();
                 let (key, to) = match op {
                     RowOp::Put { key, .. } | RowOp::Delete { key } => (key, &mut points),
                     RowOp::DeleteRange { from, .. } => (from, &mut ranges),

@@ -16,7 +16,7 @@ use tokio::sync::{Notify, watch};
 use super::base::{Base, Directory};
 use super::window::Window;
 use super::{Error, FatalHook, Position, Rows, live};
-use crate::base::limits;
+use crate::base::{limits, work};
 
 /// How often a failed merge in the background is looked for.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -182,8 +182,8 @@ impl Shared {
 
     /// The thread: opens the store, says how that went, writes until it is told to close.
     pub fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
-        // Threads that RocksDB starts while opening inherit this. Without it all works, less politely.
-        let _ = rustix::process::nice(NICENESS);
+        // Threads that RocksDB starts while opening inherit this.
+        work::rank_lower(NICENESS);
         let begun = self.begin();
         let failed = begun.is_err();
         opened(begun);
