@@ -260,6 +260,7 @@ async fn serve_on(
     tokio::spawn(follow(group.clone(), view_out));
     tokio::spawn(acknowledge(group.clone(), server.clone()));
     tokio::spawn(relay::wake_on_change(Arc::downgrade(&server)));
+    tokio::spawn(server::buffers::watch(Arc::downgrade(&server)));
     tokio::spawn(replicas::ping(Arc::downgrade(&server)));
     tokio::spawn(server::follow::run(
         Arc::downgrade(&server),

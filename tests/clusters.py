@@ -100,7 +100,7 @@ class Cluster:
         self.process = subprocess.Popen([BIN, "dev", "--plan", self.plan, "--dir", DIR, "--port", str(self.port), *self.more],
                                         stdout=open(TOP + "/dev.log", "ab"), stderr=subprocess.STDOUT)
         until("a primary", lambda: self.primary(), 30)
-        until("three nodes", self.whole, 30)
+        until("all nodes", self.whole, 30)
 
     def stop(self):
         self.process.terminate()

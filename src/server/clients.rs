@@ -30,6 +30,9 @@ pub struct Client {
     bounds: Arc<Bounds>,
 }
 
+/// What a connection costs besides its buffers, bytes: its task, session and parser.
+const FIXED_BYTES: usize = 1800;
+
 /// client-output-buffer-limit until it is set.
 pub const OUTPUT_LIMITS: &str =
     "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
@@ -227,6 +230,12 @@ impl Client {
     pub fn unread(&self) -> (usize, usize) {
         let inbox = self.inbox.lock();
         (inbox.messages.len(), inbox.bytes)
+    }
+
+    /// Bytes that it holds in all: `tot-mem` of CLIENT LIST.
+    pub fn memory(&self) -> usize {
+        let buffers = self.about.lock().buffers();
+        FIXED_BYTES + buffers + self.unread().1
     }
 
     /// Whether it has left more than the soft bound unread for too long.

@@ -628,6 +628,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.held.ready.advance(n);
                     if self.held.ready.is_empty() {
                         self.held.sent();
+                        // What is shown of a large reply is what the client may be evicted for.
+                        if self.session.memory.output > READ_LEN {
+                            self.session.memory.output = self.held.len();
+                            self.session.show();
+                        }
                     }
                     self.unnoted = true;
                     let counters = &self.server.counters;

@@ -12,6 +12,7 @@ pub mod access;
 pub mod acks;
 pub mod acllog;
 pub mod allow;
+pub mod buffers;
 pub mod caches;
 pub mod clients;
 pub mod commands;
@@ -224,6 +225,8 @@ pub struct Facts {
 pub struct Counters {
     pub connections: AtomicU64,
     pub rejected: AtomicU64,
+    /// Clients that were disconnected for `maxmemory-clients`.
+    pub evicted: AtomicU64,
     pub commands: AtomicU64,
     pub bytes_in: AtomicU64,
     pub bytes_out: AtomicU64,
@@ -285,6 +288,7 @@ impl Counters {
         let all = [
             &self.connections,
             &self.rejected,
+            &self.evicted,
             &self.commands,
             &self.bytes_in,
             &self.bytes_out,

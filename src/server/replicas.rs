@@ -130,8 +130,7 @@ impl Replicas {
     }
 }
 
-/// Sends PINGs to those that read, so that they know of a silent line, as often as repl-ping-replica-period says; and looks
-/// for subscribers that do not read.
+/// Sends PINGs to those that read, so that they know of a silent line, as often as repl-ping-replica-period says.
 pub async fn ping(server: Weak<Server>) {
     let mut waited = 0;
     loop {
@@ -139,7 +138,6 @@ pub async fn ping(server: Weak<Server>) {
         let Some(server) = server.upgrade() else {
             return;
         };
-        server.clients.end_late();
         waited += 1;
         if server.replicas.list().is_empty() {
             waited = 0;

@@ -92,9 +92,6 @@ fn kind_of(client: &Client) -> Kind {
     }
 }
 
-/// What a connection costs besides its buffers, bytes: its task, session and parser.
-const FIXED_BYTES: usize = 1800;
-
 /// A client's line of CLIENT LIST.
 pub fn line(client: &Client) -> String {
     let a = client.about.lock().clone();
@@ -125,7 +122,7 @@ pub fn line(client: &Client) -> String {
     }
     let age_ms = client.since.elapsed().as_millis() as u64;
     let (unread, unread_bytes) = client.unread();
-    let total = FIXED_BYTES + a.buffers() + unread_bytes;
+    let total = client.memory();
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} \
          multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={unread} omem={unread_bytes} tot-mem={total} \

@@ -122,7 +122,14 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             out.ok();
         }
         ("replybuffer", 4) if is(args[2], "peak-reset-time") || is(args[2], "resizing") => out.ok(),
-        ("client-eviction", 2) => return Err(Fail::new("ERR maxmemory-clients is disabled.")),
+        ("client-eviction", 2) => {
+            let most = crate::server::buffers::bound(&x.core.settings);
+            let most = most.ok_or(Fail::new("ERR maxmemory-clients is disabled."))?;
+            let clients = x.server.clients.list();
+            let held: usize = clients.iter().map(|client| client.memory()).sum();
+            let text = format!("{} clients hold {held} of {most} bytes\n", clients.len());
+            out.verbatim(*b"txt", text.as_bytes());
+        }
         ("change-repl-id", 2)
         | (
             "leak"

@@ -193,10 +193,10 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
         ],
     );
     field(text, "evicted_keys", x.core.stats.evicted);
+    field(text, "evicted_clients", n(&c.evicted));
     zeros(
         text,
         &[
-            "evicted_clients",
             "total_eviction_exceeded_time",
             "current_eviction_exceeded_time",
         ],
