@@ -256,7 +256,7 @@ impl Ctx<'_> {
 
     /// Whether a key that expires then is gone for this command; 0: it never expires.
     pub fn is_past(&self, expire_at: u64) -> bool {
-        expire_at != 0 && expire_at <= self.now && !self.source && !self.ks.imports(self.now)
+        self.ks.is_past(expire_at, self.now) && !self.source
     }
 
     /// Prepares a look at a key: deletes it if it has expired, and makes the reply wait for what

@@ -37,7 +37,7 @@ impl Core {
 
     fn wants(&self, client: u64, db: u32, key: &[u8]) -> bool {
         let now = self.now_ms();
-        let present = |e: &&Entry| !e.expired(now);
+        let present = |e: &&Entry| !self.ks.is_past(e.expire_at, now);
         let entry = self.ks.entry(db, key).filter(present);
         self.blocking.get(client).is_some_and(|w| {
             let comes = w.block.on_gone || entry.is_some_and(|e| w.block.kind.is(&e.value));

@@ -213,6 +213,17 @@ impl Keyspace {
         self.entry(0, IMPORT).is_some_and(|e| e.expire_at > now_ms)
     }
 
+    /// Whether a key that expires then is gone for clients at a service time; 0: it never expires.
+    pub fn is_past(&self, expire_at: u64, now_ms: u64) -> bool {
+        expire_at != 0 && expire_at <= now_ms && !self.imports(now_ms)
+    }
+
+    /// Whether a key is still held, and gone for clients at a service time.
+    pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
+        let entry = self.entry(db, key);
+        entry.is_some_and(|e| self.is_past(e.expire_at, now_ms))
+    }
+
     /// The entry of a key whose hash is known.
     pub fn entry_at(&self, db: u32, hash: u64, key: &[u8]) -> Option<&Entry> {
         self.db(db).table.find(hash, key).map(|e| &**e)

@@ -149,6 +149,18 @@ fn what_takes_the_place_of_another_type_serves() {
 }
 
 #[test]
+fn what_is_past_its_time_serves_while_a_redis_is_imported() {
+    let (mut giver, [mut a]) = shells();
+    giver.run("set pontoon:import place ex 1000");
+    assert_eq!(a.run("blpop k 0"), "(blocked)");
+    for line in ["multi", "rpush k 1", "pexpireat k 1"] {
+        giver.run(line);
+    }
+    assert_eq!(giver.run("exec"), "[1, 1]");
+    assert_eq!(a.served(), "[\"k\", \"1\"]");
+}
+
+#[test]
 fn a_wait_that_nobody_served_is_in_the_slow_log() {
     let (mut giver, [mut a]) = shells();
     assert_eq!(giver.run("config set slowlog-log-slower-than 0"), "OK");

@@ -169,7 +169,7 @@ fn touched(x: &mut Exec<'_>, watch: &Watch) -> Result<u64, Fail> {
 fn watch_expired(x: &Exec<'_>, watch: &Watch) -> bool {
     let now = x.core.now_ms();
     watch.keys.iter().any(|(db, key)| {
-        let expired = x.core.ks.entry(*db, key).is_some_and(|e| e.expired(now));
+        let expired = x.core.ks.has_expired(*db, key, now);
         expired && !x.core.watches.counts_expired(*db, key, &watch.dirty)
     })
 }
@@ -191,7 +191,7 @@ fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         if x.core.watches.has(db, key, &watch.dirty) {
             continue;
         }
-        let expired = x.core.ks.entry(db, key).is_some_and(|e| e.expired(now));
+        let expired = x.core.ks.has_expired(db, key, now);
         watch.wait = watch
             .wait
             .max(x.core.gate.key(db, x.core.ks.seed.hash(key)));
