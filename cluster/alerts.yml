@@ -45,7 +45,7 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
           description: "Writes are refused before the disk is full; reads and deletions go on."
       - alert: PontoonCertificateEnds
-        expr: pontoon_certificate_ends_seconds - time() < 14 * 86400
+        expr: (pontoon_certificate_ends_seconds - time()) and pontoon_certificate_overdue == 1
         for: 1h
         labels: { severity: page }
         annotations:

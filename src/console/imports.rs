@@ -209,7 +209,18 @@ impl Console {
             job.pid = None;
         }
         let status = child.wait().await?;
-        let report: serde_json::Value = serde_json::from_slice(&report).unwrap_or_default();
+        let Ok(report) = serde_json::from_slice::<serde_json::Value>(&report) else {
+            let without = "its report is too long to be shown";
+            return match status.code() {
+                Some(0) => Ok(format!(
+                    "the data were carried over and compared: all is there; {without}"
+                )),
+                Some(3) => Ok(format!(
+                    "the data were carried over, and not all is as at the source; {without}"
+                )),
+                _ => anyhow::bail!("{last}"),
+            };
+        };
         let keys: u64 = report["keys"].as_object().map_or(0, |dbs| {
             dbs.values().filter_map(serde_json::Value::as_u64).sum()
         });

@@ -380,12 +380,15 @@ impl Admin for Service {
             self.lag(r.id),
             if r.lag_max == 0 { LAG_MAX } else { r.lag_max },
         );
-        if lag.is_none_or(|lag| lag > max) || !self.answers(r.id).await {
+        if lag.is_none_or(|lag| lag > max) {
             let lacks = lag.map_or("all".into(), |lag| lag.to_string());
             return Err(refused(format!(
                 "node {} has not caught up: it lacks {lacks} entries and at most {max} are allowed",
                 r.id
             )));
+        }
+        if !self.answers(r.id).await {
+            return Err(refused(format!("node {} does not answer", r.id)));
         }
         self.0.covered(0, r.id).await.map_err(refused)?;
         let index = self

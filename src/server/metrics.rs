@@ -166,6 +166,7 @@ fn text(server: &Server, core: Guard<'_>) -> String {
         );
         page.buckets("pontoon_commit_seconds", "", core.commits(), 1);
     }
+    let now_s = (core.now_ms() / 1000).cast_signed();
     // The files are read without the engine: their disk may be slow.
     drop(core);
     page.head(
@@ -180,6 +181,18 @@ fn text(server: &Server, core: Guard<'_>) -> String {
                 "pontoon_certificate_ends_seconds{{of=\"{what}\"}} {end}"
             );
         }
+    }
+    page.head(
+        "pontoon_certificate_overdue",
+        "gauge",
+        "1 where a certificate should have been renewed: a sixth of its time is left at most, and less than 14 days.",
+    );
+    for (what, path) in &server.options.certificates {
+        let overdue = u8::from(crate::tls::files::overdue(path, now_s).is_some());
+        let _ = writeln!(
+            page.0,
+            "pontoon_certificate_overdue{{of=\"{what}\"}} {overdue}"
+        );
     }
     page.gauge(
         "pontoon_clients",
