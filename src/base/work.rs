@@ -42,6 +42,10 @@ pub fn step() {
 pub fn give_way() {
     thread_local!(static SINCE: Cell<Instant> = Cell::new(Instant::now()));
     if SINCE.get().elapsed() >= TURN {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "it has work, and waits for nothing"
+        )]
         std::thread::yield_now();
         SINCE.set(Instant::now());
     }
