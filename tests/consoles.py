@@ -209,6 +209,8 @@ class Writer(threading.Thread):
     def __init__(self, connection):
         super().__init__(daemon=True)
         self.connection, self.acknowledged, self.ended, self.gap = connection, [], False, 0.0
+        # In its values: what a writer before it left under the same keys does not stand in for them.
+        self.own = os.urandom(4).hex()
         self.start()
 
     def run(self):
@@ -217,7 +219,7 @@ class Writer(threading.Thread):
             try:
                 client = client or Client(self.connection)
                 n += 1
-                if client.do("SET", f"w{n}", n) == b"+OK":
+                if client.do("SET", f"w{n}", f"{self.own}:{n}") == b"+OK":
                     self.acknowledged.append(n)
                     now = time.monotonic()
                     self.gap, last = max(self.gap, now - last), now
@@ -240,7 +242,7 @@ class Writer(threading.Thread):
                 client = None
                 raise
             return not told.startswith(b"-") and told
-        lost = [n for n in self.acknowledged if until("an answer", lambda: held(n)) != str(n).encode()]
+        lost = [n for n in self.acknowledged if until("an answer", lambda: held(n)) != f"{self.own}:{n}".encode()]
         return len(self.acknowledged), lost
 
 
