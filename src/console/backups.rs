@@ -575,10 +575,12 @@ impl Console {
     async fn remove_unfinished(&self, id: &str) -> Result<(), Error> {
         let mut timelines = self.store.timelines(id)?;
         // One whose first base was not finished is noted nowhere.
-        let now = self.cluster_of(id).filter(|now| !now.is_empty());
+        let now = self.placed(id).ok().map(|place| place.cluster);
         let now = now.filter(|now| timelines.iter().all(|(noted, _)| noted != now));
         timelines.extend(now.map(|now| (now, 0)));
         let _one = self.backing_up.of(id).await;
+        // All services come to this when a console begins.
+        let _few = self.backing_up.logs.acquire().await;
         for (cluster, seen) in timelines {
             match self.vault(id, &cluster, false).await {
                 Ok(vault) => vault.remove_unfinished(seen).await.map_err(failed)?,
