@@ -227,7 +227,8 @@ def run(main):
         subprocess.run([BIN, "dev", "stop", "--dir", DIR], capture_output=True, timeout=120)
     if failed:
         print(f"{name}: FAILED after {len(passed)} checks: {failed!r}", file=sys.stderr)
-        print("".join(open(TOP + "/dev.log").readlines()[-20:]), file=sys.stderr)
+        if os.path.exists(TOP + "/dev.log"):
+            print("".join(open(TOP + "/dev.log").readlines()[-20:]), file=sys.stderr)
         sys.exit(1)
     shutil.rmtree(TOP, ignore_errors=True)
     print(f"{name}: {len(passed)} checks passed in {time.monotonic() - began:.1f} s")
