@@ -127,8 +127,13 @@ pub fn stamp(ms: i64) -> String {
         .unwrap_or_default()
 }
 
-/// What happened.
+/// What happened to one service.
 pub fn event_list(events: &[Event]) -> Markup {
+    event_list_of(events, |_| html! {})
+}
+
+/// What happened, each with what `whose` makes of the id of its service.
+pub fn event_list_of(events: &[Event], whose: impl Fn(&str) -> Markup) -> Markup {
     html! {
         ol.events {
             @for event in events {
@@ -136,6 +141,7 @@ pub fn event_list(events: &[Event]) -> Markup {
                     time datetime=(stamp(event.at_ms)) { (stamp(event.at_ms)) }
                     span.kind { (event.kind) }
                     span {
+                        @if let Some(id) = &event.service { (whose(id)) }
                         (event.text)
                         @if !event.by.is_empty() { " " span.hint { "(" (event.by) ")" } }
                     }

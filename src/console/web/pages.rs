@@ -10,7 +10,9 @@ use axum::response::{Html, IntoResponse, Redirect};
 use axum::routing::{get, post};
 use maud::{Markup, html};
 
-use super::layout::{Answer, Fields, badge, event_list, failed, field, file, page, refused, token};
+use super::layout::{
+    Answer, Fields, badge, event_list_of, failed, field, file, page, refused, token,
+};
 use super::user::Person;
 use super::{inside, members, service, sign_in};
 use crate::console::catalog::{Catalog, Plan};
@@ -222,7 +224,13 @@ async fn events(person: Person) -> Answer {
 
 /// The newest events of all services: the part of their page that changes.
 pub fn newest(desk: &Desk) -> Result<Markup, Error> {
-    Ok(event_list(&desk.events(None, 200)?))
+    let all = desk.overviews()?;
+    let whose = |id: &str| match all.iter().find(|seen| seen.service.id == id) {
+        Some(seen) => html! { a href={ "/services/" (id) } { (seen.service.name) } ": " },
+        // It was deleted since.
+        None => html! { (id) ": " },
+    };
+    Ok(event_list_of(&desk.events(None, 200)?, whose))
 }
 
 #[cfg(test)]

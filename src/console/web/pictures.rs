@@ -51,9 +51,15 @@ pub fn cluster(nodes: &[Node]) -> Markup {
     }
 }
 
-/// One figure over time.
-fn chart(title: &str, now: &str, samples: &[Sample], of: impl Fn(&Sample) -> f64) -> Markup {
-    let most = samples.iter().map(&of).fold(0.0, f64::max);
+/// One figure over time. The upper edge is `full`, or the most that it was where that is more.
+fn chart(
+    title: &str,
+    now: &str,
+    full: f64,
+    samples: &[Sample],
+    of: impl Fn(&Sample) -> f64,
+) -> Markup {
+    let most = samples.iter().map(&of).fold(full, f64::max);
     let (first, last) = match (samples.first(), samples.last()) {
         (Some(first), Some(last)) => (first.at_ms, last.at_ms),
         _ => (0, 1),
@@ -87,13 +93,13 @@ pub fn charts(samples: &[Sample]) -> Markup {
     };
     html! {
         div.charts {
-            (chart("Operations", &format!("{:.0} /s", now.operations), samples, |s| s.operations))
-            (chart("Latency, p99", &format!("{:.0} µs", now.p99_us), samples, |s| s.p99_us))
-            (chart("Latency, p50", &format!("{:.0} µs", now.p50_us), samples, |s| s.p50_us))
-            (chart("Memory", &format!("{:.1} of {:.0} MiB", mib(now.used_memory), mib(now.maxmemory)), samples, |s| s.used_memory as f64))
-            (chart("Hits", &format!("{:.0} %", now.hit_rate * 100.0), samples, |s| s.hit_rate))
-            (chart("Connections", &now.clients.to_string(), samples, |s| s.clients as f64))
-            (chart("Lag of standbys", &now.lag.to_string(), samples, |s| s.lag as f64))
+            (chart("Operations", &format!("{:.0} /s", now.operations), 0.0, samples, |s| s.operations))
+            (chart("Latency, p99", &format!("{:.0} µs", now.p99_us), 0.0, samples, |s| s.p99_us))
+            (chart("Latency, p50", &format!("{:.0} µs", now.p50_us), 0.0, samples, |s| s.p50_us))
+            (chart("Memory", &format!("{:.1} of {:.0} MiB", mib(now.used_memory), mib(now.maxmemory)), now.maxmemory as f64, samples, |s| s.used_memory as f64))
+            (chart("Hits", &format!("{:.0} %", now.hit_rate * 100.0), 1.0, samples, |s| s.hit_rate))
+            (chart("Connections", &now.clients.to_string(), 0.0, samples, |s| s.clients as f64))
+            (chart("Lag of standbys", &now.lag.to_string(), 0.0, samples, |s| s.lag as f64))
         }
         p.hint { "Latency is how long the command runs that is sent most, without what a write waits for its commit; lag is counted in log entries." }
     }

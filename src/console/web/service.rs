@@ -378,7 +378,7 @@ fn backup_list(backups: &Result<Vec<Backup>, Error>) -> Markup {
                     li {
                         time datetime=(stamp(part.time_ms.cast_signed())) { (stamp(part.time_ms.cast_signed())) }
                         span.kind { (part.kind) }
-                        span { "log index " (part.first) " to " (part.last) ", " (part.bytes / 1024) " KiB" }
+                        span { "log index " (part.first) " to " (part.last) ", " (part.bytes.div_ceil(1024)) " KiB" }
                     }
                 }
             }
