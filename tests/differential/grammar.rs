@@ -1,7 +1,7 @@
 //! The commands and their arguments: of each command of the table the shapes that its requests have, from which a seeded
 //! generator draws: first a command, each as often as any other, then one of its shapes.
 //!
-//! A shape is words: `k` key, `f` field or member, `v` value, `i` integer, `w` integer of few digits, `u` small integer, `n` a time to live
+//! A shape is words: `k` key, `K` the family's own key, `f` field or member, `v` value, `i` integer, `w` integer of few digits, `u` small integer, `n` a time to live
 //! far from now, `s` score, `r` score bound, `l` lexicographic bound, `p` a payload of DUMP, `q` one of FUNCTION DUMP, `[a|b c]` at
 //! times one of the branches, `(a|b)` one of them, anything else itself. `@ a ; > b ; ~ c ; ! d` is a talk on a connection of its own:
 //! `a`, then `b` on the first connection, then `c`, which may block and is not waited for, then `d`, which ends the talk (see `Pair::talk`).
@@ -448,48 +448,104 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "@ AUTH (u1|u2) pw ; ACL WHOAMI ; GET k ; SET k v ; CONFIG GET x",
         ],
     ),
+    // An operator's, in forms that neither end nor turn a server.
+    (
+        "a",
+        &[
+            "ACL LOAD",
+            "ACL SAVE",
+            "BGREWRITEAOF",
+            "BGSAVE [SCHEDULE|x]",
+            "SAVE",
+            "CONFIG REWRITE",
+            "WAITAOF (0|0|2|x) (0|0|-1) (0|0|-1)",
+            "DEBUG PROTOCOL (string|integer|double|bignum|null|array|set|map|verbatim|true|false)",
+            "DEBUG (SLEEP 0|SET-ACTIVE-EXPIRE 1|ERROR x|OBJECT gone|x)",
+            "FAILOVER [ABORT]",
+            "SHUTDOWN (ABORT|x)",
+            "REPLICAOF (NO ONE|127.0.0.1 x|127.0.0.1 65536)",
+            "SLAVEOF (NO ONE|127.0.0.1 -1)",
+            "@ REPLCONF (listening-port 1|listening-port x|capa eof capa psync2|rdb-only 2|x y|x)",
+            "PSYNC ? x",
+            "@ ! MULTI ; ! SYNC ; ! EXEC",
+            "MODULE LOAD /nowhere",
+            "MODULE LOADEX /nowhere",
+            "MODULE UNLOAD x",
+            "SCRIPT DEBUG (NO|x)",
+            "LOLWUT [VERSION 5|VERSION x]",
+            "MEMORY MALLOC-STATS",
+            "@ ! MONITOR ; > (SET k v|GET k|RPUSH k v v|CONFIG GET x|AUTH nobody v)",
+        ],
+    ),
+    // Neither server is a cluster.
+    (
+        "a",
+        &[
+            "ASKING",
+            "@ READONLY ; GET k ; READWRITE",
+            "CLUSTER ADDSLOTS u",
+            "CLUSTER ADDSLOTSRANGE u u",
+            "CLUSTER BUMPEPOCH",
+            "CLUSTER COUNT-FAILURE-REPORTS x",
+            "CLUSTER COUNTKEYSINSLOT u",
+            "CLUSTER DELSLOTS u",
+            "CLUSTER DELSLOTSRANGE u u",
+            "CLUSTER FAILOVER [FORCE]",
+            "CLUSTER FLUSHSLOTS",
+            "CLUSTER FORGET x",
+            "CLUSTER GETKEYSINSLOT u u",
+            "CLUSTER HELP",
+            "CLUSTER INFO",
+            "CLUSTER KEYSLOT k",
+            "CLUSTER LINKS",
+            "CLUSTER MEET 127.0.0.1 1",
+            "CLUSTER MYID",
+            "CLUSTER MYSHARDID",
+            "CLUSTER NODES",
+            "CLUSTER REPLICAS x",
+            "CLUSTER REPLICATE x",
+            "CLUSTER RESET [HARD]",
+            "CLUSTER SAVECONFIG",
+            "CLUSTER SET-CONFIG-EPOCH u",
+            "CLUSTER SETSLOT u STABLE",
+            "CLUSTER SHARDS",
+            "CLUSTER SLAVES x",
+            "CLUSTER SLOTS",
+        ],
+    ),
     // Containers alone are errors.
     (
         "a",
         &[
-            "ACL", "CLIENT", "CONFIG", "FUNCTION", "LATENCY", "MEMORY", "MODULE", "OBJECT",
-            "PUBSUB", "SCRIPT", "SLOWLOG", "XGROUP", "XINFO",
+            "ACL", "CLIENT", "CLUSTER", "CONFIG", "FUNCTION", "LATENCY", "MEMORY", "MODULE",
+            "OBJECT", "PUBSUB", "SCRIPT", "SLOWLOG", "XGROUP", "XINFO",
         ],
     ),
 ];
 
-/// What is not drawn, and why.
-pub const NOT_COMPARED: &[(&str, &str)] = &[
+/// What gives each family's key a value of its type, so that commands find something after a flush.
+const FURNISHED: &[(&str, &[&str])] = &[
+    ("a", &["SET K v [EX 1000]"]),
+    ("c", &["RPUSH K v v v v"]),
+    ("d", &["HSET K f v f v"]),
+    ("e", &["SADD K f f f"]),
+    ("f", &["ZADD K 1 f 2 f s f"]),
     (
-        "acl|load acl|save",
-        "there is no ACL file, and Redis here has none either: its error is in the tests of users",
+        "g",
+        &[
+            "XADD K 1-1 f v",
+            "XADD K 2-1 f v",
+            "XADD K 3-3 f v",
+            "XGROUP CREATE K g 0",
+            "XREADGROUP GROUP g c COUNT 2 STREAMS K >",
+        ],
     ),
-    (
-        "asking readonly readwrite cluster cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|countkeysinslot cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|getkeysinslot cluster|help cluster|info cluster|keyslot cluster|links cluster|meet cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|shards cluster|slaves cluster|slots",
-        "this Redis is no cluster",
-    ),
-    (
-        "bgrewriteaof bgsave save config|rewrite waitaof",
-        "every write is on disk: other replies by design (docs/redis-differences.md)",
-    ),
-    ("debug", "a Redis refuses it unless it is switched on"),
-    (
-        "failover psync replconf replicaof shutdown slaveof sync",
-        "they end or turn the server",
-    ),
-    (
-        "module|load module|loadex module|unload script|debug",
-        "refused by design",
-    ),
-    (
-        "lolwut memory|malloc-stats",
-        "our own picture; the allocator's text",
-    ),
-    ("monitor", "its lines tell times and addresses"),
+    ("h", &["GEOADD K u u f u u f"]),
+    ("i", &["PFADD K f f"]),
 ];
 
 /// Commands that are no request of their own: only ever within a talk, or with others.
-const TOGETHER: &[&str] = &["quit", "reset"];
+const TOGETHER: &[&str] = &["quit", "reset", "sync"];
 
 /// As Redis 7.0 writes them, which 7.2 reads too.
 const PAYLOADS: &[&[u8]] = &[
@@ -594,29 +650,32 @@ pub fn commands() -> &'static [Shapes] {
     &ALL
 }
 
-fn apart() -> impl Iterator<Item = &'static str> {
-    NOT_COMPARED.iter().flat_map(|(names, _)| names.split(' '))
+/// The names of all commands of the table.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    table::SPECS.iter().map(|spec| spec.full_name)
 }
 
-/// The table's commands that are drawn, those included that stand within talks alone.
-pub fn compared() -> impl Iterator<Item = &'static str> {
-    let names = table::SPECS.iter().map(|spec| spec.full_name);
-    names.filter(|name| !apart().any(|n| n == *name))
-}
-
-/// Commands of the table that have neither a shape nor a reason; and names of no command.
+/// Commands of the table that stand in no shape.
 pub fn forgotten() -> Vec<&'static str> {
-    let drawn =
-        |name: &str| commands().iter().any(|s| s.name == name) || apart().any(|n| n == name);
-    // Those within talks alone.
-    let within = |name: &str| {
-        let mut shapes = FAMILIES.iter().flat_map(|(_, shapes)| shapes.iter());
-        shapes.any(|s| s.split(';').any(|piece| owner(piece) == name))
-    };
-    let known = table::SPECS.iter().map(|s| s.full_name);
-    let mut out: Vec<&str> = known.filter(|name| !drawn(name) && !within(name)).collect();
-    out.extend(apart().filter(|n| !table::SPECS.iter().any(|s| s.full_name == *n)));
-    out
+    let shapes = FAMILIES.iter().flat_map(|(_, shapes)| shapes.iter());
+    let drawn: Vec<&str> = shapes.flat_map(|s| s.split(';').map(owner)).collect();
+    names().filter(|name| !drawn.contains(name)).collect()
+}
+
+/// Values for about two in three of the families' keys.
+pub fn furnish(rng: &mut StdRng) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for (home, shapes) in FURNISHED {
+        if rng.random_ratio(1, 3) {
+            continue;
+        }
+        for shape in *shapes {
+            let mut request = Request::new();
+            expand(shape, home, rng, &mut request);
+            requests.push(request);
+        }
+    }
+    requests
 }
 
 /// Draws what belongs together: as a rule one request.
@@ -632,6 +691,7 @@ pub fn draw(rng: &mut StdRng) -> Vec<Request> {
                 .chain(["lex"]);
             vec![look.map(|w| w.as_bytes().to_vec()).collect(), request]
         }
+        "flushall" | "flushdb" => [vec![request], furnish(rng)].concat(),
         "multi" => {
             let mut group = vec![request];
             for _ in 0..rng.random_range(0..6) {
@@ -659,7 +719,8 @@ fn one(command: &Shapes, rng: &mut StdRng) -> Request {
     let (home, shape) = command.shapes[rng.random_range(0..command.shapes.len())];
     let mut request = Request::new();
     expand(shape, home, rng, &mut request);
-    // A word too few or too many, at times; not where a count left out leaves the choice to chance, nor a user's name.
+    // A word too few or too many, at times; not where a count left out leaves the choice to chance, nor a user's name,
+    // nor where Redis would end.
     let chance = [
         "spop",
         "srandmember",
@@ -667,6 +728,7 @@ fn one(command: &Shapes, rng: &mut StdRng) -> Request {
         "zrandmember",
         "client|pause",
         "auth",
+        "shutdown",
     ];
     if shape.starts_with('@') || chance.contains(&command.name) {
         return request;
@@ -727,6 +789,7 @@ fn expand(mut pattern: &str, home: &str, rng: &mut StdRng, request: &mut Request
 fn terminal<'a>(word: &'a str, home: &'a str, rng: &mut StdRng) -> &'a str {
     let from: &[&'a str] = match word {
         "k" if rng.random_ratio(1, 2) => return home,
+        "K" => return home,
         "k" => KEYS,
         "f" => FIELDS,
         "v" => VALUES,

@@ -58,6 +58,12 @@ pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         || same_numbers(pontoon, redis)
 }
 
+/// Whether 7.2 refuses here what 7.0 may do: their data differ from then on, and the sequence ends.
+pub fn parts_from_7_0(pontoon: &Reply) -> bool {
+    // "Fix XSETID with max_deleted_entry_id issue" (#11444).
+    pontoon.has(b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
+}
+
 /// What XINFO STREAM says of a stream, but for consumers without anything pending and when the others were active.
 fn busy(reply: &Reply) -> Reply {
     let mut reply = reply.clone();

@@ -71,6 +71,8 @@ const SEQUENCE: usize = 400;
 const START: Duration = Duration::from_secs(60);
 /// How long a reply may take.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How often a run says how far it is.
+const TELL: Duration = Duration::from_secs(10);
 
 /// Both processes; ended when dropped.
 struct Servers {
@@ -120,6 +122,11 @@ impl Servers {
             "--port",
             &redis_port.to_string(),
         ]);
+        // It looks for clients whose time to wait is over only so often.
+        redis.args(["--hz", "500"]);
+        for opened in ["--enable-debug-command", "--enable-module-command"] {
+            redis.args([opened, "local"]);
+        }
         let mut pontoon = Command::new(binary());
         pontoon.args([
             "dev",
@@ -290,6 +297,9 @@ impl Pair<'_> {
             }
             let redis = self.redis.call(request)?;
             tally.count(request, std::slice::from_ref(&redis));
+            if self.old && known::parts_from_7_0(&pontoon) {
+                return Ok(None);
+            }
             if !self.agree(request, &queued, &pontoon, &redis) {
                 return Ok(Some(Difference {
                     at,
@@ -513,7 +523,7 @@ fn begun(conn: &mut Conn, id: &str) -> anyhow::Result<()> {
 }
 
 fn draw(rng: &mut StdRng) -> Vec<Request> {
-    let mut sequence = Vec::new();
+    let mut sequence = grammar::furnish(rng);
     while sequence.len() < SEQUENCE {
         sequence.extend(grammar::draw(rng));
     }
@@ -551,7 +561,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let forgotten = grammar::forgotten();
     ensure!(
         forgotten.is_empty(),
-        "of the table neither drawn nor left out: {forgotten:?}"
+        "commands of the table that have no shape: {forgotten:?}"
     );
     let servers = Servers::start(&args.redis_server, args.nodes)?;
     if args.planted {
@@ -569,7 +579,8 @@ fn main() -> anyhow::Result<ExitCode> {
             }
         }
     }
-    let until = Instant::now() + Duration::from_secs(args.seconds);
+    let (begun, mut told) = (Instant::now(), Instant::now());
+    let until = begun + Duration::from_secs(args.seconds);
     while (args.unbounded || Instant::now() < until)
         && args.commands.is_none_or(|n| tally.commands < n)
     {
@@ -592,6 +603,11 @@ fn main() -> anyhow::Result<ExitCode> {
                 break;
             }
         }
+        if told.elapsed() >= TELL {
+            told = Instant::now();
+            let seconds = begun.elapsed().as_secs();
+            println!("  {seconds} s: {} commands", tally.commands);
+        }
     }
     println!(
         "differential: {} commands, {} of them errors, {differences} differences",
@@ -606,18 +622,18 @@ fn main() -> anyhow::Result<ExitCode> {
             .collect::<Vec<_>>()
             .join(", ")
     );
-    let refused: Vec<&str> = grammar::compared()
+    let refused: Vec<&str> = grammar::names()
         .filter(|name| !tally.done.contains(name))
         .collect();
     println!("answered by errors alone: {}", refused.join(", "));
-    println!("not drawn:");
-    for (names, why) in grammar::NOT_COMPARED {
-        println!("  {names}: {why}");
-    }
     let many_errors = tally.errors * 2 > tally.commands;
     let least = args.each.max(u64::from(tally.commands >= 40_000));
     let count = |name: &str| tally.by_name.get(name).copied().unwrap_or(0);
-    let mut seldom: Vec<(&str, u64)> = grammar::compared()
+    if let Some(rarest) = grammar::names().min_by_key(|name| count(name)) {
+        let all = grammar::names().count();
+        println!("the rarest of {all}: {rarest}, {} times", count(rarest));
+    }
+    let mut seldom: Vec<(&str, u64)> = grammar::names()
         .map(|name| (name, count(name)))
         .filter(|(_, n)| *n < least)
         .collect();

@@ -149,9 +149,47 @@ fn apart(command: &str, reply: &Reply) -> Reply {
     reply
 }
 
+/// Whether Pontoon says what its row in docs/redis-differences.md says, and Redis what that row stands in for.
+fn by_design(command: &str, pontoon: &Reply, redis: &Reply) -> bool {
+    let ours = |text: &str| pontoon.text.starts_with(text.as_bytes());
+    let theirs = |text: &str| String::from_utf8_lossy(&redis.text).contains(text);
+    let saves = || theirs("in progress") || theirs("child process") || theirs("scheduled");
+    match command {
+        "asking" | "readonly" | "readwrite" => ours("OK") && theirs("cluster support disabled"),
+        "bgrewriteaof" | "bgsave" => ours("Background") && saves(),
+        "save" => ours("OK") && saves(),
+        "failover" => ours("ERR a failover is the operator's") && redis.kind == b'-',
+        "shutdown" => ours("ERR a node is stopped by its operator") && redis.kind == b'-',
+        "module|load" | "module|loadex" | "module|unload" => {
+            ours("ERR modules are not available") && redis.kind == b'-'
+        }
+        "script|debug" => {
+            theirs("outside a pipeline") && (ours("OK") || ours("ERR Use SCRIPT DEBUG"))
+        }
+        // This Redis has no AOF.
+        "waitaof" => pontoon.items.first().and_then(number) == Some(1) && redis.kind == b'*',
+        _ => false,
+    }
+}
+
+/// What a monitor is told of a command, without the time and the client's address: the database and the words.
+fn monitored(reply: &Reply) -> Option<(&str, &str)> {
+    let text = std::str::from_utf8(&reply.text).ok()?;
+    let (time, rest) = text.split_once(" [")?;
+    let (client, words) = rest.split_once("] ")?;
+    let is_one = reply.kind == b'+' && time.parse::<f64>().is_ok();
+    is_one.then_some((client.split_once(' ')?.0, words))
+}
+
 /// Whether the replies agree.
 pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     let command = grammar::command(request);
+    if let Some(told) = monitored(redis) {
+        return monitored(pontoon) == Some(told);
+    }
+    if by_design(command, pontoon, redis) {
+        return true;
+    }
     if pontoon.kind == b'-' || redis.kind == b'-' {
         return pontoon == redis;
     }
