@@ -130,6 +130,22 @@ pub fn wait_for<T>(
     }
 }
 
+/// Tries until it comes about.
+///
+/// # Errors
+/// When it does not in time: with why the last attempt failed.
+pub fn retry<T>(
+    what: &str,
+    limit: Duration,
+    mut attempt: impl FnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let mut last = String::new();
+    let done = wait_for(what, limit, || {
+        attempt().map_err(|e| last = format!("{e:#}")).ok()
+    });
+    done.map_err(|late| anyhow::anyhow!("{late}: {last}"))
+}
+
 impl Cluster {
     /// Starts a cluster in `dir` and waits until it is whole.
     ///

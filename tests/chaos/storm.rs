@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 
 use crate::checks;
-use crate::cluster::{Cluster, Setup, wait_for};
+use crate::cluster::{Cluster, Setup, retry};
 use crate::load::{Load, Shared};
 use crate::members::tidy;
 use crate::net::Net;
@@ -228,15 +228,7 @@ fn lacking(tally: &Tally, plan: Plan) -> Vec<String> {
 
 /// All nodes are members and serve, and nothing is left of a replacement that did not come about.
 fn calm(cluster: &Cluster) -> anyhow::Result<()> {
-    let mut last = None;
-    let tidy = wait_for("a calm cluster", CALM, || match tidy(cluster) {
-        Ok(()) => Some(()),
-        Err(error) => {
-            last = Some(error);
-            None
-        }
-    });
-    tidy.with_context(|| format!("{last:?}"))?;
+    retry("a calm cluster", CALM, || tidy(cluster))?;
     cluster.wait_whole().map(drop)
 }
 
@@ -248,10 +240,12 @@ impl<'a> Scene<'a> {
 
     /// Whether as much was tested as is asked for.
     fn is_enough(&self) -> bool {
-        let tracks = self.load.keys.all();
-        let operations: usize = tracks.iter().map(|t| t.noted()).sum();
-        operations >= CHECKED * self.plan.minutes as usize
+        self.in_histories() >= CHECKED * self.plan.minutes as usize
             && lacking(&self.tally.lock(), self.plan).is_empty()
+    }
+
+    fn in_histories(&self) -> usize {
+        self.load.keys.all().iter().map(|t| t.noted()).sum()
     }
 
     /// Strikes in rounds, in each of which every name of the track comes up in an order of its own.
@@ -310,12 +304,18 @@ impl<'a> Scene<'a> {
         while !self.over() {
             self.hold(10_000);
             let (operations, answered) = self.load.operations();
+            let noted = self.in_histories();
             let tally = self.tally.lock();
             let strikes: usize = tally.values().flat_map(BTreeMap::values).sum();
             println!(
-                "  {} s: {operations} operations, {answered} acknowledged, {strikes} strikes",
+                "  {} s: {operations} operations, {answered} acknowledged, {noted} in histories, {strikes} strikes",
                 self.begun.elapsed().as_secs()
             );
+            if Instant::now() >= self.until {
+                for lacks in lacking(&tally, self.plan) {
+                    println!("    {lacks}");
+                }
+            }
         }
     }
 }

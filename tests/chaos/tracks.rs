@@ -17,7 +17,7 @@ use rustix::process::Signal;
 
 use crate::calls::Harmed;
 use crate::client::{Client, request};
-use crate::cluster::{MEMORY_MIB, Node, ended, halt, signal, wait_for};
+use crate::cluster::{MEMORY_MIB, Node, ended, halt, retry, signal, wait_for};
 use crate::members::{ADMIN_MS, replace, tidy};
 use crate::net::{Cut, Program};
 use crate::rot::Harm;
@@ -176,18 +176,9 @@ impl Scene<'_> {
 
     /// A client of the stable address.
     fn client(&self) -> anyhow::Result<Client> {
-        let mut last = None;
-        let client = wait_for("an answer", LET_IN_WITHIN, || {
-            let access = self.cluster.stable();
-            match access.and_then(|a| Client::connect(&a, Duration::from_secs(2))) {
-                Ok(client) => Some(client),
-                Err(error) => {
-                    last = Some(error);
-                    None
-                }
-            }
-        });
-        client.with_context(|| format!("{last:?}"))
+        retry("an answer", LET_IN_WITHIN, || {
+            Client::connect(&self.cluster.stable()?, Duration::from_secs(2))
+        })
     }
 
     fn partition(&self, due: &'static str, rng: &mut StdRng) -> Struck {
@@ -441,7 +432,8 @@ impl Scene<'_> {
         {
             self.hold(ASK_CLOCK_MS);
             if !told {
-                last = Some(self.cluster.clock_off(node.id));
+                let theirs = self.cluster.clock_off(node.id);
+                last = Some(theirs.map_err(|error| format!("{error:#}")));
                 told = matches!(last, Some(Ok(theirs)) if theirs == off);
             }
         }
