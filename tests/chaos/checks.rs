@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::client::{Client, Request, request};
 use crate::cluster::{Cluster, signal, wait_for};
-use crate::load::{CLIENTS, Shared, value_of};
+use crate::load::{Shared, value_of};
 use crate::model::{Op, Reply};
 use crate::order;
 use crate::wgl::{Verdict, check};
@@ -213,7 +213,7 @@ fn histories(load: &Shared, found: &mut Findings) {
     });
     let contended = tracks.iter().filter(|t| {
         let clients: BTreeSet<usize> = t.history().iter().map(|o| o.client).collect();
-        clients.range(..CLIENTS).count() >= CONTEND
+        clients.range(..load.clients).count() >= CONTEND
     });
     found.keys = tracks.len();
     found.contended = contended.count();

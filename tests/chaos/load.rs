@@ -25,10 +25,11 @@ use crate::history::{Clock, Keys, Kind, Track};
 use crate::model::{Op, Reply};
 use crate::together::Together;
 
-/// Clients of the keys whose histories are checked.
+/// Clients of the keys whose histories are checked, in a round of single faults.
 pub const CLIENTS: usize = 12;
-/// Of them, those that connect to a node's own address; the others use the stable address.
-const DIRECT: usize = 4;
+/// One in so many of them connects to a node's own address; the others use the stable address.
+const DIRECT: usize = 3;
+const KINDS: [Kind; 4] = [Kind::Register, Kind::Counter, Kind::Text, Kind::List];
 const JOURNALISTS: usize = 3;
 const MOVERS: usize = 2;
 const AUDITORS: usize = 1;
@@ -48,7 +49,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const THINK: Duration = Duration::from_micros(500);
 /// The same of all others.
 const THINK_TOGETHER: Duration = Duration::from_millis(10);
-/// Between two attempts to connect.
+/// Between two attempts to connect; where there are more than [`CLIENTS`], as many times longer.
 const AGAIN: Duration = Duration::from_millis(20);
 
 /// What became of a pipeline.
@@ -84,6 +85,8 @@ pub struct Journal {
 pub struct Shared {
     pub clock: Clock,
     pub keys: Keys,
+    /// How many share these keys, and have the first ids; as many keys are under load at a time.
+    pub clients: usize,
     pub prefix: String,
     /// How old a standby's answer may be, nanoseconds.
     pub stale: u64,
@@ -111,20 +114,22 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts every client. `prefix` is one that no earlier load of this cluster had.
+    /// Starts `clients` of the keys whose histories are checked, and all others. `prefix` is one that no earlier load of this cluster had.
     ///
     /// # Errors
     /// When the accounts cannot be made.
-    pub fn start(folder: &Path, prefix: &str, stale: Duration, seed: u64) -> anyhow::Result<Load> {
+    pub fn start(
+        folder: &Path,
+        prefix: &str,
+        clients: usize,
+        stale: Duration,
+        seed: u64,
+    ) -> anyhow::Result<Load> {
         let stable = Service::read(folder)?.stable()?;
         let shared = Arc::new(Shared {
             clock: Clock::start(),
-            keys: Keys::new(
-                prefix,
-                3,
-                &[Kind::Register, Kind::Counter, Kind::Text, Kind::List],
-                CLIENTS + LOOKERS,
-            ),
+            keys: Keys::new(prefix, clients / KINDS.len(), &KINDS, clients + LOOKERS),
+            clients,
             prefix: prefix.to_string(),
             stale: stale.as_nanos() as u64,
             together: Together::default(),
@@ -168,8 +173,8 @@ impl Load {
                 }
             }));
         };
-        for i in 0..CLIENTS {
-            let route = if i < DIRECT {
+        for i in 0..clients {
+            let route = if i < clients / DIRECT {
                 Route::Node(i)
             } else {
                 Route::Stable
@@ -406,7 +411,7 @@ impl Worker {
             match access.and_then(|a| Client::connect(&a, PATIENCE).ok()) {
                 Some(client) => self.client = Some(client),
                 None => {
-                    std::thread::sleep(AGAIN);
+                    std::thread::sleep(AGAIN * (self.shared.clients / CLIENTS) as u32);
                     return None;
                 }
             }
@@ -589,7 +594,7 @@ impl Worker {
 
     /// One more entry of the journal.
     fn write_journal(&mut self) {
-        let journal = self.id - CLIENTS;
+        let journal = self.id - self.shared.clients;
         let key = self.shared.entry(journal, self.number);
         let set = request([b"SET", &key, &key, b"EX", LIVES_S]);
         if let Some((_, end, reply)) = self.command(set, true) {

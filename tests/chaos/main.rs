@@ -233,7 +233,13 @@ impl Place {
     ) -> anyhow::Result<(Vec<(Fault, Strike)>, Findings)> {
         self.round += 1;
         let prefix = format!("r{}", self.round);
-        let mut load = Load::start(&self.cluster.dir, &prefix, together::STALE, rng.random())?;
+        let mut load = Load::start(
+            &self.cluster.dir,
+            &prefix,
+            load::CLIENTS,
+            together::STALE,
+            rng.random(),
+        )?;
         let mut strikes = Vec::new();
         {
             let mut stage = Stage {

@@ -94,8 +94,10 @@ impl Net {
             )
         };
         let marks: String = (1..=NODES_MAX).map(mark).collect();
+        // Clients try again and again while nobody serves, and would go through all these rules each time.
+        let nodes = format!("-m owner --gid-owner {}-{}", GROUPS + 1, GROUPS + NODES_MAX);
         restore(&format!(
-            "*mangle\n:OUTPUT ACCEPT [0:0]\n:ORIGIN - [0:0]\n-A OUTPUT -p tcp --syn -j ORIGIN\n{marks}COMMIT\n"
+            "*mangle\n:OUTPUT ACCEPT [0:0]\n:ORIGIN - [0:0]\n-A OUTPUT -p tcp --syn {nodes} -j ORIGIN\n{marks}COMMIT\n"
         ))?;
         let net = Net {
             programs,

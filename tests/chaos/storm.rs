@@ -26,6 +26,8 @@ use crate::{Place, print, together};
 const MANY_MINUTES: usize = 10;
 /// Operations whose histories are checked, in a minute, at least.
 const CHECKED: usize = 10_000;
+/// Their clients. Each waits for its reply, and the cluster is often down: it takes many to do that much, and they fill its batches.
+const CLIENTS: usize = 36;
 /// Where a machine is too slow for that, the storm goes on until it is done, at most for so many times its minutes.
 const LONGER: u32 = 3;
 /// How long the cluster may take to be as it was once the storm is over.
@@ -110,7 +112,7 @@ fn storm(
     stale: Duration,
     rng: &mut StdRng,
 ) -> anyhow::Result<()> {
-    let mut load = Load::start(&cluster.dir, "storm", stale, rng.random())?;
+    let mut load = Load::start(&cluster.dir, "storm", CLIENTS, stale, rng.random())?;
     let begun = Instant::now();
     let length = Duration::from_secs(60 * plan.minutes);
     let scene = Scene {

@@ -11,7 +11,7 @@ use rand::Rng;
 use rand::seq::IteratorRandom;
 
 use crate::client::{Client, request};
-use crate::load::{CLIENTS, LOOKERS, Shared, Worker, number_of, value_of};
+use crate::load::{LOOKERS, Shared, Worker, number_of, value_of};
 use crate::model::NEVER;
 use crate::order::{self, Id, Look, Queue, Seen, Stream, Timed};
 
@@ -239,7 +239,7 @@ impl Worker {
         let keys = &self.shared.keys;
         let answered = if self.shared.stale == 0 {
             // Its place among those that share the keys is behind the others.
-            let place = CLIENTS + self.id % LOOKERS;
+            let place = self.shared.clients + self.id % LOOKERS;
             let track = keys.pick(place, &mut self.rng);
             self.read(&track).is_some()
         } else {
