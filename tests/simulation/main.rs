@@ -39,6 +39,8 @@ use world::{NEEDED, Plan, World};
 /// From how many seeds on it counts in how many of them something came about, and in how many it must, per cent.
 const COUNTED_FROM: u64 = 100;
 const NEEDED_IN: f64 = 90.0;
+/// After how many seeds a long run says how far it is.
+const TELL_EVERY: usize = 20;
 
 #[derive(Parser)]
 #[command(
@@ -241,6 +243,9 @@ fn many(args: &Args) -> anyhow::Result<bool> {
                     }
                     if let Ok(mut told) = told.lock() {
                         told.push((seed, ran));
+                        if told.len().is_multiple_of(TELL_EVERY) {
+                            println!("  {} of {count} seeds", told.len());
+                        }
                     }
                 }
             });
