@@ -6,6 +6,9 @@
 use super::wire::Reply;
 use super::{grammar, same};
 
+const BELOW_DELETED: &[u8] =
+    b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
+
 /// Whether 7.2 changed this reply.
 pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     let is = |at: usize, word: &str| {
@@ -52,16 +55,19 @@ pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         || [pontoon, redis].iter().all(|r| refused(r) && said(r).starts_with(b"NOPERM "))
         // "Fix misleading error message in XREADGROUP" (#11799): it names the command.
         || (ours.starts_with(b"ERR Unbalanced '") && theirs.starts_with(b"ERR Unbalanced XREAD"))
+        // "Fix XSETID with max_deleted_entry_id issue" (#11444). Of the ids that are drawn this one alone is below one that is deleted.
+        || (command == "xsetid" && is(2, "1-1") && ours == BELOW_DELETED && (theirs == b"OK" || theirs.starts_with(b"ERR The ID specified")))
         // As above (#11099).
         || (command == "xinfo|stream" && same::same(request, &busy(pontoon), &busy(redis)))
         // "Significant speed optimization in double replies" (#10587): they are written as short as they can be.
         || same_numbers(pontoon, redis)
 }
 
-/// Whether 7.2 refuses here what 7.0 may do: their data differ from then on, and the sequence ends.
-pub fn parts_from_7_0(pontoon: &Reply) -> bool {
-    // "Fix XSETID with max_deleted_entry_id issue" (#11444).
-    pontoon.has(b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")
+/// Whether 7.0 did an XSETID that 7.2 refuses: their data differ from then on, and the sequence ends.
+pub fn parts_from_7_0(pontoon: &Reply, redis: &Reply) -> bool {
+    let mut of_exec = pontoon.items.iter().zip(&redis.items);
+    (pontoon.text == BELOW_DELETED && redis.text == b"OK")
+        || of_exec.any(|(a, b)| parts_from_7_0(a, b))
 }
 
 /// What XINFO STREAM says of a stream, but for consumers without anything pending and when the others were active.

@@ -297,9 +297,6 @@ impl Pair<'_> {
             }
             let redis = self.redis.call(request)?;
             tally.count(request, std::slice::from_ref(&redis));
-            if self.old && known::parts_from_7_0(&pontoon) {
-                return Ok(None);
-            }
             if !self.agree(request, &queued, &pontoon, &redis) {
                 return Ok(Some(Difference {
                     at,
@@ -307,6 +304,9 @@ impl Pair<'_> {
                     pontoon,
                     redis,
                 }));
+            }
+            if known::parts_from_7_0(&pontoon, &redis) {
+                return Ok(None);
             }
             if redis.text == b"QUEUED" {
                 queued.push(request.clone());

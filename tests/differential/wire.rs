@@ -33,7 +33,7 @@ impl Reply {
     }
 
     /// Whether this text stands in it.
-    pub fn has(&self, text: &[u8]) -> bool {
+    fn has(&self, text: &[u8]) -> bool {
         self.text == text || self.items.iter().any(|item| item.has(text))
     }
 }
