@@ -1,7 +1,8 @@
 //! What goes wrong, when, and for how long: chosen by chance, several at a time.
 //!
 //! Always: what is done to a node is within what a group survives with all acknowledged writes; only a lost or rotten disk
-//! counts against the majority, so there is one at a time, and the node is replaced under a new id before the next.
+//! counts against the majority, so there is one at a time, and the node is replaced under a new id before the next. So does a
+//! wall clock that is wrong: there is none in a world where one node may vote alone, since that one has no other to ask.
 
 mod members;
 
@@ -32,6 +33,8 @@ const CUT: u32 = 18;
 const CHANGE: u32 = 79;
 const LOSE: u32 = 82;
 const DEPOSE: u32 = 85;
+/// How many of the faults that come first are repeated, each by itself, where what they are for has not come about.
+const REPEATED_MAX: u32 = 4;
 /// How long until requests arrive again, milliseconds.
 const AGAIN_MS: std::ops::Range<u64> = 50..1500;
 /// How often a lost node's replacement is asked for.
@@ -56,6 +59,10 @@ pub struct Faults {
     behind: Option<(u64, u64, Instant)>,
     /// What comes first, each by itself, the last one first: a seed in which it never came about says nothing of it.
     first: Vec<u32>,
+    /// How many of them were repeated.
+    repeated: u32,
+    /// A node may have become the only voter, and stay it.
+    alone: bool,
     /// Transfers and changes of members that came about.
     done: Arc<[AtomicU64; 2]>,
 }
@@ -73,6 +80,8 @@ impl Faults {
         Faults {
             rng,
             first,
+            repeated: 0,
+            alone: false,
             next: Instant::now() + Duration::from_millis(1500),
             changed: None,
             mended: Instant::now(),
@@ -118,6 +127,13 @@ impl Faults {
         self.catch_up(world);
         if now < self.next {
             return;
+        }
+        if self.first.is_empty()
+            && self.repeated < REPEATED_MAX
+            && let Some(what) = lacking(world)
+        {
+            self.repeated += 1;
+            self.first.push(what);
         }
         // What comes by itself finds all nodes up.
         let whole = self.leader(world).is_some() && world.nodes.iter().all(|n| n.gone || n.up());
@@ -229,6 +245,7 @@ impl Faults {
                 self.quick_at =
                     Some(Instant::now() + Duration::from_millis(self.rng.random_range(200..4000)));
             }
+            70..73 if self.alone => {}
             70..73 => {
                 let us = match self.rng.random() {
                     true => CLOCK_OFF_US,
@@ -236,7 +253,7 @@ impl Faults {
                 };
                 say(world, &format!("its wall clock is off by {us} us"));
                 world.coverage.jumps += 1;
-                world.nodes.iter().for_each(|n| n.clocks.set_off(0));
+                world.set_clocks_right();
                 world.nodes[at].clocks.set_off(us);
             }
             73..79 => self.transfer(world),
@@ -441,6 +458,15 @@ impl Faults {
             done[0].fetch_add(u64::from(handed.is_ok()), Relaxed);
         });
     }
+}
+
+/// The fault that is for something which has not come about yet.
+fn lacking(world: &World) -> Option<u32> {
+    if world.coverage.truncations == 0 || world.coverage.undos == 0 {
+        return Some(DEPOSE);
+    }
+    let lost = world.nodes.iter().any(|n| n.disk.losses().0 > 0);
+    (!lost).then_some(CUT)
 }
 
 /// Whether a node leads, as it sees it.

@@ -33,6 +33,8 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::prelude::*;
 
 use world::{NEEDED, Plan, World};
 
@@ -99,9 +101,12 @@ fn main() -> ExitCode {
 /// One world in this process; whether nothing was wrong in it.
 fn world_here(seed: u64, args: &Args) -> anyhow::Result<bool> {
     if let Ok(filter) = std::env::var("RUST_LOG") {
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_ansi(false)
+        // Not an `EnvFilter`: its hash maps would shift the seeds of all later ones, and it would be another world.
+        let targets: Targets = filter.parse().context("RUST_LOG")?;
+        let lines = tracing_subscriber::fmt::layer().with_ansi(false);
+        tracing_subscriber::registry()
+            .with(lines)
+            .with(targets)
             .init();
     }
     // Files in memory where there are such.

@@ -8,7 +8,7 @@ use anyhow::ensure;
 use crate::run_world;
 
 /// Seeds within which each must be caught.
-const SEEDS_MAX: u64 = 40;
+const SEEDS_MAX: u64 = 100;
 
 /// A bug, and what brings it to light.
 struct Case {

@@ -266,11 +266,11 @@ impl World {
     fn rest(&mut self, invariants: &mut Invariants) {
         self.trace.note(|| "no more faults".into());
         self.net.heal();
+        self.set_clocks_right();
         let now = Instant::now();
         for node in self.nodes.iter_mut().filter(|n| !n.gone) {
             node.held_until = None;
             node.disk.slow(false);
-            node.clocks.set_off(0);
             if !node.up() {
                 node.back_at = Some(now);
             }
@@ -327,6 +327,11 @@ impl World {
             }
         }
         true
+    }
+
+    /// No wall clock is wrong any more.
+    pub fn set_clocks_right(&self) {
+        self.nodes.iter().for_each(|n| n.clocks.set_off(0));
     }
 
     /// The nodes in a few words.

@@ -22,6 +22,11 @@ use crate::world::World;
 const CHANGE_MAX: Duration = Duration::from_secs(12);
 
 impl Faults {
+    /// Whether no change of the membership can be under way.
+    fn quiet(&self) -> bool {
+        self.changed.is_none_or(|at| at.elapsed() > CHANGE_MAX)
+    }
+
     /// A node's disk is lost, or a bit on it flips while the node is down, which the node must notice. It is replaced under a
     /// new id.
     pub(super) fn lose(&mut self, world: &mut World) {
@@ -35,8 +40,7 @@ impl Faults {
             .filter(|at| *at != leading && !world.nodes[*at].gone)
             .filter(|at| voters.contains(&world.nodes[*at].id))
             .collect();
-        let quiet = self.changed.is_none_or(|at| at.elapsed() > CHANGE_MAX);
-        if others.len() != 2 || voters.len() != 3 || !quiet || world.nodes[leading].witness {
+        if others.len() != 2 || voters.len() != 3 || !self.quiet() || world.nodes[leading].witness {
             return;
         }
         let at = others[self.rng.random_range(0..2)];
@@ -83,6 +87,11 @@ impl Faults {
             .any(|n| n.gone && voters(&inside).contains(&n.id))
         {
             return;
+        }
+        // Another may be on its way out.
+        if voters(&inside).len() < 3 || !self.quiet() {
+            self.alone = true;
+            world.set_clocks_right();
         }
         self.changed = Some(Instant::now());
         world
