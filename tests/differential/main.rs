@@ -664,9 +664,10 @@ fn find_planted(servers: &Servers, seed: u64) -> anyhow::Result<ExitCode> {
         let drawn = std::iter::repeat_with(|| draw(&mut rng)).take(PLANTED_DRAWS);
         let concerned = drawn.filter(|sequence| plant.concerns(sequence));
         for sequence in concerned.take(PLANTED_SEQUENCES) {
+            found = pair.run(&sequence, Some(plant), &mut Tally::default())?;
             // Only what the plant makes differ counts.
-            if pair.run(&sequence, None, &mut Tally::default())?.is_none() {
-                found = pair.run(&sequence, Some(plant), &mut Tally::default())?;
+            if found.is_some() && pair.run(&sequence, None, &mut Tally::default())?.is_some() {
+                found = None;
             }
             if found.is_some() {
                 break;
