@@ -491,11 +491,15 @@ fn damage_in(text: &str) -> Option<&str> {
     (what.starts_with("Corruption") || what.contains("No such file")).then_some(what)
 }
 
+/// What RocksDB warns of for files that it takes in, which all of ours are: nothing is wrong, and nothing to be done.
+const USUAL: [&str; 2] = ["Tail prefetch size", "opened without unique ID"];
+
 fn report(level: LogLevel, text: &str) {
     let text = text.trim_end();
+    let usual = USUAL.iter().any(|note| text.contains(note));
     match level {
         LogLevel::Error | LogLevel::Fatal => tracing::error!(target: "rocksdb", "{text}"),
-        LogLevel::Warn => tracing::warn!(target: "rocksdb", "{text}"),
+        LogLevel::Warn if !usual => tracing::warn!(target: "rocksdb", "{text}"),
         _ => tracing::debug!(target: "rocksdb", "{text}"),
     }
 }

@@ -472,7 +472,7 @@ pub const FAMILIES: &[(&str, &[&str])] = &[
             "MODULE LOADEX /nowhere",
             "MODULE UNLOAD x",
             "SCRIPT DEBUG (NO|x)",
-            "LOLWUT [VERSION 5|VERSION x]",
+            "LOLWUT [VERSION 5|VERSION x|VERSION 6 u w|VERSION 5 u x]",
             "MEMORY MALLOC-STATS",
             "@ ! MONITOR ; > (SET k v|GET k|RPUSH k v v|CONFIG GET x|AUTH nobody v)",
         ],
@@ -699,7 +699,9 @@ pub fn draw(rng: &mut StdRng) -> Vec<Request> {
                 // What 7.2 brought, or takes with fewer arguments, would have a 7.0 refuse the whole.
                 let name = command(&inner);
                 let newer = is_new(name) || name.starts_with("command|getkeys");
-                if inner[0] != b"@" && inner[0] != b"MULTI" && !newer {
+                // A 7.2 leaves the error of an AUTH out of EXEC's reply, which then never ends.
+                let apart = inner[0] == b"@" || ["multi", "auth"].contains(&name);
+                if !apart && !newer {
                     group.push(inner);
                 }
             }

@@ -57,7 +57,8 @@ pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         || (ours.starts_with(b"ERR Unbalanced '") && theirs.starts_with(b"ERR Unbalanced XREAD"))
         // "Fix XSETID with max_deleted_entry_id issue" (#11444). Of the ids that are drawn this one alone is below one that is deleted.
         || (command == "xsetid" && is(2, "1-1") && ours == BELOW_DELETED && (theirs == b"OK" || theirs.starts_with(b"ERR The ID specified")))
-        // As above (#11099).
+        // As above (#11099), here and in the next line. Consumer e neither reads nor claims.
+        || (command == "xgroup|createconsumer" && !is(4, "e") && ours == b"0" && theirs == b"1")
         || (command == "xinfo|stream" && same::same(request, &busy(pontoon), &busy(redis)))
         // "Significant speed optimization in double replies" (#10587): they are written as short as they can be.
         || same_numbers(pontoon, redis)

@@ -169,10 +169,10 @@ impl Servers {
         let password = service["password"].as_str().context("no password")?;
         let config = tls::trusting(tls::files::roots(&home.join("ca.pem"))?)?;
         let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
-        let mut pontoon = Conn::new(Box::new(StreamOwned::new(tls, tcp(self.port)?)));
+        let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(self.port)?)));
         let reply = pontoon.words(&["AUTH", password])?;
         ensure!(reply.kind == b'+', "not let in: {reply:?}");
-        let mut redis = Conn::new(Box::new(tcp(self.redis_port)?));
+        let mut redis = Conn::new("redis", Box::new(tcp(self.redis_port)?));
         for conn in [&mut pontoon, &mut redis] {
             let reply = conn.words(&["HELLO", &resp.to_string()])?;
             ensure!(reply.kind != b'-', "HELLO: {reply:?}");
@@ -279,7 +279,7 @@ impl Pair<'_> {
         for words in FRESH {
             self.both(&words.split(' ').collect::<Vec<_>>())?;
         }
-        let mut queued = Vec::new();
+        let mut queued: Vec<Request> = Vec::new();
         for (at, request) in sequence.iter().enumerate() {
             if request[0] == b"@" {
                 if let Some(found) = self.talk(at, request, plant, tally)? {
@@ -291,11 +291,17 @@ impl Pair<'_> {
             if let Some(plant) = plant {
                 (plant.request)(&mut sent);
             }
-            let mut pontoon = self.pontoon.call(&sent)?;
+            let waiting = || {
+                format!(
+                    "queued: {:?}",
+                    queued.iter().map(|q| line(q)).collect::<Vec<_>>()
+                )
+            };
+            let mut pontoon = self.pontoon.call(&sent).with_context(waiting)?;
             if let Some(plant) = plant {
                 (plant.reply)(request, &mut pontoon);
             }
-            let redis = self.redis.call(request)?;
+            let redis = self.redis.call(request).with_context(waiting)?;
             tally.count(request, std::slice::from_ref(&redis));
             if !self.agree(request, &queued, &pontoon, &redis) {
                 return Ok(Some(Difference {

@@ -50,13 +50,16 @@ impl fmt::Debug for Reply {
 
 /// A connection: one request at a time.
 pub struct Conn {
+    /// Whose it is, for errors.
+    server: &'static str,
     stream: BufReader<Box<dyn Stream>>,
 }
 
 impl Conn {
     /// Talks over this stream.
-    pub fn new(stream: Box<dyn Stream>) -> Conn {
+    pub fn new(server: &'static str, stream: Box<dyn Stream>) -> Conn {
         Conn {
+            server,
             stream: BufReader::new(stream),
         }
     }
@@ -68,7 +71,7 @@ impl Conn {
     pub fn call(&mut self, request: &[Vec<u8>]) -> anyhow::Result<Reply> {
         self.send(request)?;
         self.reply()
-            .with_context(|| format!("after {}", line(request)))
+            .with_context(|| format!("{}, after {}", self.server, line(request)))
     }
 
     /// Sends a request; see [`Conn::upto_mark`] for its replies.
@@ -100,7 +103,7 @@ impl Conn {
             return Ok(Vec::new());
         }
         self.rest()
-            .with_context(|| format!("after {}", line(request)))
+            .with_context(|| format!("{}, after {}", self.server, line(request)))
     }
 
     /// Reads what comes before the reply to a PING.

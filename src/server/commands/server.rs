@@ -149,7 +149,15 @@ fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 
 fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     if args.get(1).is_some_and(|a| args::is(a, "version")) && args.len() > 2 {
-        args::int(args[2])?;
+        // The pictures of these versions take their sizes; ours has one.
+        let sizes = match args::int(args[2])? {
+            5 => 3,
+            6 => 2,
+            _ => 0,
+        };
+        for size in args.iter().skip(3).take(sizes) {
+            args::int(size)?;
+        }
     }
     let text = format!(
         "  ___________________\n  \\                 /\n~~~|===============|~~~~~\n   (__)         (__)\n\nPontoon {}, Redis ver. {REDIS_VERSION}\n",

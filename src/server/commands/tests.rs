@@ -603,6 +603,8 @@ fn others() {
     ]);
     assert_eq!(s.run("acl genpass 5").len(), 4);
     assert!(s.text("lolwut").contains("Redis ver. 7.2.6"));
+    assert!(s.text("lolwut version 7 x").contains("Redis ver."));
+    assert!(s.text("lolwut version 5 1 x").contains("not an integer"));
 }
 
 #[test]
