@@ -13,6 +13,11 @@ const VOCABULARY: &str = "ERR the nodes of this service are not all new enough f
 pub const REPLY_TOO_LONG: &str =
     "ERR the reply is longer than one may be; nothing was changed: ask for less at once";
 
+/// An argument as an error repeats it: up to a NUL, since Redis prints it as a string of C.
+pub fn quoted(arg: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(arg.split(|&byte| byte == 0).next().unwrap_or_default())
+}
+
 impl Fail {
     pub const TOO_MUCH: Fail = Fail::new(
         "ERR the command changes more than one batch may hold; nothing was changed: split it",
@@ -98,10 +103,9 @@ impl Fail {
     /// `ERR unknown subcommand or wrong number of arguments for 'sub'. Try NAME HELP.`: of a subcommand with arguments
     /// that it does not take. Quoted up to a NUL and no more than 128 bytes, as in Redis.
     pub fn subcommand(args: &[&[u8]]) -> Fail {
-        let sub = args[1].split(|&byte| byte == 0).next().unwrap_or_default();
         Fail::text(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try {} HELP.",
-            String::from_utf8_lossy(&sub[..sub.len().min(128)]),
+            quoted(&args[1][..args[1].len().min(128)]),
             String::from_utf8_lossy(args[0]).to_uppercase()
         ))
     }

@@ -40,7 +40,7 @@ use std::sync::LazyLock;
 pub use args::Cursor;
 pub use blocking::{Block, Blocking};
 pub use ctx::Ctx;
-pub use error::{Fail, REPLY_TOO_LONG};
+pub use error::{Fail, REPLY_TOO_LONG, quoted};
 pub use gate::Gate;
 pub use settings::Settings;
 pub use tracking::Tracking;

@@ -17,7 +17,7 @@ pub use selector::Selector;
 pub use user::{Operator, User};
 pub use users::Users;
 
-use super::Fail;
+use super::{Fail, quoted};
 
 /// Why a rule was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub fn merged(ops: &[&[u8]]) -> Result<Vec<Vec<u8>>, Fail> {
     match open {
         Some(op) => Err(Fail::text(format!(
             "ERR Unmatched parenthesis in acl selector starting at '{}'.",
-            String::from_utf8_lossy(op)
+            quoted(op)
         ))),
         None => Ok(merged),
     }

@@ -4,7 +4,7 @@
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Fail};
+use crate::command::{Args, Ctx, Fail, quoted};
 use crate::mutation::Mutation;
 use crate::resp::Out;
 
@@ -27,7 +27,7 @@ impl When {
                 b"gt" => &mut when.gt,
                 b"lt" => &mut when.lt,
                 _ => {
-                    let shown = String::from_utf8_lossy(option);
+                    let shown = quoted(option);
                     return Err(Fail::text(format!("ERR Unsupported option {shown}")));
                 }
             };

@@ -3,7 +3,7 @@
 use rand::Rng;
 
 use super::super::args::is;
-use super::super::{Args, Ctx, Fail};
+use super::super::{Args, Ctx, Fail, quoted};
 use super::sketch::{self, REGISTERS, Sketch};
 use super::{dense, hash, load, write};
 use crate::resp::Out;
@@ -39,7 +39,7 @@ pub fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), F
         to_dense(ctx, key, &old)?;
         out.int(i64::from(!old.is_dense()));
     } else {
-        let what = String::from_utf8_lossy(what);
+        let what = quoted(what);
         return Err(Fail::text(format!(
             "ERR Unknown PFDEBUG subcommand '{what}'"
         )));

@@ -20,7 +20,7 @@ mod read;
 mod tests;
 
 use super::settings::notify;
-use super::{Ctx, Fail, Handler};
+use super::{Ctx, Fail, Handler, quoted};
 use crate::data::Stream;
 use crate::data::stream::{Group, Id};
 use crate::mutation::Mutation;
@@ -79,12 +79,6 @@ fn write_entries<'a>(out: &mut Out, entries: impl Iterator<Item = (Id, &'a [u8])
     }
     out.end_array(array, n);
     n
-}
-
-/// How an argument is quoted in an error: up to a NUL, as Redis does.
-fn quoted(arg: &[u8]) -> String {
-    let end = arg.iter().position(|&byte| byte == 0);
-    String::from_utf8_lossy(&arg[..end.unwrap_or(arg.len())]).into_owned()
 }
 
 /// `NOGROUP No such key 'key' or consumer group 'group'`, and what comes behind.

@@ -9,7 +9,7 @@ use rand::RngCore;
 use crate::base::limits::{USER_NAME_LEN_MAX, USERS_MAX};
 use crate::command::acl::{self, Denied, Selector, User};
 use crate::command::table::{self, Categories, SPECS};
-use crate::command::{Args, Fail, args};
+use crate::command::{Args, Fail, args, quoted};
 use crate::keyspace::system::Table;
 use crate::mutation::Mutation;
 use crate::resp::Out;
@@ -57,7 +57,7 @@ fn cat(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     let category = Categories::by_name(name).ok_or_else(|| {
         Fail::text(format!(
             "ERR Unknown category '{}'",
-            String::from_utf8_lossy(&name[..name.len().min(128)])
+            quoted(&name[..name.len().min(128)])
         ))
     })?;
     let begun = out.deferred();
@@ -147,7 +147,7 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     let modifier = |op: &[u8], why: acl::RuleError| {
         Fail::text(format!(
             "ERR Error in ACL SETUSER modifier '{}': {}",
-            String::from_utf8_lossy(op),
+            quoted(op),
             why.text()
         ))
     };
@@ -202,18 +202,17 @@ fn deluser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
 
 fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     x.core.refresh_users();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let Some(user) = x.core.users.get(args[2]) else {
         return Err(Fail::text(format!(
             "ERR User '{}' not found",
-            text(args[2])
+            quoted(args[2])
         )));
     };
     let command = &args[3..];
     let Ok(spec) = table::resolve(command) else {
         return Err(Fail::text(format!(
             "ERR Command '{}' not found",
-            text(command[0])
+            quoted(command[0])
         )));
     };
     if !spec.accepts(command.len()) {

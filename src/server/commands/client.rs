@@ -10,7 +10,7 @@ use crate::base::limits::CLIENT_NAME_LEN_MAX;
 use crate::base::number;
 use crate::command::acl::Users;
 use crate::command::args::{self, is};
-use crate::command::{Args, Cursor, Fail};
+use crate::command::{Args, Cursor, Fail, quoted};
 use crate::resp::Out;
 use crate::server::clients::Client;
 use crate::server::dispatch::{Exec, Handler};
@@ -74,7 +74,7 @@ fn kind_by_name(name: &[u8]) -> Result<Kind, Fail> {
     }
     Err(Fail::text(format!(
         "ERR Unknown client type '{}'",
-        String::from_utf8_lossy(name)
+        quoted(name)
     )))
 }
 
@@ -211,7 +211,7 @@ fn setname(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
 }
 
 fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    let option = String::from_utf8_lossy(args[2]).into_owned();
+    let option = quoted(args[2]);
     let is_name = is(args[2], "lib-name");
     if !is_name && !is(args[2], "lib-ver") {
         return Err(Fail::text(format!("ERR Unrecognized option '{option}'")));
@@ -284,10 +284,7 @@ impl Filter {
                 filter.laddr = Some(value.to_vec());
             } else if is(option, "user") {
                 if users.get(value).is_none() {
-                    return Err(Fail::text(format!(
-                        "ERR No such user '{}'",
-                        String::from_utf8_lossy(value)
-                    )));
+                    return Err(Fail::text(format!("ERR No such user '{}'", quoted(value))));
                 }
                 filter.user = Some(value.to_vec());
             } else if is(option, "skipme") {

@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 use crate::base::slot;
 use crate::command::args::int;
-use crate::command::{Args, Fail};
+use crate::command::{Args, Fail, quoted};
 use crate::resp::Out;
 use crate::server::dispatch::{Exec, Handler};
 use crate::server::{Facts, Peer, View};
@@ -283,12 +283,7 @@ fn member_named(view: &View, wanted: &[u8]) -> Result<u64, Fail> {
         .iter()
         .find(|m| node_name(view, m.id).as_bytes() == wanted)
         .map(|m| m.id)
-        .ok_or_else(|| {
-            Fail::text(format!(
-                "ERR Unknown node {}",
-                String::from_utf8_lossy(wanted)
-            ))
-        })
+        .ok_or_else(|| Fail::text(format!("ERR Unknown node {}", quoted(wanted))))
 }
 
 fn keyslot(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::base::limits::ACL_LOG_OBJECT_LEN_MAX;
 use crate::command::args::{int_between, is};
-use crate::command::{Args, Cursor, Fail};
+use crate::command::{Args, Cursor, Fail, quoted};
 use crate::engine::Role;
 use crate::resp::{Out, Proto};
 use crate::server::access;
@@ -106,7 +106,7 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             )?;
             name = Some(given);
         } else {
-            let option = String::from_utf8_lossy(c.next()?).into_owned();
+            let option = quoted(c.next()?);
             return Err(Fail::text(format!(
                 "ERR Syntax error in HELLO option '{option}'"
             )));

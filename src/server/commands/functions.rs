@@ -11,7 +11,7 @@ use crate::base::glob;
 use crate::base::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_LOAD_MAX};
 use crate::base::number::parse_i64;
 use crate::command::args::is;
-use crate::command::{Args, Fail};
+use crate::command::{Args, Fail, quoted};
 use crate::keyspace::system::Table;
 use crate::mutation::Mutation;
 use crate::rdb;
@@ -114,7 +114,7 @@ fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         .ok_or(Fail::new("ERR Function code is missing"))?;
     for option in options {
         if !is(option, "replace") {
-            let option = String::from_utf8_lossy(option);
+            let option = quoted(option);
             return Err(Fail::text(format!("ERR Unknown option given: {option}")));
         }
     }
@@ -196,7 +196,7 @@ fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             let missing = Fail::new("ERR library name argument was not given");
             pattern = Some(*rest.next().ok_or(missing)?);
         } else {
-            let arg = String::from_utf8_lossy(arg);
+            let arg = quoted(arg);
             return Err(Fail::text(format!("ERR Unknown argument {arg}")));
         }
     }

@@ -4,7 +4,7 @@
 //! its AOF, that have no counterpart here; the log's syncs are in INFO pontoon.
 
 use crate::command::table::{self, SPECS, Spec};
-use crate::command::{Args, Fail};
+use crate::command::{Args, Fail, quoted};
 use crate::resp::Out;
 use crate::server::dispatch::{Exec, Handler, wall_us};
 use crate::server::stats::Series;
@@ -75,7 +75,7 @@ fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     let Some((name, series)) = series(x, args[2]) else {
         return Err(Fail::text(format!(
             "ERR No samples available for event '{}'",
-            String::from_utf8_lossy(args[2])
+            quoted(args[2])
         )));
     };
     let skip = series.samples.len().saturating_sub(GRAPH_COLUMNS);

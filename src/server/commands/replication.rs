@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::limits::REPLICA_DATA_MAX;
 use crate::base::number;
-use crate::command::{Args, Fail, args};
+use crate::command::{Args, Fail, args, quoted};
 use crate::keyspace::system::Table;
 use crate::mutation::Mutation;
 use crate::resp::Out;
@@ -103,7 +103,7 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
                 if let Some(part) = parts.iter().find(|part| !args::is(part, "functions")) {
                     return Err(Fail::text(format!(
                         "ERR Unsupported rdb-filter-only option: {}",
-                        String::from_utf8_lossy(part)
+                        quoted(part)
                     )));
                 }
                 x.session.only = Some(!parts.is_empty());
@@ -113,7 +113,7 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
             }
             word if args::is(word, "capa") || args::is(word, "ip-address") => {}
             word => {
-                let text = String::from_utf8_lossy(word);
+                let text = quoted(word);
                 return Err(Fail::text(format!(
                     "ERR Unrecognized REPLCONF option: {text}"
                 )));

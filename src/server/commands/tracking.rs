@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::base::limits::TRACKING_PREFIXES_LEN_MAX;
 use crate::command::tracking::Options;
-use crate::command::{Args, Cursor, Fail};
+use crate::command::{Args, Cursor, Fail, quoted};
 use crate::resp::Out;
 use crate::server::dispatch::{Exec, Handler};
 
@@ -90,8 +90,8 @@ fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), Fail> 
     let fail = |prefix: &[u8], which: &str, other: &[u8]| {
         Fail::text(format!(
             "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
-            String::from_utf8_lossy(prefix),
-            String::from_utf8_lossy(other)
+            quoted(prefix),
+            quoted(other)
         ))
     };
     for (i, prefix) in prefixes.iter().enumerate() {

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::limits::FILES_RESERVED;
 use crate::base::{glob, number};
-use crate::command::{Args, Fail};
+use crate::command::{Args, Fail, quoted};
 use crate::config::open_files_limit;
 use crate::engine::Core;
 use crate::keyspace::system::Table;
@@ -165,7 +165,7 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     }
     let mut chosen: Vec<(&Parameter, &str, &[u8])> = Vec::new();
     for pair in args[2..].chunks_exact(2) {
-        let given = String::from_utf8_lossy(pair[0]).into_owned();
+        let given = quoted(pair[0]);
         let Some(parameter) = table::by_name(pair[0]) else {
             return Err(Fail::text(format!(
                 "ERR Unknown option or number of arguments for CONFIG SET - '{given}'"
