@@ -2,6 +2,7 @@
 //!
 //! - Colour only where a terminal reads it. JSON is one object a line.
 //! - The level is `PONTOON_LOG`, a filter such as `info` or `warn,pontoon::raft=debug`, until `CONFIG SET loglevel`.
+//! - A line that cannot be written (a full disk, a pipe that nobody reads any more) is lost, and nothing else is.
 //! - Standard output is left to what a command answers.
 
 pub mod file;
@@ -122,6 +123,8 @@ pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), Str
         }
     };
     let builder = tracing_subscriber::fmt()
+        // It would say so with `eprintln!`, which panics where standard error is what cannot be written.
+        .log_internal_errors(false)
         .with_env_filter(filter)
         .with_writer(writer);
     let started = match format {
