@@ -1,4 +1,4 @@
-//! Sequences that are not drawn: what a server answers whose memory is full, and WAIT.
+//! Sequences that are not drawn: what a server answers whose memory is full, WAIT, and errors that repeat an argument.
 //!
 //! Always: each ends with the settings that it began with; where a difference ends it earlier, those are put back before the next.
 
@@ -39,6 +39,28 @@ WAIT 1 x
 MULTI
 WAIT 1 0
 EXEC";
+/// What is repeated ends at a zero byte.
+const REPEATED: &str = "FUNCTION LOAD a\0b x
+FUNCTION LIST a\0b
+CONFIG SET a\0b 1
+REPLCONF a\0b 1
+REPLCONF rdb-filter-only a\0b
+LATENCY GRAPH a\0b
+CLIENT LIST TYPE a\0b
+CLIENT KILL USER a\0b
+CLIENT TRACKING ON BCAST PREFIX a\0b PREFIX a\0bc
+ACL CAT a\0b
+ACL SETUSER u a\0b
+ACL SETUSER u (a\0b
+ACL DRYRUN a\0b GET s
+ACL DRYRUN default a\0b
+HELLO 3 a\0b
+EXPIRE s 1 a\0b
+PFADD h a
+PFDEBUG a\0b h
+XPENDING a\0b c\0d
+OBJECT a\0b
+a\0b c\0d";
 
 fn lines(text: &str) -> impl Iterator<Item = Request> {
     text.lines()
@@ -46,7 +68,7 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
 }
 
 /// All of them.
-pub fn all() -> [Vec<Request>; 2] {
+pub fn all() -> [Vec<Request>; 3] {
     // Each command that may need memory is refused before its arguments are looked at.
     let grow = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
     let grow = grow.map(|spec| {
@@ -56,5 +78,9 @@ pub fn all() -> [Vec<Request>; 2] {
         request
     });
     let full = lines(FULL).chain(grow).chain(lines(WHILE_FULL));
-    [full.collect(), lines(WAITS).collect()]
+    [
+        full.collect(),
+        lines(WAITS).collect(),
+        lines(REPEATED).collect(),
+    ]
 }

@@ -3,14 +3,31 @@
 //!
 //! Always: only these are passed over, and only where the other server is a 7.0.
 
+use std::collections::BTreeSet;
+
 use super::wire::Reply;
 use super::{grammar, same};
 
 const BELOW_DELETED: &[u8] =
     b"ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
 
+/// The consumers that read or claimed so far in a sequence: 7.2 made them by that, 7.0 only where they got something.
+#[derive(Default)]
+pub struct Readers(BTreeSet<Vec<u8>>);
+
+impl Readers {
+    /// Takes note of a request, or of those of a talk.
+    pub fn note(&mut self, request: &[Vec<u8>]) {
+        for words in request.windows(4) {
+            if matches!(&words[0][..], b"XREADGROUP" | b"XCLAIM" | b"XAUTOCLAIM") {
+                self.0.insert(words[3].clone());
+            }
+        }
+    }
+}
+
 /// Whether 7.2 changed this reply.
-pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
+pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply, readers: &Readers) -> bool {
     let is = |at: usize, word: &str| {
         request
             .get(at)
@@ -57,8 +74,8 @@ pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         || (ours.starts_with(b"ERR Unbalanced '") && theirs.starts_with(b"ERR Unbalanced XREAD"))
         // "Fix XSETID with max_deleted_entry_id issue" (#11444). Of the ids that are drawn this one alone is below one that is deleted.
         || (command == "xsetid" && is(2, "1-1") && ours == BELOW_DELETED && (theirs == b"OK" || theirs.starts_with(b"ERR The ID specified")))
-        // As above (#11099), here and in the next line. Consumer e neither reads nor claims.
-        || (command == "xgroup|createconsumer" && !is(4, "e") && ours == b"0" && theirs == b"1")
+        // As above (#11099), here and in the next line.
+        || (command == "xgroup|createconsumer" && request.get(4).is_some_and(|c| readers.0.contains(c)) && ours == b"0" && theirs == b"1")
         || (command == "xinfo|stream" && same::same(request, &busy(pontoon), &busy(redis)))
         // "Significant speed optimization in double replies" (#10587): they are written as short as they can be.
         || same_numbers(pontoon, redis)

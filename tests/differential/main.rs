@@ -184,6 +184,7 @@ impl Servers {
             pontoon,
             redis,
             old,
+            readers: known::Readers::default(),
             resp,
         })
     }
@@ -214,6 +215,7 @@ struct Pair<'a> {
     resp: u8,
     /// Whether it is a Redis before 7.2.
     old: bool,
+    readers: known::Readers,
 }
 
 struct Difference {
@@ -280,7 +282,9 @@ impl Pair<'_> {
             self.both(&words.split(' ').collect::<Vec<_>>())?;
         }
         let mut queued: Vec<Request> = Vec::new();
+        self.readers = known::Readers::default();
         for (at, request) in sequence.iter().enumerate() {
+            self.readers.note(request);
             if request[0] == b"@" {
                 if let Some(found) = self.talk(at, request, plant, tally)? {
                     return Ok(Some(found));
@@ -478,7 +482,7 @@ impl Pair<'_> {
                     .all(|(q, (a, b))| self.agree(q, &[], a, b));
         }
         same::same(request, pontoon, redis)
-            || (self.old && known::since_7_0(request, pontoon, redis))
+            || (self.old && known::since_7_0(request, pontoon, redis, &self.readers))
     }
 
     /// The shortest sequence found that still differs, by leaving out ever smaller pieces.
