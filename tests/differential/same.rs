@@ -2,6 +2,8 @@
 //!
 //! Always: errors are compared to the letter; what is passed over is named here with its reason.
 
+use pontoon::base::number::format_significant;
+
 use crate::grammar;
 use crate::wire::Reply;
 
@@ -113,6 +115,18 @@ fn sorted(reply: &Reply) -> Reply {
     reply
 }
 
+/// ZSCAN's reply with its scores as those of a skiplist are written.
+fn of_skiplist(reply: &Reply) -> Reply {
+    let mut reply = reply.clone();
+    let found = reply.items.iter_mut().flat_map(|found| &mut found.items);
+    for score in found.skip(1).step_by(2) {
+        if let Ok(value) = String::from_utf8_lossy(&score.text).parse() {
+            score.text = format_significant(value).to_vec();
+        }
+    }
+    reply
+}
+
 /// Without what depends on the moment.
 fn blurred(reply: &Reply) -> Reply {
     let mut reply = reply.clone();
@@ -206,6 +220,8 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         },
         // Notes are in our own words.
         "command|info" => sorted(&blurred(pontoon)) == sorted(&blurred(redis)),
+        // SORT leaves a sorted set a skiplist in Redis, whose scores ZSCAN writes with 17 digits.
+        "zscan" if sorted(&of_skiplist(pontoon)) == sorted(redis) => true,
         _ if UNORDERED.contains(&command) => sorted(pontoon) == sorted(redis),
         "xinfo|stream" | "xinfo|consumers" => blurred(pontoon) == blurred(redis),
         // Of a string it follows from the text and from what changed it; see docs/redis-differences.md.
