@@ -684,13 +684,6 @@ pub fn draw(rng: &mut StdRng) -> Vec<Request> {
     let drawn = &all[rng.random_range(0..all.len())];
     let request = one(drawn, rng);
     match drawn.name {
-        // What has expired counts until it is looked for, at each server in its own time.
-        "dbsize" | "randomkey" => {
-            let look = std::iter::once("EXISTS")
-                .chain(KEYS.iter().copied())
-                .chain(["lex"]);
-            vec![look.map(|w| w.as_bytes().to_vec()).collect(), request]
-        }
         "flushall" | "flushdb" => [vec![request], furnish(rng)].concat(),
         "multi" => {
             let mut group = vec![request];
@@ -702,7 +695,7 @@ pub fn draw(rng: &mut StdRng) -> Vec<Request> {
                 // A 7.2 leaves the error of an AUTH out of EXEC's reply, which then never ends.
                 let apart = inner[0] == b"@" || ["multi", "auth"].contains(&name);
                 if !apart && !newer {
-                    group.push(inner);
+                    group.extend(settled(inner));
                 }
             }
             let end: &[u8] = if rng.random_ratio(1, 6) {
@@ -713,8 +706,20 @@ pub fn draw(rng: &mut StdRng) -> Vec<Request> {
             group.push(vec![end.to_vec()]);
             group
         }
-        _ => vec![request],
+        _ => settled(request),
     }
+}
+
+/// A request, behind a look at all keys where it would tell whether one that has expired was removed yet: each server does that in
+/// its own time, or when the key is looked for.
+fn settled(request: Request) -> Vec<Request> {
+    let counts = ["dbsize", "randomkey", "memory|usage"].contains(&command(&request));
+    let tracks = request[0] == b"@" && request.iter().any(|word| word == b"TRACKING");
+    if !counts && !tracks {
+        return vec![request];
+    }
+    let look = ["EXISTS"].iter().chain(KEYS).chain(&["lex"]);
+    vec![look.map(|w| w.as_bytes().to_vec()).collect(), request]
 }
 
 fn one(command: &Shapes, rng: &mut StdRng) -> Request {
