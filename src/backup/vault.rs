@@ -234,8 +234,22 @@ impl Vault {
     async fn chain_and_hash(&self, seen: u64) -> Result<(Vec<Manifest>, String), Error> {
         // Who reads it at the same time waits, and finds what is read here.
         let mut known = self.known.0.lock().await;
+        let found = self.manifests().await?;
+        self.chain_of(found, &mut known, seen).await
+    }
+
+    async fn manifests(&self) -> Result<Vec<ObjectMeta>, Error> {
         let folder = self.at("manifest");
-        let found: Vec<ObjectMeta> = self.store.list(Some(&folder)).try_collect().await?;
+        Ok(self.store.list(Some(&folder)).try_collect().await?)
+    }
+
+    /// The chain and its newest hash, of the manifests that were `found`; the oldest may have been pruned since.
+    async fn chain_of(
+        &self,
+        found: Vec<ObjectMeta>,
+        known: &mut BTreeMap<u64, Link>,
+        seen: u64,
+    ) -> Result<(Vec<Manifest>, String), Error> {
         let (mut there, mut reads) = (BTreeSet::new(), Vec::new());
         for meta in found {
             let number = meta.location.filename().and_then(|n| n.parse::<u64>().ok());
@@ -247,7 +261,10 @@ impl Vault {
             if known.get(&number).is_none_or(|link| link.look != look) {
                 let store = self.store.clone();
                 reads.push(async move {
-                    let sealed = store.get(&meta.location).await?.bytes().await?;
+                    let sealed = match store.get(&meta.location).await {
+                        Err(object_store::Error::NotFound { .. }) => None,
+                        found => Some(found?.bytes().await?),
+                    };
                     Ok::<_, Error>((number, look, sealed))
                 });
             }
@@ -257,9 +274,15 @@ impl Vault {
             .buffer_unordered(MANIFESTS_AT_ONCE)
             .try_collect()
             .await?;
+        // The oldest are pruned first: with one that is gone, those before it are.
+        let gone = read.iter().filter(|(.., sealed)| sealed.is_none());
+        let pruned = gone.map(|(number, ..)| *number).max();
+        there.retain(|number| Some(*number) > pruned);
         let mut new = BTreeMap::new();
         for (number, look, sealed) in read {
-            new.insert(number, Link::open(&self.key, number, &sealed, look)?);
+            if let Some(sealed) = sealed.filter(|_| there.contains(&number)) {
+                new.insert(number, Link::open(&self.key, number, &sealed, look)?);
+            }
         }
         let (chain, hash) = {
             let stays = |number: &u64| there.contains(number) && !new.contains_key(number);
@@ -614,6 +637,30 @@ mod tests {
         assert_eq!(vault.known.chain().await.len(), 1, "as it last was one");
         assert!(vault.chain(0).await.unwrap().is_empty());
         assert!(vault.known.chain().await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_chain_is_read_while_it_is_pruned() {
+        let dir = tempfile::tempdir().unwrap();
+        let url = dir.path().display().to_string();
+        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+        let vault = Vault::open(&url, &master, "one", true).await.unwrap();
+        for _ in 0..3 {
+            add_base(&vault).await;
+        }
+        let found = vault.manifests().await.unwrap();
+        let read = async |gone: u64| {
+            std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(gone))).unwrap();
+            vault.chain_of(found.clone(), &mut BTreeMap::new(), 3).await
+        };
+        // The first was read just before it went.
+        let (chain, _) = read(2).await.unwrap();
+        assert_eq!(chain.iter().map(|m| m.number).collect::<Vec<_>>(), [3]);
+        let newest = read(3).await;
+        assert!(
+            matches!(newest, Err(Error::RolledBack { .. })),
+            "{newest:?}"
+        );
     }
 
     #[tokio::test]
