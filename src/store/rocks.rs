@@ -32,6 +32,9 @@ use crate::base::{limits, remains, work};
 
 /// The version of the rows' layout in RocksDB.
 pub const FORMAT: u8 = 1;
+/// RocksDB's `format_version`. Pinned, because a newer RocksDB may default to one that the previous
+/// release cannot read, and SST files travel between releases in snapshots and backups.
+const SST_FORMAT_VERSION: i32 = 7;
 /// The row that holds [`FORMAT`].
 const FORMAT_ROW: [u8; 2] = [crate::base::rows::RESERVED, b'f'];
 /// The row that holds the position.
@@ -455,6 +458,7 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     options.set_bottommost_compression_type(DBCompressionType::Lz4);
 
     let mut table = BlockBasedOptions::default();
+    table.set_format_version(SST_FORMAT_VERSION);
     table.set_block_size(BLOCK_BYTES);
     table.set_checksum_type(ChecksumType::XXH3);
     table.set_block_cache(&Cache::new_lru_cache(limits::STORE_CACHE_BYTES));

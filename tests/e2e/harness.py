@@ -14,6 +14,7 @@ import socket
 import ssl
 import subprocess
 import time
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -74,6 +75,13 @@ def connect(port, **options):
     """A redis-py client that never retries, so that tests see every error and disconnect."""
     defaults = {"host": "localhost", "socket_timeout": 60, "protocol": 2}
     return redis.Redis(port=port, retry=Retry(NoBackoff(), 0), **{**defaults, **options})
+
+
+def metrics(node):
+    """A node's Prometheus metrics, as text."""
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{node['metrics']}/metrics", timeout=60) as response:
+        return response.read().decode()
 
 
 def stop_process(process):
@@ -162,7 +170,8 @@ class Cluster(Service):
         super().__init__(directory)
         # Long election timeouts keep the primary in its role on a busy machine.
         steady = [f"--set={setting}" for setting in STEADY]
-        self.args = ["--plan", plan, "--dir", self.dir, "--port", free_port(), *steady, *flags]
+        port = [] if (self.dir / "cluster.json").exists() else ["--port", free_port()]
+        self.args = ["--plan", plan, "--dir", self.dir, *port, *steady, *flags]
         self.log = self.dir.with_suffix(".log")
         self.process = None
 

@@ -1,0 +1,83 @@
+"""The two promises to users of earlier releases: their programs work, and their data opens."""
+
+import json
+import os
+import signal
+
+import pytest
+
+import surface
+from harness import pontoon
+from ports import free_port
+from release_data import (
+    API_TOKEN,
+    MASTER_KEY,
+    RELEASES,
+    read_console,
+    read_data,
+    read_rules,
+    unpack,
+)
+
+
+@pytest.fixture(params=sorted(RELEASES.iterdir()), ids=lambda path: path.name)
+def release(request):
+    return request.param
+
+
+def contains(actual, expected):
+    """Whether two JSON values are equal, but for fields that a later release added."""
+    if isinstance(expected, dict):
+        return all(key in actual and contains(actual[key], expected[key]) for key in expected)
+    if isinstance(expected, list):
+        return len(actual) == len(expected) and all(map(contains, actual, expected))
+    return actual == expected
+
+
+def test_no_public_name_has_gone(release, new_console):
+    promised = set((release / "surface.txt").read_text().splitlines())
+    assert sorted(promised - surface.collect(new_console())) == []
+
+
+def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path):
+    directory = tmp_path / "cluster"
+    expected = unpack(release, "cluster", directory)
+    spec = json.loads((directory / "cluster.json").read_text())
+    cluster = new_cluster("business", directory=directory)
+    assert cluster.status()["cluster_id"] == spec["cluster_id"]
+
+    for _ in "primary", "standby":
+        assert read_data(cluster) == expected["data"]
+        assert read_rules(cluster) == expected["rules"]
+        cluster.switch_over(cluster.standby())
+
+    # The witness continues its log: with the primary it is a majority.
+    standby = cluster.standby()
+    os.kill(standby["pid"], signal.SIGSTOP)
+    try:
+        assert cluster.client().incr("shared:counter") == 3
+    finally:
+        os.kill(standby["pid"], signal.SIGCONT)
+
+
+@pytest.mark.parametrize("point", ["at_index", "newest"])
+def test_a_backup_restores(release, point, new_cluster, tmp_path):
+    archive, key, restored = tmp_path / "archive", tmp_path / "master.key", tmp_path / "restored"
+    expected = unpack(release, "backups", archive)
+    key.write_text(MASTER_KEY)
+    source = ["--store", archive, "--master-key", key, "--service", expected["service"]]
+    target = ["--index", expected["index"]] if point == "at_index" else []
+
+    pontoon("backup", "prove", *source)
+    pontoon("backup", "restore", *source, *target, "--to", restored, "--port", free_port())
+    assert read_data(new_cluster(directory=restored)) == expected[point]
+
+
+def test_a_console_database_opens(release, new_console, tmp_path):
+    directory = tmp_path / "console"
+    expected = unpack(release, "console", directory)
+    (directory / "token").write_text(API_TOKEN)
+    found = read_console(new_console(directory=directory))
+    recorded = {event["id"] for event in expected["events"]}
+    found["events"] = [event for event in found["events"] if event["id"] in recorded]
+    assert contains(found, expected), found
