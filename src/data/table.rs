@@ -7,8 +7,8 @@
 //!
 //! **Invariants.** A bucket of depth `d` and prefix `p` holds exactly the items whose top `d` bits
 //! are `p`; the directory of depth `g >= d` has `2^(g-d)` neighbouring slots for it. `tags[i]` is
-//! the low half-word of the hash of `items[i]`. A *position* is the top 48 bits of a hash: small
-//! enough for clients that read a cursor into a double, and for Lua.
+//! the low half-word of the hash of `items[i]`. A *position* is the top 31 bits of a hash, so a
+//! cursor fits a signed 32-bit integer and survives Lua's `tostring(tonumber(cursor))`.
 //!
 //! A walk that goes on from its last position meets every item that is there from its beginning to
 //! its end, whatever is inserted, removed, split or merged between two steps, and at whichever
@@ -27,9 +27,11 @@ const BUCKET_MAX: usize = 96;
 /// Two neighbours that hold no more than this together become one.
 const MERGE_MAX: usize = BUCKET_MAX / 3;
 /// Bits of a hash that are not part of a position.
-const POSITION_SHIFT: u32 = 16;
-/// Longest prefix, bits.
-const DEPTH_MAX: u32 = 32;
+const POSITION_SHIFT: u32 = 33;
+/// The same in the 48-bit cursors of release 0.1.0, which a client may hold during an upgrade.
+const WIDE_POSITION_SHIFT: u32 = 16;
+/// Longest prefix, bits. Items that share a position are always in one bucket.
+const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;
 /// Parts that a table is built from, by the top bits of the hashes: sorting one stays within a processor's cache.
 pub const PARTS: usize = 1 << PARTS_BITS;
 const PARTS_BITS: u32 = 6;
@@ -454,9 +456,15 @@ impl<T> Raw<T> {
         rehash: impl Fn(&T) -> u64,
         mut f: impl FnMut(&T),
     ) -> u64 {
-        if self.len == 0 || cursor > position(u64::MAX) {
+        if self.len == 0 || cursor > u64::MAX >> WIDE_POSITION_SHIFT {
             return 0;
         }
+        // Rounding a wide cursor down may repeat an item, which SCAN allows, and skips none.
+        let cursor = if cursor > position(u64::MAX) {
+            position(cursor << WIDE_POSITION_SHIFT)
+        } else {
+            cursor
+        };
         let count = count.max(1);
         let mut seen = 0;
         let mut slot = self.slot(cursor << POSITION_SHIFT);

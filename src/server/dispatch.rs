@@ -541,6 +541,11 @@ pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     if !server.live.restricted.has(spec) {
         return false;
     }
+    // Without redirects every subcommand of CLUSTER refuses by itself, with the text of a
+    // stand-alone Redis. Clients probe for that text, and treat NOPERM as fatal.
+    if top.full_name == "cluster" && !server.live.redirects() {
+        return false;
+    }
     let reads = top.full_name == "command" || commands::cluster::reads_only(spec.full_name);
     !(server.live.redirects() && reads)
 }

@@ -48,8 +48,7 @@ pub fn advance(stream: &Stream, (last, read): Position, id: Id) -> Position {
     (id, read)
 }
 
-/// How many entries a group has yet to read; `None` where it cannot be told. Negative where a client
-/// said that more were read than there are.
+/// How many entries a group has yet to read; `None` where it cannot be told. Never negative.
 pub fn lag(stream: &Stream, group: &Group) -> Option<i64> {
     let added = stream.header.added;
     if added == 0 {
@@ -59,5 +58,11 @@ pub fn lag(stream: &Stream, group: &Group) -> Option<i64> {
         Some(read) if !has_gap_from(stream, group.last) => read,
         _ => count_up_to(stream, group.last)?,
     };
-    Some(added.wrapping_sub(read) as i64)
+    // ENTRIESREAD and XSETID can make the counter exceed the entries ever added. It says nothing
+    // then, so count the entries that follow the group's position.
+    let count_unread = || {
+        let newest_first = stream.iter().rev();
+        newest_first.take_while(|(id, _)| *id > group.last).count() as u64
+    };
+    i64::try_from(added.checked_sub(read).unwrap_or_else(count_unread)).ok()
 }

@@ -6,6 +6,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::command::testing::Shell;
 
+/// With one correction: where Redis shows a negative lag, the file has the true one.
 #[test]
 fn replies_and_events_are_those_of_redis() {
     let compared = Shell::compare(include_str!("replies.txt"));

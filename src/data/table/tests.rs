@@ -205,6 +205,21 @@ fn a_scan_goes_on_at_a_replica() {
 }
 
 #[test]
+fn a_scan_continues_from_a_48_bit_cursor() {
+    let mut table: Table<Item> = Table::new();
+    for n in 0..1000 {
+        table.insert(SEED.hash(&key(n)), Item(key(n), 0), &SEED);
+    }
+    let mut hashes: Vec<u64> = (0..1000).map(|n| SEED.hash(&key(n))).collect();
+    hashes.sort_unstable();
+    let mut rest = Vec::new();
+    let next = table.scan(&SEED, hashes[400] >> 16, 1000, |item| {
+        rest.push(SEED.hash(&item.0));
+    });
+    assert_eq!((next, &rest[..]), (0, &hashes[400..]));
+}
+
+#[test]
 fn equal_hashes_are_only_slow() {
     let mut raw: Raw<u64> = Raw::default();
     let hash = |n: &u64| if *n < 1000 { 0xdead_beef } else { n << 53 };
