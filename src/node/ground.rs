@@ -16,7 +16,7 @@ use crate::log::disk::{self, Disk};
 use crate::raft::group::Group;
 use crate::raft::link::{Dial, Later, Listen, TlsDial, TlsListen};
 use crate::server::listener::Pool;
-use crate::server::{Server, handed};
+use crate::server::{Server, handed, tls_policy};
 use crate::store::{Base, Rocks};
 use crate::tls;
 
@@ -129,7 +129,9 @@ impl Ground for Machine {
                 cert: config.tls_cert.clone(),
                 key: config.tls_key.clone(),
             };
-            let certificate = tls::client::Certificate::open(pair)?;
+            let certificate = tls::client::Certificate::open(pair.clone())?;
+            let listener = tls_policy::Listener::new(config.client_addr.ip(), pair, &certificate)?;
+            server.live.tls.set_listener(listener);
             tls::files::watch(&certificate, tls::files::POLL_EVERY);
             let acceptor = tokio_rustls::TlsAcceptor::from(certificate.server_config()?);
             let pool = Pool::start(config.client_threads(), server.clone(), acceptor)?;

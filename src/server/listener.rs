@@ -200,9 +200,9 @@ async fn serve(
             let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
             let fd = tcp.as_raw_fd();
             let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
-            admit(tcp, addr, laddr, fd, server).await;
+            admit(tcp, addr, laddr, fd, None, server).await;
         }
-        Job::Piped(stream, addr) => admit(stream, addr, String::new(), -1, server).await,
+        Job::Piped(stream, addr) => admit(stream, addr, String::new(), -1, None, server).await,
         // Its places are given back at the end of all this.
         Job::Client(mut tcp, mut addr, _places) => {
             let Some(tls) = tls else {
@@ -231,10 +231,14 @@ async fn serve(
             let Ok(permit) = handshakes.acquire().await else {
                 return;
             };
+            let tls = server.live.tls.restricted_acceptor().unwrap_or(&tls);
             let shaken = tokio::time::timeout(patience, tls.accept(tcp)).await;
             drop(permit);
             match shaken {
-                Ok(Ok(stream)) => admit(stream, addr, laddr, fd, server).await,
+                Ok(Ok(stream)) => {
+                    let version = stream.get_ref().1.protocol_version();
+                    admit(stream, addr, laddr, fd, version, server).await;
+                }
                 Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
                 Err(_) => tracing::debug!(
                     "TLS handshake with {addr} was not finished in {HANDSHAKE_SECONDS_MAX} s"
@@ -259,6 +263,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     addr: SocketAddr,
     laddr: String,
     fd: i32,
+    tls_version: Option<rustls::ProtocolVersion>,
     server: Arc<Server>,
 ) {
     server.counters.connections.fetch_add(1, Relaxed);
@@ -273,6 +278,15 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     if !server.lets_in(addr.ip()) {
         server.clients.remove(client.id);
         return tracing::debug!("{addr} is not on the allow-list any more");
+    }
+    if let Some(version) = tls_version
+        && !server
+            .live
+            .tls
+            .admit(&client, version, server.engine.era() == 0)
+    {
+        server.clients.remove(client.id);
+        return tracing::debug!(%addr, ?version, "tls-protocols does not allow this version");
     }
     let mut session = Session::new(client);
     // Not the engine's own users: a script may have it, and this thread has other connections.

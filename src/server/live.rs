@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::Options;
+use super::tls_policy::TlsPolicy;
 use crate::base::allow::Allow;
 use crate::base::limits::{BULK_LEN_MAX, REQUEST_LEN_MAX};
 use crate::command::table::{SPECS, Spec};
@@ -69,6 +70,8 @@ pub struct Live {
     pub close_subscribers: AtomicBool,
     /// Who may connect.
     pub allow: ArcSwap<Allow>,
+    /// The TLS versions that clients may use.
+    pub(crate) tls: TlsPolicy,
     pub maxclients: AtomicUsize,
     /// Idle clients are disconnected after this many seconds; 0: never.
     pub timeout_s: AtomicU64,
@@ -100,6 +103,7 @@ impl Live {
             redirect: AtomicBool::new(options.redirect),
             close_subscribers: AtomicBool::new(true),
             allow: ArcSwap::default(),
+            tls: TlsPolicy::default(),
             maxclients: AtomicUsize::new(options.maxclients),
             timeout_s: AtomicU64::new(0),
             keepalive_s: AtomicU64::new(300),

@@ -50,6 +50,7 @@ mod tests_scripts;
 mod tests_tracking;
 #[cfg(test)]
 mod tests_waiting;
+pub(crate) mod tls_policy;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

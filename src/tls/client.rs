@@ -7,9 +7,12 @@ use super::Error;
 use super::files::{Pair, Reload, Stamps};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::server::{ClientHello, ResolvesServerCert, ServerSessionMemoryCache};
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
+
+/// Sessions cached for TLS 1.2 clients that do not use tickets.
+pub(crate) const SESSION_CACHE_LEN: usize = 256;
 
 /// The listener's certificate, replaceable while connections run.
 pub struct Certificate {
@@ -33,13 +36,22 @@ impl Certificate {
     /// The configuration for `tokio_rustls::TlsAcceptor`. Make it once: its tickets are accepted by
     /// this configuration alone.
     pub fn server_config(self: &Arc<Self>) -> Result<Arc<rustls::ServerConfig>, Error> {
+        self.server_config_for(rustls::DEFAULT_VERSIONS)
+    }
+
+    /// Like [`Certificate::server_config`], but accepts only the given TLS versions.
+    pub(crate) fn server_config_for(
+        self: &Arc<Self>,
+        versions: &[&'static rustls::SupportedProtocolVersion],
+    ) -> Result<Arc<rustls::ServerConfig>, Error> {
         let mut config = rustls::ServerConfig::builder_with_provider(super::provider())
-            .with_safe_default_protocol_versions()?
+            .with_protocol_versions(versions)?
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(Resolver(self.clone())));
         // Tickets keep resumption state at the client: nothing here grows with the number of clients.
         // They serve both versions (RFC 5077 for 1.2, RFC 8446 §4.6.1 for 1.3).
         config.ticketer = rustls::crypto::ring::Ticketer::new()?;
+        config.session_storage = ServerSessionMemoryCache::new(SESSION_CACHE_LEN);
         config.max_early_data_size = 0;
         Ok(Arc::new(config))
     }

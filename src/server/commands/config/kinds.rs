@@ -7,6 +7,7 @@ use crate::base::allow::Allow;
 use crate::base::number;
 use crate::command::settings::notify;
 use crate::command::table;
+use crate::server::tls_policy::Versions;
 
 /// How a number is written.
 #[derive(Clone, Copy, PartialEq)]
@@ -42,6 +43,8 @@ pub enum Kind {
     Addresses,
     /// Names of commands.
     Commands,
+    /// Names of TLS versions.
+    TlsVersions,
 }
 
 /// Why a value is refused, as Redis says it.
@@ -73,6 +76,7 @@ impl Kind {
             Kind::Percentiles => parse_percentiles(&text),
             Kind::Addresses => Ok(Allow::parse(&text)?.to_string()),
             Kind::Commands => parse_commands(&text),
+            Kind::TlsVersions => Ok(Versions::parse(&text)?.text().into()),
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::server::clients::OUTPUT_LIMITS;
 use crate::server::follow;
 use crate::telemetry;
 
-use super::kinds;
+use super::{kinds, security};
 
 /// How a parameter is read and set; a value to set is one that its kind returned.
 pub struct Row {
@@ -37,7 +37,7 @@ pub struct Change<'a> {
     pub server: &'a Server,
 }
 
-const fn row(
+pub const fn row(
     name: &'static str,
     get: fn(&See<'_>) -> String,
     set: fn(&mut Change<'_>, &str),
@@ -49,7 +49,7 @@ const fn row(
     }
 }
 
-const fn fixed(name: &'static str, get: fn(&See<'_>) -> String) -> Row {
+pub const fn fixed(name: &'static str, get: fn(&See<'_>) -> String) -> Row {
     Row {
         name,
         get,
@@ -74,11 +74,11 @@ fn limits<'a>(x: &'a mut Change<'_>) -> &'a mut Limits {
     &mut x.core.ks.limits
 }
 
-fn yes_no(yes: bool) -> String {
+pub fn yes_no(yes: bool) -> String {
     if yes { "yes" } else { "no" }.into()
 }
 
-/// All of them.
+/// All of them, except those in `security`.
 pub static ROWS: &[Row] = &[
     row(
         "maxmemory",
@@ -252,11 +252,6 @@ pub static ROWS: &[Row] = &[
         |x| x.core.ks.selectable().to_string(),
         |_, _| (),
     ),
-    // TLS alone is spoken: the port without it is not there.
-    fixed("port", |_| "0".into()),
-    fixed("tls-port", |x| x.server.options.port.to_string()),
-    fixed("tls-cert-file", |_| String::new()),
-    fixed("tls-key-file", |_| String::new()),
     fixed("cluster-enabled", |x| yes_no(x.server.live.redirects())),
     row(
         "allow-list",
@@ -337,12 +332,10 @@ pub static ROWS: &[Row] = &[
     // Every write is synced to the log before its reply: what appendonly with fsync always means.
     fixed("appendonly", |_| "yes".into()),
     fixed("appendfsync", |_| "always".into()),
-    fixed("requirepass", |x| {
-        String::from_utf8_lossy(&x.server.options.password).into_owned()
-    }),
 ];
 
 /// The row of a parameter, by its first name.
 pub fn of(name: &str) -> Option<&'static Row> {
-    ROWS.iter().find(|row| row.name == name)
+    let mut all = ROWS.iter().chain(security::ROWS);
+    all.find(|row| row.name == name)
 }

@@ -7,6 +7,7 @@
 
 mod kinds;
 mod live;
+mod security;
 mod table;
 
 use std::collections::BTreeMap;
@@ -179,17 +180,8 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             return Err(refused(&given, "can't set immutable config"));
         }
         // What this node's own configuration decides may be set to what it is.
-        if !settable && value(x, parameter).as_bytes() != pair[1] && !is_harmless(parameter.name) {
-            let why = match parameter.name {
-                "port" | "tls-port" => {
-                    "Unable to listen on this port: the node's configuration decides which"
-                }
-                "tls-cert-file" | "tls-key-file" => {
-                    "Unable to update TLS configuration: the node's configuration names the files"
-                }
-                _ => "the node's configuration decides this",
-            };
-            return Err(refused(&given, why));
+        if !settable && !is_current(x, parameter, pair[1]) && !is_harmless(parameter.name) {
+            return Err(refused(&given, security::refusal(parameter.name)));
         }
         if chosen.iter().any(|(p, ..)| p.name == parameter.name) {
             return Err(refused(&given, "duplicate parameter"));
@@ -234,6 +226,12 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     }
     out.ok();
     Ok(())
+}
+
+/// Whether `text` is the parameter's current value, however it is spelled.
+fn is_current(x: &Exec<'_>, parameter: &Parameter, text: &[u8]) -> bool {
+    let current = value(x, parameter);
+    parameter.kind.parse(text, &current).as_ref() == Ok(&current)
 }
 
 /// That no database from number `count` on has keys.

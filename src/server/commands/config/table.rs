@@ -225,7 +225,7 @@ pub static PARAMETERS: &[Parameter] = &[
     p("tls-key-file-pass", "", Text, "", 0),
     p("tls-port", "", Number(0, 65535, Plain), "0", 0),
     p("tls-prefer-server-ciphers", "", Bool, "no", 0),
-    p("tls-protocols", "", Text, "", 0),
+    p("tls-protocols", "", TlsVersions, "", 0),
     p("tls-replication", "", Bool, "no", 0),
     p("tls-session-cache-size", "", Number(0, INT, Plain), "20480", 0),
     p("tls-session-cache-timeout", "", Number(0, INT, Plain), "300", 0),

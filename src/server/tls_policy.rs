@@ -1,0 +1,185 @@
+//! The `tls-protocols` setting: which TLS versions clients may use.
+//!
+//! A new value applies to new connections. As in Redis, established ones stay, except those that
+//! were accepted while the node was loading: it did not know the service's setting yet.
+
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
+use rustls::ProtocolVersion;
+use rustls::version::{TLS12, TLS13};
+use tokio_rustls::TlsAcceptor;
+
+use super::clients::Client;
+use crate::tls::client::Certificate;
+use crate::tls::files::Pair;
+
+/// A value of `tls-protocols`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Versions {
+    /// The empty string: every supported version.
+    #[default]
+    Default,
+    Both,
+    Only(ProtocolVersion),
+}
+
+impl Versions {
+    /// Parses names separated by spaces, in any letter case.
+    pub fn parse(text: &str) -> Result<Versions, String> {
+        let (mut v12, mut v13) = (false, false);
+        for name in text.split_whitespace() {
+            match name.to_ascii_lowercase().as_str() {
+                "tlsv1.2" => v12 = true,
+                "tlsv1.3" => v13 = true,
+                _ => {
+                    return Err(format!(
+                        "Unable to update TLS configuration: '{name}' is not supported; \
+                         use TLSv1.2, TLSv1.3 or both"
+                    ));
+                }
+            }
+        }
+        Ok(match (v12, v13) {
+            (false, false) => Versions::Default,
+            (true, true) => Versions::Both,
+            (true, false) => Versions::Only(ProtocolVersion::TLSv1_2),
+            (false, true) => Versions::Only(ProtocolVersion::TLSv1_3),
+        })
+    }
+
+    /// The value as CONFIG GET shows it.
+    pub fn text(self) -> &'static str {
+        match self {
+            Versions::Default => "",
+            Versions::Both => "TLSv1.2 TLSv1.3",
+            Versions::Only(ProtocolVersion::TLSv1_2) => "TLSv1.2",
+            Versions::Only(_) => "TLSv1.3",
+        }
+    }
+
+    fn allows(self, version: ProtocolVersion) -> bool {
+        !matches!(self, Versions::Only(only) if only != version)
+    }
+}
+
+/// The node's client listener: what CONFIG GET reports about it, and an acceptor per version.
+pub struct Listener {
+    pub address: IpAddr,
+    pub files: Pair,
+    /// How long a session ticket is valid, in seconds.
+    pub ticket_lifetime_s: u32,
+    only_1_2: TlsAcceptor,
+    only_1_3: TlsAcceptor,
+}
+
+impl Listener {
+    pub fn new(
+        address: IpAddr,
+        files: Pair,
+        certificate: &Arc<Certificate>,
+    ) -> Result<Listener, crate::tls::Error> {
+        let only_1_2 = certificate.server_config_for(&[&TLS12])?;
+        Ok(Listener {
+            address,
+            files,
+            ticket_lifetime_s: only_1_2.ticketer.lifetime(),
+            only_1_2: only_1_2.into(),
+            only_1_3: certificate.server_config_for(&[&TLS13])?.into(),
+        })
+    }
+}
+
+/// The setting in force at this node.
+#[derive(Default)]
+pub struct TlsPolicy {
+    /// Unset in a simulation, whose clients use no TLS.
+    listener: OnceLock<Listener>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    versions: Versions,
+    /// Clients accepted while the node was loading. Bounded by twice `maxclients`.
+    provisional: Vec<(Weak<Client>, ProtocolVersion)>,
+}
+
+impl TlsPolicy {
+    /// Registers the listener. A node has one.
+    pub fn set_listener(&self, listener: Listener) {
+        let _ = self.listener.set(listener);
+    }
+
+    pub fn listener(&self) -> Option<&Listener> {
+        self.listener.get()
+    }
+
+    pub fn versions(&self) -> Versions {
+        self.state.lock().versions
+    }
+
+    /// Applies a new value, and disconnects the provisional clients that it does not allow.
+    pub fn set_versions(&self, versions: Versions) {
+        let mut state = self.state.lock();
+        state.versions = versions;
+        state.provisional.retain(|(client, version)| {
+            let allowed = versions.allows(*version);
+            if !allowed && let Some(client) = client.upgrade() {
+                client.kill();
+            }
+            allowed
+        });
+    }
+
+    /// The acceptor for the next handshake, if only one version is allowed.
+    pub fn restricted_acceptor(&self) -> Option<&TlsAcceptor> {
+        let listener = self.listener.get()?;
+        match self.versions() {
+            Versions::Default | Versions::Both => None,
+            Versions::Only(ProtocolVersion::TLSv1_2) => Some(&listener.only_1_2),
+            Versions::Only(_) => Some(&listener.only_1_3),
+        }
+    }
+
+    /// Checks a finished handshake, since the setting may have changed during it.
+    pub fn admit(&self, client: &Arc<Client>, version: ProtocolVersion, loading: bool) -> bool {
+        let mut state = self.state.lock();
+        if loading {
+            let clients = &mut state.provisional;
+            if clients.len() == clients.capacity() {
+                clients.retain(|(client, _)| client.strong_count() > 0);
+            }
+            clients.push((Arc::downgrade(client), version));
+        }
+        state.versions.allows(version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::Clients;
+
+    #[test]
+    fn only_clients_accepted_while_loading_are_disconnected() {
+        let (policy, clients) = (TlsPolicy::default(), Clients::new(1));
+        let connect = |version, loading| {
+            let client = clients.add(String::new(), String::new(), -1, 10).unwrap();
+            assert!(policy.admit(&client, version, loading));
+            client
+        };
+        let connected = [
+            connect(ProtocolVersion::TLSv1_2, true),
+            connect(ProtocolVersion::TLSv1_3, true),
+            connect(ProtocolVersion::TLSv1_2, false),
+        ];
+        policy.set_versions(Versions::parse("tlsv1.3").unwrap());
+        assert_eq!(
+            connected.each_ref().map(|c| c.killed()),
+            [true, false, false]
+        );
+        assert!(!policy.admit(&connected[2], ProtocolVersion::TLSv1_2, false));
+    }
+}
