@@ -84,7 +84,9 @@ impl Group {
                 && others.is_empty()
                 && self.started.elapsed() < self.options.election_timeout_max * LISTENS;
             if makes && !listens && all(|r| r.blank && r.admitted) {
-                return self.bootstrap(members).await;
+                self.bootstrap(members).await?;
+                // openraft before 0.10.2 returns before the first entry is on disk.
+                return self.flush_log().await;
             }
             admits = makes && all(|r| r.blank);
             let silent = others.iter().zip(&replies).filter(|(_, r)| r.is_none());
@@ -113,6 +115,13 @@ impl Group {
             }
         }
         Ok(())
+    }
+
+    /// Waits until everything given to the log so far is on disk.
+    async fn flush_log(&self) -> anyhow::Result<()> {
+        let (done, flushed) = tokio::sync::oneshot::channel();
+        self.log.flush(Box::new(|result| drop(done.send(result))))?;
+        Ok(flushed.await??)
     }
 
     /// Why this node ends: node `by` knows that its log was not empty.

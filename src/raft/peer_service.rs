@@ -130,8 +130,24 @@ where
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<Config>, String> {
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: snapshot.meta.last_log_id,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
         let answer = self.install_full_snapshot(vote, snapshot).await;
-        let answer = answer.map_err(|e| e.to_string())?;
+        let mut answer = answer.map_err(|e| e.to_string())?;
+        // openraft before 0.10.2 acknowledges at once a snapshot that this node's committed entries
+        // already cover, although they may not be on disk yet. The leader would count them as
+        // durable here. The reply to a heartbeat does wait for the disk.
+        if answer.vote == vote {
+            match self.append(heartbeat).await? {
+                AppendEntriesResponse::Success => {}
+                AppendEntriesResponse::HigherVote(higher) => answer.vote = higher,
+                other => return Err(format!("the log does not match the snapshot: {other}")),
+            }
+        }
         // The state machine gives one once its data is loaded. Whoever sent this one takes a node that has it for one that can lead.
         self.get_snapshot().await.map_err(|e| e.to_string())?;
         Ok(answer)

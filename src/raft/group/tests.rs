@@ -9,6 +9,8 @@ use openraft::{ChangeMembers, EntryPayload};
 use tempfile::TempDir;
 use tonic::Request;
 
+mod flush;
+
 use super::*;
 use crate::command::Settings;
 use crate::data::Seed;
