@@ -64,6 +64,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses connections: maxclients is reached"
           description: "CLIENT LIST says who is connected."
+      - alert: PontoonLogLinesDropped
+        expr: increase(pontoon_logging_dropped_lines_total[10m]) > 0
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log file"
+          description: "Log lines are being lost. The node's standard error names the file and the cause."
   - name: pontoon-console
     rules:
       - alert: PontoonServiceDown
@@ -88,7 +94,11 @@ groups:
           summary: "The log of {{ $labels.service }} was not archived for {{ $value | humanizeDuration }}"
           description: "What is written since then would be lost with all disks."
       - alert: PontoonProofFailed
-        expr: increase(pontoon_events_total{kind="problem"}[10m]) > 0
+        # The second half catches a problem that happened before the first scrape.
+        expr: >-
+          increase(pontoon_events_total{kind="problem"}[10m]) > 0
+          or (pontoon_events_total{kind="problem"} > 0
+              unless last_over_time(pontoon_events_total{kind="problem"}[1h] offset 10m))
         labels: { severity: warn }
         annotations:
           summary: "The console noted a problem"

@@ -1,8 +1,8 @@
 //! What a node tells Prometheus: names and units by its conventions, in its text format.
 //! <https://prometheus.io/docs/instrumenting/exposition_formats/>
 //!
-//! Always: what is told is counted anyway; asking takes the engine's lock for a moment, and is put off while a script or a long
-//! command has it.
+//! A scrape always succeeds. It takes the engine's lock for a moment; while a script or a long
+//! command holds that lock, the metrics of the data set repeat those of the previous scrape.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -10,17 +10,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use axum::Router;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
-use super::{Facts, Server};
+use super::{Facts, Server, dispatch};
 use crate::base::http;
 use crate::base::limits::METRICS_CONNECTIONS_MAX;
 use crate::command::table::SPECS;
-use crate::engine::{Guard, Role};
+use crate::engine::{Core, Guard, Role};
+use crate::telemetry;
 
 /// Upper bounds of buckets, microseconds: from a tenth of a millisecond to five seconds.
 const BOUNDS_US: [u64; 15] = [
@@ -34,24 +36,20 @@ const BOUNDS_US: [u64; 15] = [
 /// When the address cannot be listened on.
 pub async fn listen(addr: SocketAddr, server: Arc<Server>) -> std::io::Result<()> {
     let listener = TcpListener::bind(addr).await?;
-    let app = Router::new().route("/metrics", get(move || answer(server.clone())));
+    let previous = Arc::new(Mutex::default());
+    let app = Router::new().route(
+        "/metrics",
+        get(move || answer(server.clone(), previous.clone())),
+    );
     tokio::spawn(http::serve(listener, app, METRICS_CONNECTIONS_MAX));
     Ok(())
 }
 
-async fn answer(server: Arc<Server>) -> Response {
-    match server.engine.locked_soon().await {
-        Some(core) => {
-            let text = text(&server, core);
-            let kind = "text/plain; version=0.0.4; charset=utf-8";
-            ([(header::CONTENT_TYPE, kind)], text).into_response()
-        }
-        None => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            "a script or a long command runs: ask again",
-        )
-            .into_response(),
-    }
+async fn answer(server: Arc<Server>, previous: Arc<Mutex<String>>) -> Response {
+    let core = server.engine.locked_soon().await;
+    let text = text(&server, core, &previous);
+    let kind = "text/plain; version=0.0.4; charset=utf-8";
+    ([(header::CONTENT_TYPE, kind)], text).into_response()
 }
 
 /// A page of metrics.
@@ -108,67 +106,87 @@ impl Page {
     }
 }
 
-/// All metrics.
-fn text(server: &Server, core: Guard<'_>) -> String {
-    let facts: Facts = (server.facts)();
+/// The metrics that need the engine's lock.
+fn data_set(core: &Core) -> String {
     let mut page = Page::default();
-    {
-        let role = match core.role {
-            Role::Loading => "loading",
-            Role::Standby => "standby",
-            Role::Opening { .. } | Role::Leading { .. } => "primary",
-        };
-        page.head("pontoon_role", "gauge", "1 for the role that the node has.");
-        for known in ["loading", "standby", "primary"] {
-            let is = u8::from(known == role);
-            let _ = writeln!(page.0, "pontoon_role{{role=\"{known}\"}} {is}");
-        }
-        page.gauge("pontoon_keys", "Keys of all databases.", core.ks.len());
-        page.gauge(
-            "pontoon_memory_used_bytes",
-            "Memory of the data.",
-            core.ks.bytes(),
-        );
-        page.gauge(
-            "pontoon_memory_max_bytes",
-            "Memory that the data may take; 0 is no limit.",
-            core.settings.maxmemory,
-        );
-        page.counter(
-            "pontoon_keys_expired_total",
-            "Keys that expired.",
-            core.stats.expired,
-        );
-        page.counter(
-            "pontoon_keys_evicted_total",
-            "Keys that were evicted.",
-            core.stats.evicted,
-        );
-        page.counter(
-            "pontoon_keyspace_hits_total",
-            "Keys that were looked up and there.",
-            core.stats.hits,
-        );
-        page.counter(
-            "pontoon_keyspace_misses_total",
-            "Keys that were looked up and not there.",
-            core.stats.misses,
-        );
-        page.gauge(
-            "pontoon_staleness_seconds",
-            "How far the data of a standby may be behind the primary's.",
-            core.staleness_ms() as f64 / 1000.0,
-        );
-        page.head(
-            "pontoon_commit_seconds",
-            "histogram",
-            "From the proposal of a batch of writes to its commit, at the primary.",
-        );
-        page.buckets("pontoon_commit_seconds", "", core.commits(), 1);
+    page.gauge("pontoon_keys", "Keys of all databases.", core.ks.len());
+    page.gauge(
+        "pontoon_memory_used_bytes",
+        "Memory of the data.",
+        core.ks.bytes(),
+    );
+    page.gauge(
+        "pontoon_memory_max_bytes",
+        "Memory that the data may take; 0 is no limit.",
+        core.settings.maxmemory,
+    );
+    page.counter(
+        "pontoon_keys_expired_total",
+        "Keys that expired.",
+        core.stats.expired,
+    );
+    page.counter(
+        "pontoon_keys_evicted_total",
+        "Keys that were evicted.",
+        core.stats.evicted,
+    );
+    page.counter(
+        "pontoon_keyspace_hits_total",
+        "Keys that were looked up and there.",
+        core.stats.hits,
+    );
+    page.counter(
+        "pontoon_keyspace_misses_total",
+        "Keys that were looked up and not there.",
+        core.stats.misses,
+    );
+    page.gauge(
+        "pontoon_staleness_seconds",
+        "How far the data of a standby may be behind the primary's.",
+        core.staleness_ms() as f64 / 1000.0,
+    );
+    page.head(
+        "pontoon_commit_seconds",
+        "histogram",
+        "From the proposal of a batch of writes to its commit, at the primary.",
+    );
+    page.buckets("pontoon_commit_seconds", "", core.commits(), 1);
+    page.0
+}
+
+/// All metrics. Without `core`, those of the data set are the `previous` ones.
+fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> String {
+    let facts: Facts = (server.facts)();
+    let busy = core.is_none();
+    let role = match core.as_ref().map(|core| &core.role) {
+        Some(Role::Loading) => "loading",
+        Some(Role::Standby) => "standby",
+        Some(Role::Opening { .. } | Role::Leading { .. }) => "primary",
+        None if server.engine.leading() => "primary",
+        None if server.engine.loading() => "loading",
+        None => "standby",
+    };
+    // The lock is released here, before the certificate files are read: their disk may be slow.
+    if let Some(core) = core {
+        *previous.lock() = data_set(&core);
     }
-    let now_s = (core.now_ms() / 1000).cast_signed();
-    // The files are read without the engine: their disk may be slow.
-    drop(core);
+    let mut page = Page(previous.lock().clone());
+    page.head("pontoon_role", "gauge", "1 for the role that the node has.");
+    for known in ["loading", "standby", "primary"] {
+        let is = u8::from(known == role);
+        let _ = writeln!(page.0, "pontoon_role{{role=\"{known}\"}} {is}");
+    }
+    page.gauge(
+        "pontoon_engine_busy",
+        "1 while a script or a long command blocks other clients.",
+        u8::from(busy),
+    );
+    page.counter(
+        "pontoon_logging_dropped_lines_total",
+        "Lines that could not be written to the log file.",
+        telemetry::file::dropped_lines(),
+    );
+    let now_s = (dispatch::wall_us() / 1_000_000).cast_signed();
     page.head(
         "pontoon_certificate_ends_seconds",
         "gauge",
@@ -335,7 +353,7 @@ mod tests {
         let server = server(|_| {});
         let mut shell = Shell::of(&server);
         shell.check(&[("set k v", "OK"), ("get k", "\"v\""), ("get none", "nil")]);
-        let text = text(&server, server.engine.lock());
+        let text = text(&server, Some(server.engine.lock()), &Mutex::default());
         for line in [
             "pontoon_role{role=\"primary\"} 1",
             "pontoon_keys 1",

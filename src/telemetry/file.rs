@@ -1,8 +1,19 @@
 //! A log file of bounded size: when it is full it becomes `FILE.1`, and the one before is gone.
+//!
+//! A line that cannot be written is dropped and counted. Standard error reports the first failure,
+//! and the number of dropped lines once writing works again.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
+
+/// How many lines this process could not write to its log files.
+pub(crate) fn dropped_lines() -> u64 {
+    DROPPED_LINES.load(Relaxed)
+}
 
 /// Appends to a file and starts it anew when it has grown to `len_max`.
 pub struct Rotating {
@@ -10,6 +21,8 @@ pub struct Rotating {
     file: File,
     len: u64,
     len_max: u64,
+    /// Lines dropped since the last successful write.
+    dropped: u64,
 }
 
 impl Rotating {
@@ -28,7 +41,13 @@ impl Rotating {
             file,
             len,
             len_max,
+            dropped: 0,
         })
+    }
+
+    /// Reports on standard error. Unlike `eprintln!`, it does not panic if that fails too.
+    fn report(&self, what: std::fmt::Arguments<'_>) {
+        let _ = writeln!(io::stderr(), "log file {}: {what}", self.path.display());
     }
 
     fn rotate(&mut self) -> io::Result<()> {
@@ -49,10 +68,25 @@ impl Write for Rotating {
     /// Writes a whole line, as the log formatter hands it over.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // A file that cannot be replaced is written on: a long log is better than none.
-        if self.len > 0 && self.len + line.len() as u64 > self.len_max && self.rotate().is_err() {
+        if self.len > 0
+            && self.len + line.len() as u64 > self.len_max
+            && let Err(error) = self.rotate()
+        {
+            self.report(format_args!("cannot rotate, so it keeps growing: {error}"));
             self.len = 0;
         }
-        self.file.write_all(line)?;
+        if let Err(error) = self.file.write_all(line) {
+            if self.dropped == 0 {
+                self.report(format_args!("cannot write, dropping lines: {error}"));
+            }
+            self.dropped += 1;
+            DROPPED_LINES.fetch_add(1, Relaxed);
+            return Err(error);
+        }
+        if self.dropped > 0 {
+            let dropped = std::mem::take(&mut self.dropped);
+            self.report(format_args!("writable again; {dropped} lines were dropped"));
+        }
         self.len += line.len() as u64;
         Ok(line.len())
     }

@@ -3,6 +3,7 @@
 //! - Colour only where a terminal reads it. JSON is one object a line.
 //! - The level is `PONTOON_LOG`, a filter such as `info` or `warn,pontoon::raft=debug`, until `CONFIG SET loglevel`.
 //! - A line that cannot be written (a full disk, a pipe that nobody reads any more) is lost, and nothing else is.
+//!   A log file reports that on standard error.
 //! - Standard output is left to what a command answers.
 
 pub mod file;

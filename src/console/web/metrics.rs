@@ -97,7 +97,10 @@ async fn metrics(
         "counter",
         "Events that were noted, by kind.",
     );
-    for (kind, count) in console.noted_kinds(&desk.who.org) {
+    let mut counts = console.noted_kinds(&desk.who.org);
+    // An alert watches this series, and Prometheus sees no increase in one that first appears at 1.
+    counts.entry("problem".into()).or_default();
+    for (kind, count) in counts {
         let _ = writeln!(text, "pontoon_events_total{{kind=\"{kind}\"}} {count}");
     }
     let kind = "text/plain; version=0.0.4; charset=utf-8";
