@@ -4,7 +4,7 @@
 #   docker build -t pontoon:local .                                   compiles Pontoon, then packs it
 #   docker build -t pontoon:local --target runtime-prebuilt DIR \
 #       -f Dockerfile                                                 packs DIR/pontoon, built before
-# Always: what runs is the binary on BASE and nothing else; it never runs as root; all that it writes is
+# Always: what runs is the binary on BASE with root certificates; it never runs as root; all that it writes is
 # below /etc/pontoon (certificates and password, made once) and /var/lib/pontoon (data).
 #
 # BASE is any Debian 12; without a registry, cluster/base-image makes it from Debian's packages.
@@ -13,6 +13,9 @@ ARG BASE=debian:bookworm-slim
 ARG RUST=rust:1-bookworm
 
 FROM ${BASE} AS base
+# Object stores, ACME servers and webhooks are verified against the system's root certificates.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/pontoon --shell /usr/sbin/nologin pontoon \
     && install -d -o pontoon -g pontoon -m 0700 /etc/pontoon /var/lib/pontoon
 USER pontoon

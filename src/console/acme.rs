@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Console, now_ms};
 use crate::backup::stamp;
-use crate::base::secret;
+use crate::base::{http, secret};
 use crate::tls::ca::{Authority, Issued};
 use crate::tls::files;
 
@@ -39,6 +39,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const PROOF: Duration = Duration::from_secs(180);
 /// The largest request to it, bytes.
 const REQUEST_LEN_MAX: usize = 1 << 20;
+/// Connections served at once on port 80 while a challenge is pending.
+const CHALLENGE_CONNECTIONS_MAX: usize = 64;
 /// The pause after the first failure; it doubles up to a day, so that no server's bound on failures is reached.
 const RETRY: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -203,8 +205,12 @@ async fn renew(proofs: &Arc<Proofs>, dir: &Path, options: &Options) -> anyhow::R
         bail!("{}", refusal(&mut order).await);
     }
     let key = rcgen::KeyPair::generate()?;
-    let wish = rcgen::CertificateParams::new(names)?.serialize_request(&key)?;
-    order.finalize_csr(wish.der()).await?;
+    let mut request = rcgen::CertificateParams::new(names)?;
+    // rcgen's default subject has a common name that is not in the order, which CAs reject.
+    request.distinguished_name = rcgen::DistinguishedName::new();
+    order
+        .finalize_csr(request.serialize_request(&key)?.der())
+        .await?;
     let chain = order
         .poll_certificate(&RetryPolicy::new().timeout(PROOF))
         .await?;
@@ -337,11 +343,8 @@ async fn listen(
     let listener = tokio::net::TcpListener::bind(at).await;
     let listener = listener
         .with_context(|| format!("{at} cannot be listened on for the server's questions"))?;
-    Ok(tokio::spawn(async move {
-        if let Err(error) = axum::serve(listener, routes).await {
-            tracing::warn!(%error, "the ACME server's questions are not answered");
-        }
-    }))
+    let serving = http::serve(listener, routes, CHALLENGE_CONNECTIONS_MAX);
+    Ok(tokio::spawn(serving))
 }
 
 /// Why names were not taken for ours.

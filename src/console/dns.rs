@@ -4,9 +4,10 @@
 //! Always: what is answered is what the board shows at that moment, with a time to live of seconds, so that a driver that
 //! looks a name up again finds the node that leads now. Names outside of the zone are refused, and nothing is asked of others.
 
+mod tcp;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use hickory_server::net::runtime::Time;
@@ -17,6 +18,7 @@ use hickory_server::proto::rr::rdata::{A, AAAA, NS, SOA, TXT};
 use hickory_server::proto::rr::{LowerName, Name, RData, Record, RecordType};
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo, Server};
 use hickory_server::zone_handler::MessageResponseBuilder;
+use tokio::task::JoinSet;
 
 use super::Console;
 use super::model::Overview;
@@ -27,10 +29,6 @@ pub const GATEWAY: &str = "gateway";
 const SERVER: &str = "ns";
 /// How long an answer may be kept, seconds.
 pub const TTL: u32 = 2;
-/// How long a TCP connection may be silent.
-const IDLE: Duration = Duration::from_secs(5);
-/// Answers that wait to be sent on one TCP connection.
-const ANSWERS_QUEUED: usize = 64;
 
 /// Where names are asked for, and under what they are.
 #[derive(Debug, Clone)]
@@ -69,7 +67,11 @@ pub fn zone(text: &str) -> Result<String, String> {
 }
 
 /// Answers until it is dropped.
-pub struct Dns(Server<Answers>);
+pub struct Dns {
+    udp: Server<Answers>,
+    /// Dropping it closes the TCP listener and its connections.
+    _tcp: JoinSet<()>,
+}
 
 impl Dns {
     /// Listens.
@@ -87,23 +89,29 @@ impl Dns {
             .with_context(refused)?;
         let zone = Name::from_ascii(format!("{}.", options.zone))?;
         ensure!(zone.num_labels() > 0, "the zone is empty");
-        let mut server = Server::new(Answers {
+        let answers = Answers {
             zone: LowerName::from(&zone),
             gateway: options.gateway,
             console: Arc::downgrade(console),
-        });
+        };
+        let mut server = Server::new(answers.clone());
         server.register_socket(udp);
-        server.register_listener(tcp, IDLE, ANSWERS_QUEUED);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(tcp::serve(tcp, answers));
         tracing::info!(%addr, zone = options.zone, "names of services are answered");
-        Ok(Dns(server))
+        Ok(Dns {
+            udp: server,
+            _tcp: tasks,
+        })
     }
 
     /// Ends it.
     pub async fn stop(mut self) {
-        let _ = self.0.shutdown_gracefully().await;
+        let _ = self.udp.shutdown_gracefully().await;
     }
 }
 
+#[derive(Clone)]
 struct Answers {
     zone: LowerName,
     gateway: Option<IpAddr>,
