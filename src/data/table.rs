@@ -28,7 +28,7 @@ const BUCKET_MAX: usize = 96;
 const MERGE_MAX: usize = BUCKET_MAX / 3;
 /// Bits of a hash that are not part of a position.
 const POSITION_SHIFT: u32 = 33;
-/// The same in the 48-bit cursors of release 0.1.0, which a client may hold during an upgrade.
+/// The same in the 48-bit cursors of release 382cf59, which a client may hold during an upgrade.
 const WIDE_POSITION_SHIFT: u32 = 16;
 /// Longest prefix, bits. Items that share a position are always in one bucket.
 const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;

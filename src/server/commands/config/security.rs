@@ -14,7 +14,7 @@ pub static ROWS: &[Row] = &[
     row(
         "tls-protocols",
         |x| x.server.live.tls.versions().text().into(),
-        // Release 0.1.0 stored any text. One that is not valid leaves the default in force.
+        // Release 382cf59 stored any text. One that is not valid leaves the default in force.
         |x, v| {
             let versions = Versions::parse(v).unwrap_or_default();
             x.server.live.tls.set_versions(versions);
