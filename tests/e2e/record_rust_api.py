@@ -1,4 +1,4 @@
-"""Prints Rust code that names every public item of the `pontoon` library, for tests/public_paths.rs.
+"""Prints Rust code that names every public item of the library, for tests/public_paths.rs.
 
     python3 tests/e2e/record_rust_api.py CHECKOUT > tests/e2e/releases/COMMIT/rust_api.in
 
