@@ -104,6 +104,24 @@ fn number(reply: &Reply) -> Option<i64> {
     String::from_utf8_lossy(&reply.text).parse().ok()
 }
 
+/// Redis's reply with each negative lag replaced by Pontoon's, provided that one is not negative.
+/// See XINFO in docs/redis-differences.md.
+fn without_negative_lag(pontoon: &Reply, redis: &Reply) -> Reply {
+    let mut reply = redis.clone();
+    let mut is_lag = false;
+    for (theirs, ours) in reply.items.iter_mut().zip(&pontoon.items) {
+        let corrected =
+            is_lag && number(theirs).is_some_and(|n| n < 0) && number(ours).is_some_and(|n| n >= 0);
+        is_lag = theirs.text == b"lag";
+        *theirs = if corrected {
+            ours.clone()
+        } else {
+            without_negative_lag(ours, theirs)
+        };
+    }
+    reply
+}
+
 fn is_string_encoding(reply: &Reply) -> bool {
     [&b"int"[..], b"embstr", b"raw"].contains(&&reply.text[..])
 }
@@ -223,7 +241,9 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         // SORT leaves a sorted set a skiplist in Redis, whose scores ZSCAN writes with 17 digits.
         "zscan" if sorted(&of_skiplist(pontoon)) == sorted(redis) => true,
         _ if UNORDERED.contains(&command) => sorted(pontoon) == sorted(redis),
-        "xinfo|stream" | "xinfo|consumers" => blurred(pontoon) == blurred(redis),
+        "xinfo|consumers" => blurred(pontoon) == blurred(redis),
+        "xinfo|groups" => *pontoon == without_negative_lag(pontoon, redis),
+        "xinfo|stream" => blurred(pontoon) == blurred(&without_negative_lag(pontoon, redis)),
         // Of a string it follows from the text and from what changed it; see docs/redis-differences.md.
         "object|encoding" if is_string_encoding(pontoon) => is_string_encoding(redis),
         // SORT, even SORT_RO, leaves a sorted set a skiplist in Redis.
