@@ -57,6 +57,9 @@ struct Args {
     /// Nodes of Pontoon: at the end the digests of three are compared
     #[arg(long, default_value_t = 1)]
     nodes: u8,
+    /// Connects to a standby, which forwards every session to the primary; needs --nodes 3
+    #[arg(long)]
+    forwarded: bool,
     /// Fails where a command was drawn less often
     #[arg(long, default_value_t = 0)]
     each: u64,
@@ -81,6 +84,8 @@ struct Servers {
     dir: tempfile::TempDir,
     port: u16,
     redis_port: u16,
+    /// Sessions go through a standby.
+    forwarded: bool,
 }
 
 impl Drop for Servers {
@@ -109,8 +114,20 @@ fn free_port() -> anyhow::Result<u16> {
         .context("a free port")
 }
 
+/// The client port of the first standby in service.json.
+fn standby_port(service: &serde_json::Value) -> Option<u16> {
+    let mut nodes = service["nodes"].as_array()?.iter();
+    let standby = nodes.find(|node| node["role"] == "standby")?;
+    standby["client_addr"]
+        .as_str()?
+        .rsplit(':')
+        .next()?
+        .parse()
+        .ok()
+}
+
 impl Servers {
-    fn start(redis_server: &Path, nodes: u8) -> anyhow::Result<Servers> {
+    fn start(redis_server: &Path, nodes: u8, forwarded: bool) -> anyhow::Result<Servers> {
         let dir = tempfile::tempdir()?;
         let (port, redis_port) = (free_port()?, free_port()?);
         let mut redis = Command::new(redis_server);
@@ -146,17 +163,25 @@ impl Servers {
             dir,
             port,
             redis_port,
+            forwarded,
         };
-        let until = Instant::now() + START;
-        while let Err(e) = servers.connect(2) {
-            ensure!(Instant::now() < until, "not started in time: {e:#}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        servers.connect(2).context("not started in time")?;
         Ok(servers)
     }
 
-    /// A connection to each, let in, in this protocol.
+    /// Like `try_connect`, but waits out a start or an election.
     fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
+        let until = Instant::now() + START;
+        loop {
+            match self.try_connect(resp) {
+                Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(100)),
+                connected => return connected,
+            }
+        }
+    }
+
+    /// A connection to each, let in, in this protocol.
+    fn try_connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
         let tcp = |port| -> anyhow::Result<TcpStream> {
             let tcp = TcpStream::connect(("127.0.0.1", port))?;
             tcp.set_nodelay(true)?;
@@ -169,13 +194,23 @@ impl Servers {
         let password = service["password"].as_str().context("no password")?;
         let config = tls::trusting(tls::files::roots(&home.join("ca.pem"))?)?;
         let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
-        let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(self.port)?)));
+        let port = match self.forwarded {
+            true => standby_port(&service).context("no standby")?,
+            false => self.port,
+        };
+        let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(port)?)));
         let reply = pontoon.words(&["AUTH", password])?;
         ensure!(reply.kind == b'+', "not let in: {reply:?}");
         let mut redis = Conn::new("redis", Box::new(tcp(self.redis_port)?));
         for conn in [&mut pontoon, &mut redis] {
             let reply = conn.words(&["HELLO", &resp.to_string()])?;
             ensure!(reply.kind != b'-', "HELLO: {reply:?}");
+        }
+        if self.forwarded {
+            // The primary has no socket of a client that is forwarded to it.
+            let info = pontoon.words(&["CLIENT", "INFO"])?;
+            let is_forwarded = String::from_utf8_lossy(&info.text).contains(" fd=-1 ");
+            ensure!(is_forwarded, "the session is not forwarded: {info:?}");
         }
         let info = redis.words(&["INFO", "server"])?.text;
         let old = String::from_utf8_lossy(&info).contains("redis_version:7.0.");
@@ -344,7 +379,7 @@ impl Pair<'_> {
         plant: Option<&Plant>,
         tally: &mut Tally,
     ) -> anyhow::Result<Option<Difference>> {
-        let mut other = self.servers.connect(self.resp)?;
+        let mut other = self.servers.try_connect(self.resp)?;
         let mut waits: Option<Vec<Vec<u8>>> = None;
         let pieces: Vec<&[Vec<u8>]> = request[1..].split(|w| w == b";").collect();
         for (i, piece) in pieces.iter().copied().enumerate() {
@@ -573,7 +608,11 @@ fn main() -> anyhow::Result<ExitCode> {
         forgotten.is_empty(),
         "commands of the table that have no shape: {forgotten:?}"
     );
-    let servers = Servers::start(&args.redis_server, args.nodes)?;
+    ensure!(
+        !args.forwarded || args.nodes > 1,
+        "--forwarded needs a standby: add --nodes 3"
+    );
+    let servers = Servers::start(&args.redis_server, args.nodes, args.forwarded)?;
     if args.planted {
         return find_planted(&servers, seed);
     }
@@ -581,7 +620,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let (mut tally, mut differences) = (Tally::default(), 0);
     if args.nodes == 1 {
         for sequence in fixed::all() {
-            let mut pair = servers.connect(args.resp.unwrap_or(3))?;
+            let mut pair = servers.try_connect(args.resp.unwrap_or(3))?;
             // Not counted: they are no part of what a seed draws.
             if let Some(found) = pair.run(&sequence, None, &mut Tally::default())? {
                 show(&mut pair, &sequence, found)?;
@@ -595,7 +634,10 @@ fn main() -> anyhow::Result<ExitCode> {
         && args.commands.is_none_or(|n| tally.commands < n)
     {
         let both = rng.random_range(2..=3);
-        let mut pair = servers.connect(args.resp.unwrap_or(both))?;
+        let mut pair = match args.forwarded {
+            true => servers.connect(args.resp.unwrap_or(both))?,
+            false => servers.try_connect(args.resp.unwrap_or(both))?,
+        };
         let sequence = draw(&mut rng);
         let found = match pair.run(&sequence, None, &mut tally) {
             // A busy machine may elect another primary at any time, and connections end: what ends them itself does so again.
@@ -669,7 +711,7 @@ fn find_planted(servers: &Servers, seed: u64) -> anyhow::Result<ExitCode> {
     let mut missed = 0;
     for plant in planted::PLANTS {
         let mut rng = StdRng::seed_from_u64(seed);
-        let mut pair = servers.connect(2)?;
+        let mut pair = servers.try_connect(2)?;
         let mut found = None;
         let drawn = std::iter::repeat_with(|| draw(&mut rng)).take(PLANTED_DRAWS);
         let concerned = drawn.filter(|sequence| plant.concerns(sequence));
