@@ -1,6 +1,7 @@
 //! One connection: bytes in, requests run, replies out at their commit.
 
 mod ahead;
+mod forward;
 mod meanwhile;
 mod room;
 
@@ -12,11 +13,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use crate::base::limits::{COMMANDS_PER_TURN_MAX, RELAY_TAIL_MAX, REPLY_BACKLOG_MAX, TURN_LEN_MAX};
-use crate::command::Fail;
+use crate::base::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX, TURN_LEN_MAX};
 use crate::command::blocking::{self, Delivery, Parcel, Unserved};
 use crate::command::table::CommandId;
 use crate::raft::link::Stream;
@@ -26,7 +26,7 @@ use super::dispatch::{self, Blocked, Step};
 use super::held::Held;
 use super::scripts::long;
 use super::session::{Multi, ReplyMode};
-use super::{Server, Session, caches, freshness, relay};
+use super::{Server, Session, freshness, relay};
 use ahead::Ahead;
 
 /// Rounds of reading and running before other connections of the thread get their turn.
@@ -52,6 +52,8 @@ enum Need {
     Primary,
     /// The primary, or this node where that is not there.
     PrimaryOrHere,
+    /// The primary, if it is reachable, for an idle session that had one before.
+    Rejoin,
     /// The node that relays the session here: it can serve what follows.
     Relay,
     /// The primary's word on how far this standby must be.
@@ -101,6 +103,7 @@ pub struct Conn<S> {
     teller: Option<relay::Teller>,
     /// Bytes were sent since it was told last.
     unnoted: bool,
+    forwarding: forward::State,
 }
 
 /// A request that waits, and until when.
@@ -166,57 +169,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             taken: 0,
             teller: None,
             unnoted: false,
+            forwarding: forward::State::default(),
         }
     }
 
     /// Serves the client until it leaves.
     pub async fn run(mut self) {
         loop {
-            match poll_fn(|cx| self.drive(cx)).await {
+            match poll_fn(|cx| self.next_event(cx)).await {
                 Event::Closed => break,
-                Event::Needs(Need::Primary) => match self.primary().await {
-                    relay::Primary::Here => {
-                        self.session.leave_unless_welcome(&self.server);
-                        self.stuck = None;
-                    }
-                    // What was published meanwhile is lost to it: a driver that has to connect anew knows that.
-                    relay::Primary::At(..) | relay::Primary::None if self.is_cut_off() => break,
-                    relay::Primary::At(..) if self.hands_back() => {
-                        self.hand_back();
-                        break;
-                    }
-                    relay::Primary::At(node, stream) => {
-                        if !self.relay(node, stream).await {
-                            break;
-                        }
-                    }
-                    relay::Primary::None => {
-                        self.stuck = None;
-                        self.refuse_next(
-                            "CLUSTERDOWN no primary is known at this moment: try again",
-                        );
-                    }
-                },
-                Event::Needs(Need::PrimaryOrHere) => match relay::primary_now(&self.server).await {
-                    relay::Primary::At(..) if self.hands_back() => {
-                        self.hand_back();
-                        break;
-                    }
-                    relay::Primary::At(node, stream) => {
-                        if !self.relay(node, stream).await {
-                            break;
-                        }
-                    }
-                    relay::Primary::Here => self.stuck = None,
-                    relay::Primary::None => {
-                        self.stuck = None;
-                        self.session.alone = true;
-                    }
-                },
-                Event::Needs(Need::Relay) => {
-                    self.hand_back();
-                    break;
-                }
                 Event::Needs(Need::ReadIndex) => {
                     self.stuck = None;
                     // A request that arrives from here on may follow a write that the answer does not cover.
@@ -226,6 +187,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                         Err(why) => self.refuse_next(&format!(
                             "STALE the primary was not heard for too long, and a read here needs its word: {why}"
                         )),
+                    }
+                }
+                Event::Needs(need) => {
+                    if !self.reach_primary(need).await {
+                        break;
                     }
                 }
             }
@@ -253,61 +219,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         self.count_blocked(false);
         self.server.clients.remove(self.session.client.id);
-        if let Some(teller) = &self.teller {
-            teller.bye();
-        }
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.stream.shutdown()).await;
-    }
-
-    /// Whether it is to be closed, since the primary is none any more: a subscriber, or who left while its request waited.
-    fn is_cut_off(&self) -> bool {
-        let is_deaf = self.session.subscriptions() > 0 && self.server.live.closes_subscribers();
-        is_deaf || self.eof && self.again.is_some()
-    }
-
-    /// Whether the node that relays the session here can go on with it itself.
-    fn hands_back(&self) -> bool {
-        self.teller.is_some() && self.input.len() <= RELAY_TAIL_MAX && !self.session.stays()
-    }
-
-    /// Whether a request that was not served can go on waiting at another primary.
-    fn may_wait_on(&self) -> bool {
-        let returns = |teller: &relay::Teller| teller.takes_back && !self.session.stays();
-        self.teller.as_ref().is_none_or(returns)
-    }
-
-    fn hand_back(&self) {
-        if let Some(teller) = &self.teller {
-            let len = self.again.as_ref().map_or(0, |again| again.len);
-            teller.back(&self.input[..len]);
-        }
-    }
-
-    /// Finds the primary. A request that waits on waits there for what is left of its time then.
-    async fn primary(&mut self) -> relay::Primary {
-        let primary = relay::primary(&self.server).await;
-        if let Some(again) = self.again.take() {
-            self.wait_on(again);
-            // Who has left meanwhile must not be served: what it would get is lost.
-            while !self.eof && self.input.len() < REPLY_BACKLOG_MAX {
-                match poll_fn(|cx| Poll::Ready(self.read(cx))).await {
-                    Poll::Ready(read) => self.eof = !matches!(read, Ok(1..)),
-                    Poll::Pending => break,
-                }
-            }
-        }
-        primary
-    }
-
-    /// Puts a request that waits on in front of what the client sent behind it.
-    fn wait_on(&mut self, mut again: Again) {
-        let left = |until: tokio::time::Instant| until.duration_since(tokio::time::Instant::now());
-        let request = again.request.request(again.until.map(left));
-        let behind = std::mem::replace(&mut self.input, BytesMut::from(&request[..]));
-        self.input.extend_from_slice(&behind[again.len..]);
-        (self.parser, self.asked) = (Parser::new(), (0, 0));
-        again.len = request.len();
-        self.again = Some(again);
+        self.close().await;
     }
 
     /// So much of the buffer is answered, or waits.
@@ -317,97 +229,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         if len > 0 {
             self.again = None;
         }
-    }
-
-    /// Whether the client has said that a standby may answer it, and the one that relays it here can go on with it so.
-    fn reads_there(&self) -> bool {
-        let session = &self.session;
-        let is_free =
-            || session.multi.is_none() && session.watch.keys.is_empty() && !session.tied();
-        self.hands_back() && session.last_command == "readonly" && is_free()
-    }
-
-    /// The node that relays this session is told how far it is, where all that was asked is answered. What it says leaves
-    /// with the next flush.
-    fn note(&mut self) {
-        let proto = self.held.out.proto();
-        if let Some(teller) = &mut self.teller
-            && self.held.is_empty()
-            && !self.held.is_cut()
-            && self.long.is_none()
-        {
-            let again = self.again.as_ref().map_or(0, |again| again.len);
-            let done = self.taken - (self.input.len() - again) as u64;
-            let far = (done, self.blocked.is_some() || again > 0);
-            self.flushing |= teller.tell(far, &self.session, proto, self.unnoted);
-            self.unnoted = false;
-        }
-    }
-
-    /// From here on the primary's connection speaks: bytes pass both ways. Says whether the session came back.
-    async fn relay(&mut self, node: u64, stream: Stream) -> bool {
-        let preamble = relay::Preamble::of(&self.session, self.held.out.proto());
-        if self.session.tracking.on {
-            self.session
-                .track(&mut *self.server.engine.locked().await, None);
-        }
-        self.session.unsubscribe_all(&self.server.hub);
-        // What it was served here is not watched over at the primary.
-        if preamble.tracking.is_some() && self.tell_to_forget(&preamble).await.is_err() {
-            return false;
-        }
-        self.server.counters.relayed.fetch_add(1, Relaxed);
-        let client = self.session.client.clone();
-        client.about.lock().relayed = true;
-        let input = std::mem::take(&mut self.input);
-        self.again = None;
-        let socket = (&mut self.stream, &client);
-        let carried = relay::carry(&self.server, socket, node, stream, (preamble, input)).await;
-        client.about.lock().relayed = false;
-        let relay::After::Back(returned) = carried else {
-            return false;
-        };
-        // A node that relays the session here was not told what was answered meanwhile, and would send all of it again.
-        if self.teller.is_some() {
-            return false;
-        }
-        self.server.counters.returned.fetch_add(1, Relaxed);
-        let relay::Returned {
-            session,
-            input,
-            unknown,
-        } = *returned;
-        let proto = match session.resp3 {
-            true => Proto::Resp3,
-            false => Proto::Resp2,
-        };
-        self.held.out.set_proto(proto);
-        if session.tracking.is_some() && self.tell_to_forget(&session).await.is_err() {
-            return false;
-        }
-        self.session.become_that_of(&self.server, session).await;
-        if self.is_cut_off() {
-            return false;
-        }
-        if unknown && self.session.reply == ReplyMode::On {
-            self.held.out.error(Fail::UNKNOWN_OUTCOME.as_str());
-            self.held.mark(0, 0);
-        }
-        self.taken += input.len() as u64;
-        (self.input, self.parser) = (input, Parser::new());
-        (self.asked, self.stuck) = ((0, 0), None);
-        self.active = true;
-        true
-    }
-
-    /// Nobody watched over what a client has cached, for a moment.
-    async fn tell_to_forget(&mut self, session: &relay::Preamble) -> std::io::Result<()> {
-        if session.resp3 && session.tracking.as_ref().is_some_and(|o| o.redirect == 0) {
-            let all = caches::forget_all(Proto::Resp3);
-            self.stream.write_all(&all).await?;
-            self.stream.flush().await?;
-        }
-        Ok(())
     }
 
     /// What the next request needs was not had in time: it is refused, so that the client learns of it. MULTI never is, as in
@@ -671,6 +492,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.taken += filled.len() as u64;
                     self.input.extend_from_slice(filled);
                     Poll::Ready(Ok(filled.len()))
+                }
+                // A half-close without TLS's close_notify: pending replies are still delivered.
+                Poll::Ready(Err(e)) if e.kind() == std::io::ErrorKind::UnexpectedEof => {
+                    Poll::Ready(Ok(0))
                 }
                 Poll::Ready(Err(e)) => Poll::Ready(Err(e)),
                 Poll::Pending => Poll::Pending,

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -414,5 +415,105 @@ fn a_request_is_not_stuck_on_its_way_to_a_primary_that_is_none_any_more() {
         }
         worlds[2].hears_of(2);
         assert_eq!(line(&mut client).await, "", "its outcome is not known");
+    });
+}
+
+#[test]
+fn a_read_that_a_deposed_primary_cannot_confirm_is_run_again() {
+    run(async {
+        let ways = Arc::new(Ways::default());
+        let worlds = [1, 2, 3].map(|id| World::one_of(id, ways.clone()));
+        for (id, world) in (1..).zip(&worlds) {
+            ways.nodes.lock().insert(id, world.server.clone());
+        }
+        // Nothing commits here, so the read waits for the write.
+        worlds[0].lead(1, 1);
+        let (mut writer, mut reader) = (worlds[2].client(), worlds[2].client());
+        send(&mut writer, "INCR k\r\n").await;
+        worlds[0].ran(1).await;
+        send(&mut reader, "EXISTS k\r\n").await;
+        worlds[0].ran(2).await;
+        hand_over(&worlds);
+        assert_eq!(line(&mut writer).await, "", "it is disconnected");
+        assert_eq!(line(&mut reader).await, ":0");
+    });
+}
+
+#[test]
+fn a_read_that_no_primary_survives_is_not_repeated_for_ever() {
+    run(async {
+        let (ways, worlds) = three();
+        ways.nodes.lock().remove(&1);
+        let mut client = worlds[2].client();
+        send(&mut client, "GET k\r\n").await;
+        let mut attempts = 0;
+        while !worlds[2].server.clients.is_empty() {
+            attempts += ways.silent.lock().drain(..).count();
+            tokio::task::yield_now().await;
+        }
+        assert_eq!((attempts, line(&mut client).await), (4, String::new()));
+    });
+}
+
+#[test]
+fn a_forwarded_client_that_leaves_between_two_primaries_pops_nothing() {
+    run(async {
+        let (_ways, worlds) = three();
+        let mut client = worlds[2].client();
+        send(&mut client, "BLPOP k 0\r\n").await;
+        waits(&worlds[0], 1).await;
+        // The standby gets the request back, but does not know the new primary yet.
+        worlds[2].view.send_modify(|view| view.leader = None);
+        worlds[0].server.engine.lock().end_epoch();
+        commits(&worlds[1], 2);
+        worlds[0].hears_of(2);
+        while worlds[2].server.counters.returned.load(Relaxed) == 0 {
+            tokio::task::yield_now().await;
+        }
+        drop(client);
+        let mut giver = worlds[1].client();
+        assert_eq!(ask(&mut giver, "RPUSH k a").await, ":1");
+        worlds[2].hears_of(2);
+        while !worlds[2].server.clients.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(ask(&mut giver, "LLEN k").await, ":1");
+    });
+}
+
+#[test]
+fn a_session_whose_user_was_deleted_on_its_way_is_closed_without_a_reply() {
+    run(async {
+        let (ways, _worlds) = three();
+        let preamble = relay::Preamble {
+            authenticated: true,
+            user: "deleted".into(),
+            ..relay::Preamble::default()
+        };
+        let mut stream = ways.dial(1).await.unwrap();
+        stream.write_all(&preamble.encode()).await.unwrap();
+        stream.write_all(b"GET k\r\n").await.unwrap();
+        let mut replies = String::new();
+        stream.read_to_string(&mut replies).await.unwrap();
+        assert_eq!(replies, "");
+    });
+}
+
+#[test]
+fn without_a_new_primary_only_a_new_session_gets_an_error() {
+    run(async {
+        let (_ways, worlds) = three();
+        let mut clients = [&worlds[0], &worlds[2]].map(World::client);
+        for client in &mut clients {
+            send(client, "BLPOP k 0\r\n").await;
+        }
+        waits(&worlds[0], 2).await;
+        worlds[0].server.engine.lock().end_epoch();
+        let mut new = worlds[0].client();
+        send(&mut new, "GET k\r\n").await;
+        assert!(line(&mut new).await.starts_with("-CLUSTERDOWN"));
+        for client in &mut clients {
+            assert_eq!(line(client).await, "", "it is disconnected");
+        }
     });
 }

@@ -196,7 +196,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
     exec.parcel = Some(parcel.clone());
     let args = blocking::own(args);
     tokio::spawn(async move {
-        let started = Instant::now();
+        let (started, era) = (Instant::now(), job.era);
         let (era, wait) = match job.run().await {
             Ok(batch) => {
                 reply.ok();
@@ -204,7 +204,12 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
             }
             Err(fail) => {
                 reply.error(fail.as_str());
-                (0, 0)
+                // After a failover the reply waits for a batch that the old era never committed,
+                // which closes the connection, as it does for any other write in flight.
+                match fail.as_str() == Fail::UNKNOWN_OUTCOME.as_str() {
+                    true => (era, u64::MAX),
+                    false => (0, 0),
+                }
             }
         };
         drop(slot);

@@ -1,10 +1,11 @@
 //! The standby's side of a relayed session: passes bytes both ways, and knows what of them is answered.
 //!
-//! Always: nothing that a primary may have looked at is sent to another, but for a request that waited and that it gives
-//! back, since it knows that it did not serve it. When the primary is lost, the session goes on only where no answer is owed,
-//! or where the one that is owed is of a request that waited: that one is told that its outcome is not known.
+//! Always: a request that a primary may have run is sent to another only if it is a read (`retry`),
+//! or if that primary hands it back unserved. Otherwise the connection closes with its primary, as
+//! a direct one does. This node never makes up a reply.
 
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -15,14 +16,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 
 use crate::base::limits::RELAY_TAIL_MAX;
 use crate::raft::link::Stream;
-use crate::resp::Parser;
 use crate::server::Server;
 use crate::server::clients::Client;
 
 use super::Preamble;
 use super::frames::{Frame, Frames, Note};
+use super::retry::{self, BlockedRead};
 
-/// How long a node that leads no more has to answer what was passed on to it.
+/// How long a former primary may be silent while it owes replies. Beyond: it counts as lost.
 const GRACE: Duration = Duration::from_millis(300);
 
 /// What has become of a relayed session.
@@ -36,9 +37,9 @@ pub enum After {
 /// A session that came back.
 pub struct Returned {
     pub session: Preamble,
-    /// Input that no primary has looked at.
+    /// Input that no primary has run, or that is safe to run again.
     pub input: BytesMut,
-    /// A request waited, and what became of it is not known.
+    /// Always false: a session with a request of unknown outcome is closed instead.
     pub unknown: bool,
 }
 
@@ -55,6 +56,10 @@ pub(super) struct Way {
     pub(super) open: bool,
     /// The client sends no more.
     ended: bool,
+    /// The request that is blocked at the primary, if it may be sent again.
+    blocked_read: Option<BlockedRead>,
+    /// When the primary's last data was passed on; `None` while the client has yet to take it.
+    heard_at: Option<Instant>,
 }
 
 impl Way {
@@ -71,6 +76,8 @@ impl Way {
             tail: Some(BytesMut::new()),
             open: false,
             ended: false,
+            blocked_read: None,
+            heard_at: Some(Instant::now()),
         }
     }
 
@@ -96,6 +103,10 @@ impl Way {
         };
         (self.note.consumed, self.note.blocked) = (consumed, blocked);
         self.open = false;
+        if more > 0 || !blocked {
+            let tail = self.tail.as_ref().filter(|_| blocked);
+            self.blocked_read = tail.and_then(|tail| BlockedRead::last_of(&tail[..more as usize]));
+        }
         match &mut self.tail {
             Some(tail) => {
                 tail.advance(more as usize);
@@ -114,39 +125,44 @@ impl Way {
         self.taken && !self.open && !self.note.blocked && self.note.consumed == self.sent
     }
 
-    /// What can be done without this primary. `disclaimed`: it said that it has not looked at what it did not count, and
-    /// gave back the request that waited, if one did.
-    pub(super) fn end(self, disclaimed: Option<Bytes>) -> After {
+    /// Whether the primary has made no progress with the session.
+    fn is_unanswered(&self) -> bool {
+        self.note.consumed == 0 && !self.settled()
+    }
+
+    /// What becomes of the session without this primary. `handed_back`: the primary confirmed that
+    /// it has not run the unanswered input, and returned the blocked request, if there was one.
+    pub(super) fn end(self, handed_back: Option<Bytes>) -> After {
         let Some(tail) = self.tail else {
             return After::Over;
         };
-        if !self.taken || self.open || self.note.stays || self.ended {
+        if self.open || self.note.stays || self.ended && self.note.blocked {
             return After::Over;
         }
-        let blocked = self.note.blocked;
-        if disclaimed.is_none() {
-            // Whole requests may have been run. A part of one was not.
-            let authenticated = self.note.session.authenticated;
-            let whole = !matches!(Parser::new().next(&tail, authenticated), Ok(None));
-            if whole || blocked && !tail.is_empty() {
-                return After::Over;
-            }
-        }
-        let unknown = blocked && disclaimed.is_none();
-        let mut input = BytesMut::from(disclaimed.unwrap_or_default());
+        let blocked = match (handed_back, self.blocked_read) {
+            (Some(request), _) => request,
+            _ if !retry::is_repeatable(&tail, self.note.session.multi) => return After::Over,
+            (None, Some(read)) => read.request(Instant::now()).into(),
+            // A blocking pop may have been served just before the primary was lost.
+            (None, None) if self.note.blocked => return After::Over,
+            (None, None) => Bytes::new(),
+        };
+        let mut input = BytesMut::from(blocked);
         input.unsplit(tail);
         After::Back(Box::new(Returned {
             session: self.note.session,
             input,
-            unknown,
+            unknown: false,
         }))
     }
 }
 
 /// Why carrying ended.
 enum Ended {
-    /// The session, by the client or the primary.
+    /// The session was closed by the primary or by this node.
     Session,
+    /// The client's connection failed.
+    Client,
     /// The primary handed it back, with a request that waits on.
     Back(Bytes),
     /// The primary was lost, or another leads and it answers no more.
@@ -159,17 +175,28 @@ pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
     client: (&mut C, &Arc<Client>),
     node: u64,
     stream: Stream,
-    (preamble, input): (Preamble, BytesMut),
+    session: (Preamble, BytesMut),
 ) -> After {
-    let (socket, client) = client;
-    let (reading, writing) = tokio::io::split(stream);
+    forward(server, client, node, stream, session).await.0
+}
+
+/// Like [`carry`], and also returns whether the primary was lost before it answered anything.
+pub(crate) async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
+    server: &Server,
+    (socket, client): (&mut C, &Arc<Client>),
+    node: u64,
+    mut stream: Stream,
+    (preamble, input): (Preamble, BytesMut),
+) -> (After, bool) {
+    let (reading, writing) = tokio::io::split(&mut stream);
     let mut first = preamble.encode();
     first.extend_from_slice(&input);
     let way = Mutex::new(Way::new(preamble));
     way.lock().send(&input);
+    drop(input);
     let (from, to) = tokio::io::split(socket);
     let ended = tokio::select! {
-        ended = up(&first, from, writing, &way) => ended,
+        ended = up(first, from, writing, &way) => ended,
         ended = down(Frames::new(reading), to, &way) => ended,
         () = poll_fn(|cx| {
             // Who finds nothing there is woken, and nobody else.
@@ -181,29 +208,41 @@ pub async fn carry<C: AsyncRead + AsyncWrite + Unpin>(
         }) => Ended::Session,
         () = overtaken(server, node, &way) => Ended::Lost,
     };
+    let way = way.into_inner();
     match ended {
-        Ended::Session => After::Over,
-        Ended::Back(waits) => way.into_inner().end(Some(waits)),
-        Ended::Lost => way.into_inner().end(None),
+        Ended::Session => (After::Over, false),
+        Ended::Client => {
+            // The primary still runs the requests that it was sent, as it does for a direct client.
+            super::close(&mut stream).await;
+            (After::Over, false)
+        }
+        Ended::Back(waits) => (way.end(Some(waits)), false),
+        Ended::Lost => {
+            let unanswered = way.is_unanswered();
+            (way.end(None), unanswered)
+        }
     }
 }
 
 /// Sends `first`, and then what comes from the client.
 async fn up<C: AsyncRead + AsyncWrite + Unpin>(
-    first: &[u8],
+    first: Vec<u8>,
     mut from: ReadHalf<&mut C>,
-    mut to: WriteHalf<Stream>,
+    mut to: WriteHalf<&mut Stream>,
     way: &Mutex<Way>,
 ) -> Ended {
-    if to.write_all(first).await.is_err() || to.flush().await.is_err() {
+    if to.write_all(&first).await.is_err() || to.flush().await.is_err() {
         return std::future::pending().await;
     }
+    drop(first);
     let mut buffer = vec![0; 8 * 1024];
     loop {
         let len = match from.read(&mut buffer).await {
             Ok(0) => break,
             Ok(len) => len,
-            Err(_) => return Ended::Session,
+            // A half-close without TLS's close_notify.
+            Err(e) if e.kind() == ErrorKind::UnexpectedEof => break,
+            Err(_) => return Ended::Client,
         };
         way.lock().send(&buffer[..len]);
         if to.write_all(&buffer[..len]).await.is_err() || to.flush().await.is_err() {
@@ -218,7 +257,7 @@ async fn up<C: AsyncRead + AsyncWrite + Unpin>(
 }
 
 async fn down<C: AsyncRead + AsyncWrite + Unpin>(
-    mut from: Frames<ReadHalf<Stream>>,
+    mut from: Frames<ReadHalf<&mut Stream>>,
     mut to: WriteHalf<&mut C>,
     way: &Mutex<Way>,
 ) -> Ended {
@@ -233,10 +272,14 @@ async fn down<C: AsyncRead + AsyncWrite + Unpin>(
         };
         let said = match frame {
             Frame::Data(bytes) => {
-                way.lock().open = true;
-                if to.write_all(&bytes).await.is_err() || to.flush().await.is_err() {
-                    return Ended::Session;
+                {
+                    let mut way = way.lock();
+                    (way.open, way.heard_at) = (true, None);
                 }
+                if to.write_all(&bytes).await.is_err() || to.flush().await.is_err() {
+                    return Ended::Client;
+                }
+                way.lock().heard_at = Some(Instant::now());
                 Ok(())
             }
             Frame::Session(note) => {
@@ -271,8 +314,10 @@ async fn overtaken(server: &Server, node: u64, way: &Mutex<Way>) {
             }
             continue;
         }
-        let since = since.get_or_insert_with(Instant::now);
-        if way.lock().settled() || since.elapsed() >= GRACE {
+        let since = *since.get_or_insert_with(Instant::now);
+        let heard_at = way.lock().heard_at;
+        let is_silent = heard_at.is_some_and(|at| at.max(since).elapsed() >= GRACE);
+        if is_silent || way.lock().settled() {
             return;
         }
         tokio::time::sleep(GRACE / 10).await;

@@ -63,7 +63,9 @@ fn push(out: &mut BytesMut, kind: u8, payload: &[u8]) {
 /// What a session that is not taken is told.
 pub fn refusal(bytes: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
-    push(&mut out, DATA, bytes);
+    if !bytes.is_empty() {
+        push(&mut out, DATA, bytes);
+    }
     push(&mut out, BYE, &[]);
     out
 }
@@ -128,6 +130,15 @@ impl Teller {
     /// The session ended.
     pub fn bye(&self) {
         push(&mut self.out.lock(), BYE, &[]);
+    }
+
+    /// This node is no longer the primary and cannot confirm the pending replies. Without a
+    /// goodbye the other node treats it as lost, and runs reads again. Only a blocked session is
+    /// closed from here, because an older node would answer it with an error.
+    pub(crate) fn abandon(&self) {
+        if self.last.as_ref().is_some_and(|note| note.blocked) {
+            self.bye();
+        }
     }
 
     /// The other node has to find the primary, also for a request that waits on.

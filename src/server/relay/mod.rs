@@ -3,10 +3,13 @@
 //! The standby authenticated the client; the connection between the nodes is mutual TLS and
 //! carries, ahead of the client's bytes, who the client is and what its session had set. The primary's
 //! replies come back with notes of what the session has become (`frames`), so that it goes on with the
-//! next primary when this one is lost (`carry`). Nothing that may have been run is ever sent a second time.
+//! next primary when this one is lost (`carry`). Reads that were in flight are run again (`retry`);
+//! a write that may have run is never sent a second time.
 
 mod carry;
+mod close;
 mod frames;
+mod retry;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +36,10 @@ use super::{Server, Session, caches};
 
 pub use carry::{After, Returned, carry};
 pub use frames::{Framed, Teller};
+
+pub(crate) use carry::forward;
+pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};
+pub(crate) use retry::starts_with_blocking;
 
 /// Reaches other nodes.
 pub trait Dial: Send + Sync {
@@ -67,7 +74,7 @@ pub async fn primary(server: &Server) -> Primary {
             // One look at a time: a second one waits behind a writer that waits for the first, for ever.
             let leader = view.borrow_and_update().leader.as_ref().map(|l| l.id);
             if let Some(id) = leader.filter(|&id| id != own)
-                && let Ok(stream) = server.relay.dial(id).await
+                && let Some(stream) = dial_primary(server, id).await
             {
                 return Primary::At(id, stream);
             }
@@ -78,6 +85,20 @@ pub async fn primary(server: &Server) -> Primary {
     tokio::time::timeout(Duration::from_secs(RELAY_WAIT_SECONDS_MAX), search)
         .await
         .unwrap_or(Primary::None)
+}
+
+/// Connects to the primary. Gives up when it is replaced: a hung node never finishes a handshake.
+async fn dial_primary(server: &Server, id: u64) -> Option<Stream> {
+    let mut view = server.view.clone();
+    let replaced = async {
+        let changed = view.wait_for(|view| view.leader.as_ref().is_none_or(|l| l.id != id));
+        changed.await.is_ok()
+    };
+    tokio::select! {
+        biased;
+        dialed = server.relay.dial(id) => dialed.ok(),
+        true = replaced => None,
+    }
 }
 
 /// The primary, if it is known and answers at once.
@@ -212,23 +233,43 @@ impl Preamble {
 
     /// Length and JSON.
     pub fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_vec(self).unwrap_or_default();
-        let mut bytes = (json.len() as u32).to_be_bytes().to_vec();
-        bytes.extend_from_slice(&json);
-        bytes
+        length_prefixed(self)
     }
+}
 
-    async fn read(stream: &mut Stream) -> std::io::Result<Preamble> {
-        let len = stream.read_u32().await?;
-        if len > PREAMBLE_MAX {
-            return Err(std::io::Error::other(format!(
-                "a relay preamble of {len} bytes: at most {PREAMBLE_MAX}"
-            )));
-        }
-        let mut json = vec![0; len as usize];
-        stream.read_exact(&mut json).await?;
-        serde_json::from_slice(&json).map_err(std::io::Error::other)
+/// The first message on a connection between two nodes: its length, then JSON.
+fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
+    let json = serde_json::to_vec(message).unwrap_or_default();
+    let mut bytes = (json.len() as u32).to_be_bytes().to_vec();
+    bytes.extend_from_slice(&json);
+    bytes
+}
+
+/// Reads the first message. Returns `None` if it opens no session and has been carried out.
+async fn read_preamble(server: &Server, stream: &mut Stream) -> std::io::Result<Option<Preamble>> {
+    let len = stream.read_u32().await?;
+    if len > PREAMBLE_MAX {
+        return Err(std::io::Error::other(format!(
+            "a relay preamble of {len} bytes: at most {PREAMBLE_MAX}"
+        )));
     }
+    let mut json = vec![0; len as usize];
+    stream.read_exact(&mut json).await?;
+    if let Ok(message) = serde_json::from_slice::<close::Disconnect>(&json) {
+        message.apply(server);
+        return Ok(None);
+    }
+    let preamble = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
+    Ok(Some(preamble))
+}
+
+/// Turns a forwarded session away with `reply`, which may be empty.
+async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
+    let _ = match framed {
+        true => stream.write_all(&frames::refusal(reply)).await,
+        false => stream.write_all(reply).await,
+    };
+    close(&mut stream).await;
 }
 
 /// Serves an operator, known by certificate: as the user `default`, and policy refuses it nothing.
@@ -246,11 +287,12 @@ pub async fn operate(server: Arc<Server>, stream: Stream, addr: std::net::Socket
 pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let read = tokio::time::timeout(
         Duration::from_secs(RELAY_WAIT_SECONDS_MAX),
-        Preamble::read(&mut stream),
+        read_preamble(&server, &mut stream),
     )
     .await;
     let preamble = match read {
-        Ok(Ok(preamble)) => preamble,
+        Ok(Ok(Some(preamble))) => preamble,
+        Ok(Ok(None)) => return,
         Ok(Err(e)) => return tracing::warn!("a relayed connection was refused: {e}"),
         Err(_) => return tracing::warn!("a relayed connection sent no preamble in time"),
     };
@@ -262,23 +304,16 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let known = clients.add_as(preamble.id, addr.clone(), laddr.clone(), -1, max);
     let Some(client) = known.or_else(|| clients.add(addr, laddr, -1, max)) else {
         server.counters.rejected.fetch_add(1, Relaxed);
-        let _ = match preamble.framed {
-            true => {
-                stream
-                    .write_all(&frames::refusal(super::listener::TOO_MANY))
-                    .await
-            }
-            false => stream.write_all(super::listener::TOO_MANY).await,
-        };
-        return;
+        return refuse(stream, preamble.framed, super::listener::TOO_MANY).await;
     };
     // The other node may not have heard of the newest list yet. From here on a new one finds the client.
     if !server.live.allow.load().holds_client(&client.addr) {
         clients.remove(client.id);
-        return tracing::debug!(
+        tracing::debug!(
             "{}, which is relayed, is not on the allow-list",
             client.addr
         );
+        return refuse(stream, preamble.framed, b"").await;
     }
     let mut session = Session::new(client);
     let (framed, takes_back) = (preamble.framed, preamble.takes_back);
@@ -345,8 +380,8 @@ impl Session {
         self.leave_unless_welcome(server);
     }
 
-    /// Disconnects the client where it would hear what its user, who may be gone, must not hear any more: nobody looked at that
-    /// while the session had no primary. What a standby knows of users may be old.
+    /// Disconnects the client if its user was deleted, or lost one of its channels, while the
+    /// session had no primary. Only the primary checks: a standby's users may be out of date.
     pub fn leave_unless_welcome(&self, server: &Server) {
         if self.operator || !server.engine.leading() {
             return;
@@ -357,8 +392,7 @@ impl Session {
             let mut names = names.iter();
             names.all(|name| user.is_some_and(|u| u.allows_channel(name, is_pattern)))
         };
-        let tracks = self.tracking.on && user.is_none();
-        if tracks
+        if user.is_none()
             || !may(&self.channels, false)
             || !may(&self.shards, false)
             || !may(&self.patterns, true)

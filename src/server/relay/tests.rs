@@ -1,13 +1,16 @@
 //! What of a relayed session survives its primary, and what never does.
 
+use std::time::{Duration, Instant};
+
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use super::carry::Way;
 use super::frames::{Frame, Frames};
+use super::retry::BlockedRead;
 use super::{After, Framed, Preamble};
 use crate::raft::link::Bytes as Link;
-use crate::resp::Proto;
+use crate::resp::{Proto, put_request};
 use crate::server::Session;
 use crate::server::clients::Clients;
 
@@ -30,65 +33,136 @@ fn way(sent: &[u8]) -> Way {
     way
 }
 
-/// The input that comes back; `None`: the connection ends.
-fn back(way: Way, disclaimed: bool) -> Option<(BytesMut, bool)> {
-    match way.end(disclaimed.then(Bytes::new)) {
+/// The input that comes back; `None`: the connection is closed.
+fn back(way: Way, handed_back: bool) -> Option<BytesMut> {
+    match way.end(handed_back.then(Bytes::new)) {
         After::Over => None,
-        After::Back(returned) => Some((returned.input, returned.unknown)),
+        After::Back(returned) => Some(returned.input),
     }
 }
 
+/// A session whose last request is blocked at the primary.
+fn blocked(requests: &str) -> Way {
+    let mut way = way(requests.as_bytes());
+    way.answered(requests.len() as u64, true).unwrap();
+    assert!(!way.settled());
+    way
+}
+
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+const INCR: &[u8] = b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n";
 
 #[test]
-fn a_request_that_may_have_run_is_not_sent_again() {
-    let mut answered = way(PING);
-    answered.answered(PING.len() as u64, false).unwrap();
+fn a_write_that_may_have_run_is_not_sent_again() {
+    let mut answered = way(INCR);
+    answered.answered(INCR.len() as u64, false).unwrap();
     assert!(answered.settled());
-    assert_eq!(
-        back(answered, false),
-        Some((BytesMut::new(), false)),
-        "nothing is owed"
-    );
+    assert_eq!(back(answered, false).expect("nothing is owed"), "");
 
-    assert_eq!(back(way(PING), false), None, "it may have run");
-    let handed_back = back(way(PING), true).expect("the primary has not looked at it");
-    assert_eq!(handed_back.0, PING);
+    assert_eq!(back(way(INCR), false), None, "it may have run");
+    assert_eq!(back(way(INCR), true).expect("it has not run"), INCR);
 
-    let mut half = way(PING);
-    half.answered(PING.len() as u64, false).unwrap();
-    half.send(&PING[..9]);
+    let mut half = way(INCR);
+    half.answered(INCR.len() as u64, false).unwrap();
+    half.send(&INCR[..9]);
     assert!(!half.settled());
-    let (input, unknown) = back(half, false).expect("half a request was not run");
-    assert_eq!((&input[..], unknown), (&PING[..9], false));
+    assert_eq!(back(half, false).expect("half a request"), &INCR[..9]);
 
-    let mut half_sent = way(PING);
-    half_sent.answered(PING.len() as u64, false).unwrap();
+    let mut half_sent = way(INCR);
+    half_sent.answered(INCR.len() as u64, false).unwrap();
     half_sent.open = true;
     assert_eq!(back(half_sent, true), None, "a reply may be half sent");
 }
 
 #[test]
-fn a_request_that_waited_is_told_that_its_outcome_is_not_known() {
-    let mut waits = way(PING);
-    waits.answered(PING.len() as u64, true).unwrap();
-    assert!(!waits.settled());
-    assert_eq!(back(waits, false), Some((BytesMut::new(), true)));
+fn only_reads_are_run_again() {
+    for reads in [
+        "GET k\r\n",
+        "\r\nSELECT 1\r\nping\r\nHGETALL h\r\nINCR k",
+        "WATCH k\r\nMULTI\r\nGET k\r\nEXEC\r\n",
+        "EVALSHA_RO abc 0\r\nCONFIG GET timeout\r\nPUBSUB NUMPAT\r\n",
+        "XREAD BLOCK 0 STREAMS s 1-1\r\n",
+    ] {
+        assert_eq!(back(way(reads.as_bytes()), false).expect(reads), reads);
+    }
+    for others in [
+        "GET k\r\nINCR k\r\nGET k\r\n",
+        "MULTI\r\nINCR k\r\nEXEC\r\n",
+        "GETDEL k\r\n",
+        "EVAL script 0\r\n",
+        "PUBLISH c m\r\n",
+        "CONFIG SET timeout 1\r\n",
+        "CLIENT KILL ID 1\r\n",
+        "XREAD BLOCK 0 STREAMS s $\r\n",
+        "NEWCOMMAND k\r\n",
+        "QUIT\r\n",
+        "*1\r\n+PING\r\n",
+    ] {
+        assert_eq!(back(way(others.as_bytes()), false), None, "{others}");
+    }
 
-    // One that its primary gives back waits on, ahead of what was sent behind it.
-    let mut waits_on = way(PING);
-    waits_on.answered(PING.len() as u64, true).unwrap();
+    let mut half_answered = way(PING);
+    half_answered.open = true;
+    assert_eq!(back(half_answered, false), None);
+
+    let mut in_multi = Way::new(Preamble {
+        multi: true,
+        ..Preamble::default()
+    });
+    in_multi.send(b"EXEC\r\n");
+    assert_eq!(back(in_multi, false), None, "its queue may hold writes");
+}
+
+#[test]
+fn a_blocked_pop_continues_only_if_its_primary_hands_it_back() {
+    assert_eq!(back(blocked("BLPOP k 0\r\n"), false), None);
+    let after_read = blocked("XREAD STREAMS s 0\r\nBLPOP k 0\r\n");
+    assert_eq!(back(after_read, false), None);
+
+    let mut waits_on = blocked("BLPOP k 9\r\n");
     waits_on.send(&PING[..3]);
-    let After::Back(returned) = waits_on.end(Some(Bytes::from_static(b"BLPOP k 0\r\n"))) else {
-        panic!("the connection ends");
+    let After::Back(returned) = waits_on.end(Some(Bytes::from_static(b"BLPOP k 8\r\n"))) else {
+        panic!("the connection is closed");
     };
-    assert_eq!(&returned.input[..], b"BLPOP k 0\r\n*1\r");
-    assert!(!returned.unknown);
+    assert_eq!(&returned.input[..], b"BLPOP k 8\r\n*1\r");
+}
 
-    let mut pipelined = way(PING);
-    pipelined.answered(PING.len() as u64, true).unwrap();
-    pipelined.send(&PING[..3]);
-    assert_eq!(back(pipelined, false), None);
+#[test]
+fn a_blocked_xread_is_run_again_for_the_rest_of_its_timeout() {
+    let left = |timeout: u64| {
+        let request = format!("INCR k\r\nXREAD COUNT 9 block {timeout} STREAMS block 7\r\n");
+        let read = BlockedRead::last_of(request.as_bytes()).expect("a read");
+        let again = read.request(Instant::now() + Duration::from_secs(100));
+        let text = String::from_utf8(again).unwrap();
+        let words: Vec<&str> = text.lines().skip(2).step_by(2).collect();
+        let [
+            "XREAD",
+            "COUNT",
+            "9",
+            "block",
+            left,
+            "STREAMS",
+            "block",
+            "7",
+        ] = words[..]
+        else {
+            panic!("{words:?}");
+        };
+        left.parse::<u64>().unwrap()
+    };
+    assert!((350_000..=400_000).contains(&left(500_000)));
+    assert_eq!((left(1_500), left(0)), (1, 0));
+
+    let mut way = blocked("XREAD BLOCK 0 STREAMS s 7\r\n");
+    way.send(PING);
+    let mut expected = Vec::new();
+    put_request(&mut expected, &["XREAD", "BLOCK", "0", "STREAMS", "s", "7"]);
+    expected.extend_from_slice(PING);
+    assert_eq!(back(way, false).expect("reads"), expected);
+    assert_eq!(back(blocked("XREAD BLOCK 0 STREAMS s $\r\n"), false), None);
+    let mut before_write = blocked("XREAD BLOCK 0 STREAMS s 7\r\n");
+    before_write.send(INCR);
+    assert_eq!(back(before_write, false), None);
 }
 
 #[test]
@@ -97,7 +171,7 @@ fn what_is_too_long_to_keep_ends_with_the_primary_and_not_later() {
     assert_eq!(back(way(&long), true), None);
     let mut later = way(&long);
     later.answered(long.len() as u64, false).unwrap();
-    assert_eq!(back(later, false), Some((BytesMut::new(), false)));
+    assert_eq!(back(later, false), Some(BytesMut::new()));
     assert!(way(PING).answered(PING.len() as u64 + 1, false).is_err());
 }
 
