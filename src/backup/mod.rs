@@ -15,7 +15,9 @@ mod plain;
 mod prove;
 mod restore;
 pub mod scratch;
+mod stores;
 mod take;
+mod upload;
 mod vault;
 
 pub use error::Error;

@@ -86,6 +86,7 @@ pub fn unpack(from: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
         let mut len = [0; 8];
         from.read_exact(&mut len)?;
         let len = u64::from_be_bytes(len);
+        super::scratch::check_room(dir, len)?;
         let mut file = File::create_new(dir.join(name))?;
         if io::copy(&mut from.take(len), &mut file)? != len {
             return Err(io::ErrorKind::UnexpectedEof.into());

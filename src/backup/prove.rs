@@ -18,7 +18,22 @@ pub async fn prove(
     number: Option<u64>,
     place: &Path,
 ) -> Result<(Manifest, u64), Error> {
-    let chain = vault.chain(seen).await?;
+    let mut chain = vault.chain(seen).await?;
+    let mut attempts = 1;
+    loop {
+        match attempt(vault, &chain, number, place).await {
+            Err(error) => chain = vault.after_pruning(error, seen, &mut attempts).await?,
+            done => return done,
+        }
+    }
+}
+
+async fn attempt(
+    vault: &Vault,
+    chain: &[Manifest],
+    number: Option<u64>,
+    place: &Path,
+) -> Result<(Manifest, u64), Error> {
     let mut bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
     let base = match number {
         Some(number) => bases.find(|m| m.number == number),
@@ -27,7 +42,7 @@ pub async fn prove(
     let base = base.ok_or_else(|| Error::Reach("the archive has no such base".into()))?;
     let dir = scratch::below(place, base.part.len)?;
     let (sealed, unpacked) = (dir.path().join("sealed"), dir.path().join("base"));
-    restore::unpack(vault, base, &chain, &sealed, &unpacked).await?;
+    restore::unpack(vault, base, chain, &sealed, &unpacked).await?;
     let inside = dir.path().to_path_buf();
     let loaded = tokio::task::spawn_blocking(move || state_machine::prove(&inside, &unpacked));
     let loaded = loaded.await.map_err(|e| Error::Content(e.to_string()))?;

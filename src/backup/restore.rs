@@ -5,7 +5,6 @@
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::key::DataKey;
@@ -78,7 +77,7 @@ pub async fn restore(
     let base = newest_base(&chain, target)?;
     let logs = logs_after(&chain, base.part.last.index).filter(|m| target.has_all_of(m));
     let needed = base.part.len + logs.map(|m| m.part.len).sum::<u64>();
-    vault.needed.store(needed, Relaxed);
+    vault.expect(needed);
     std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
     let scratch =
         tempfile::tempdir_in(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;

@@ -60,6 +60,24 @@ pub fn below(dir: &Path, len: u64) -> Result<TempDir, Error> {
     tempfile::tempdir_in(dir).map_err(io)
 }
 
+/// Checks that a file of `len` bytes fits into `dir`, before it fills a disk that nodes may share.
+pub(super) fn check_room(dir: &Path, len: u64) -> io::Result<()> {
+    let of = rustix::fs::statvfs(dir)?;
+    let free = of.f_bavail.saturating_mul(of.f_frsize);
+    // Some file systems, such as ramfs, report no size at all.
+    if len <= free || of.f_blocks == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "not enough space in {}: {} MiB needed, {} MiB free; free some space or use another \
+         directory",
+        dir.display(),
+        len.div_ceil(1 << 20),
+        free >> 20
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
 fn is_memory(kind: i64) -> bool {
     matches!(kind, TMPFS | RAMFS)
 }
@@ -67,6 +85,17 @@ fn is_memory(kind: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_does_not_fit_is_refused_before_it_is_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut backup = Vec::new();
+        crate::backup::plain::file_head("000001.sst", 1 << 60, &mut backup).unwrap();
+        let to = dir.path().join("base");
+        let error = crate::backup::plain::unpack(&mut &backup[..], &to).unwrap_err();
+        assert!(error.to_string().contains("not enough space in"), "{error}");
+        assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
+    }
 
     #[test]
     fn it_is_in_memory_for_this_user_alone_and_gone_afterwards() {

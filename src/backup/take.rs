@@ -1,24 +1,24 @@
 //! Fills an archive from a node: a base, or the log since what the archive has.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::oneshot;
+use tonic::Streaming;
 use tonic::transport::Channel;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::manifest::{Hasher, Kind, LogPlace, Manifest, Part};
 use super::vault::Draft;
 use super::{Error, Vault, part, plain};
-use crate::base::gently::Gently;
 use crate::base::work;
 use crate::log::{Entry, Id};
 use crate::proto::admin_client::AdminClient;
 use crate::proto::snapshot_chunk::Part as Chunk;
-use crate::proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest};
+use crate::proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk};
 use crate::raft::recovery::time_of;
 
 /// The client of a node's Admin service.
@@ -28,8 +28,6 @@ pub type Client = AdminClient<Channel>;
 const QUEUE: usize = 8;
 /// How much lower than others' the thread ranks that compresses and encrypts.
 const NICENESS: i32 = 19;
-/// So many bytes of what is sealed are synced at once.
-const SYNC_LEN: u64 = 512 * 1024;
 /// How often a standby is asked whether it has all that was committed, and the pause in between.
 const LOOKS: u32 = 20;
 const PAUSE: Duration = Duration::from_millis(50);
@@ -61,7 +59,7 @@ impl Read for Pipe {
     }
 }
 
-/// Seals what is sent into a file.
+/// Compresses and encrypts what is sent, into a draft.
 struct Sealing {
     out: SyncSender<Vec<u8>>,
     done: oneshot::Receiver<io::Result<(u64, String)>>,
@@ -95,13 +93,13 @@ impl Sealing {
     fn begin(vault: &Vault, index: u64, kind: &str) -> Result<Sealing, Error> {
         let name = vault.part_name(index, kind);
         let failed = |e| Error::Io(name.clone(), e);
-        let draft = vault.draft().map_err(failed)?;
-        let to = draft.file.try_clone().map_err(failed)?;
+        let draft = vault.draft(&name).map_err(failed)?;
+        let to = draft.writer().map_err(failed)?;
         let (out, pieces) = sync_channel(QUEUE);
         let (key, sealed_as) = (vault.key.clone(), name.clone());
         let sealing = move || {
             let mut counted = Counted {
-                out: BufWriter::new(Gently::new(to, SYNC_LEN)),
+                out: to,
                 len: 0,
                 hash: Hasher::new(),
             };
@@ -154,10 +152,22 @@ impl Sealing {
     ) -> Result<Manifest, Error> {
         drop(self.out);
         let done = self.done.await.map_err(io::Error::other);
-        let (len, hash) = done
-            .and_then(|d| d)
-            .map_err(|e| Error::Io(self.name.clone(), e))?;
-        vault.add(self.draft, of(self.name, len, hash)).await
+        match done.and_then(|d| d) {
+            Ok((len, hash)) => vault.add(self.draft, of(self.name, len, hash)).await,
+            Err(error) => {
+                self.draft.discard().await;
+                Err(Error::Io(self.name, error))
+            }
+        }
+    }
+
+    /// Discards the draft now. Dropping does so too, but a process may exit before that is done.
+    async fn discard(mut self) {
+        drop(self.out);
+        if !self.done.is_terminated() {
+            let _ = (&mut self.done).await;
+        }
+        self.draft.discard().await;
     }
 }
 
@@ -166,13 +176,8 @@ impl Sealing {
 /// # Errors
 /// When the node or the store fails, or the node is of another service.
 pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> {
-    let mut parts = client.base(Empty {}).await.map_err(node)?.into_inner();
-    let mut next = async || {
-        let chunk = parts.message().await.map_err(node)?;
-        Ok::<_, Error>(chunk.and_then(|c| c.part))
-    };
-    let wrong = |what: &str| Error::Content(format!("the node's checkpoint: {what}"));
-    let Some(Chunk::Header(header)) = next().await? else {
+    let mut chunks = client.base(Empty {}).await.map_err(node)?.into_inner();
+    let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
         return Err(wrong("it has no header"));
     };
     let header = BaseHeader::decode(header).map_err(|e| wrong(&e.to_string()))?;
@@ -180,10 +185,48 @@ pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> 
         return Err(wrong("it is of another service"));
     }
     let mut sealing = Sealing::begin(vault, header.index, "base")?;
+    if let Err(error) = copy_files(vault, &mut chunks, &mut sealing).await {
+        sealing.discard().await;
+        return Err(error);
+    }
+    let place = LogPlace {
+        term: header.term,
+        index: header.index,
+    };
+    let describe = |name, len, sha256| Part {
+        name,
+        kind: Kind::Base,
+        first: place,
+        last: place,
+        last_time_ms: header.time_ms,
+        digest: Some(hex::encode(&header.digest)),
+        len,
+        sha256,
+    };
+    let made = sealing.finish(vault, describe).await?;
+    tell(vault, client).await;
+    Ok(made)
+}
+
+fn wrong(what: &str) -> Error {
+    Error::Content(format!("the node's checkpoint: {what}"))
+}
+
+async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chunk>, Error> {
+    let chunk = chunks.message().await.map_err(node)?;
+    Ok(chunk.and_then(|c| c.part))
+}
+
+/// Checks the files of a checkpoint and passes them on.
+async fn copy_files(
+    vault: &Vault,
+    chunks: &mut Streaming<SnapshotChunk>,
+    sealing: &mut Sealing,
+) -> Result<(), Error> {
     let (mut left, mut hash) = (0, Xxh3Default::new());
     let (mut files, mut bytes) = (0, 0);
     loop {
-        match next().await? {
+        match next_chunk(chunks).await? {
             Some(Chunk::File(file)) if left == 0 => {
                 vault.has_room(file.length)?;
                 let mut head = Vec::new();
@@ -207,29 +250,12 @@ pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> 
                 if (end.files, end.bytes) != (files, bytes) {
                     return Err(wrong("it is not whole"));
                 }
-                break;
+                return Ok(());
             }
             Some(_) => return Err(wrong("it is out of order")),
             None => return Err(wrong("it ended early")),
         }
     }
-    let place = LogPlace {
-        term: header.term,
-        index: header.index,
-    };
-    let describe = |name, len, sha256| Part {
-        name,
-        kind: Kind::Base,
-        first: place,
-        last: place,
-        last_time_ms: header.time_ms,
-        digest: Some(hex::encode(&header.digest)),
-        len,
-        sha256,
-    };
-    let made = sealing.finish(vault, describe).await?;
-    tell(vault, client).await;
-    Ok(made)
 }
 
 /// The ends of an archive's log and of its newest part. The log goes on from where it ends, or from the oldest base, and not from a

@@ -3,7 +3,7 @@
 //! Always: a part is there whole before the manifest that names it; a manifest is never written over.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path as File, PathBuf};
 use std::sync::Arc;
@@ -12,32 +12,54 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload, WriteMultipart};
-use tempfile::{NamedTempFile, TempPath};
-use tokio::io::{AsyncReadExt, AsyncSeekExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use tempfile::NamedTempFile;
 
 use super::Error;
 use super::key::{DataKey, MasterKey};
 use super::manifest::{self, Link, Manifest, Part};
+use super::scratch::check_room;
+use super::stores::{folder_of, store_of};
+use super::upload::Upload;
 use crate::base::durable::sync_dir;
+use crate::base::gently::Gently;
 use crate::base::limits;
 
-/// How much is read from and written to the store at once, bytes.
-const PIECE: usize = 8 << 20;
-/// Into so many parts at most a file is cut: stores take 10,000.
-const PARTS_MAX: u64 = 9_000;
+/// How often a reader starts over because the archive was pruned under it. Beyond: it fails.
+const READ_ATTEMPTS_MAX: u32 = 5;
 /// How much of a part is asked for at once, bytes: a store's answer is given up after minutes, and a part may take longer.
 const FETCH_LEN: u64 = 32 << 20;
+/// A draft in a directory is synced after this many bytes.
+const SYNC_LEN: u64 = 512 * 1024;
 /// Manifests that are asked for at once.
 const MANIFESTS_AT_ONCE: usize = 32;
 /// In the names of a console's parts and drafts, before the number of its run.
 const OF_CONSOLE: &str = "-console-";
 
 /// A part that is being sealed. Dropped, it is gone.
-pub(super) struct Draft {
-    pub file: std::fs::File,
-    /// Where the archive is a folder. Otherwise the file has no name, and goes with a process that is killed.
-    path: Option<TempPath>,
+pub(super) enum Draft {
+    /// A file in an archive that is a directory.
+    Local(NamedTempFile),
+    Remote(Upload),
+}
+
+impl Draft {
+    /// Writes its content. Writing blocks.
+    pub fn writer(&self) -> io::Result<Box<dyn Write + Send>> {
+        Ok(match self {
+            Draft::Local(file) => {
+                let file = file.as_file().try_clone()?;
+                Box::new(BufWriter::new(Gently::new(file, SYNC_LEN)))
+            }
+            Draft::Remote(upload) => Box::new(upload.clone()),
+        })
+    }
+
+    pub async fn discard(self) {
+        if let Draft::Remote(upload) = self {
+            upload.abort().await;
+        }
+    }
 }
 
 /// The manifests of an archive as they were last read, by number: a chain that was checked. Those that are there as they were are not
@@ -66,7 +88,7 @@ pub struct Vault {
     mark: String,
     /// Bytes of parts that were brought here, and that a restore needs; 0 while that is not known.
     read: AtomicU64,
-    pub(super) needed: AtomicU64,
+    needed: AtomicU64,
 }
 
 impl Vault {
@@ -202,6 +224,12 @@ impl Vault {
         Ok(all)
     }
 
+    /// Starts counting the progress of a restore that reads `needed` bytes.
+    pub(super) fn expect(&self, needed: u64) {
+        self.read.store(0, Relaxed);
+        self.needed.store(needed, Relaxed);
+    }
+
     /// How far a restore from it has come, for people; empty where there is none.
     pub fn progress(&self) -> String {
         let (read, needed) = (self.read.load(Relaxed), self.needed.load(Relaxed));
@@ -234,8 +262,83 @@ impl Vault {
     async fn chain_and_hash(&self, seen: u64) -> Result<(Vec<Manifest>, String), Error> {
         // Who reads it at the same time waits, and finds what is read here.
         let mut known = self.known.0.lock().await;
-        let found = self.manifests().await?;
+        let mut found = self.manifests().await?;
+        for _ in 1..READ_ATTEMPTS_MAX {
+            let listed: BTreeSet<Path> = found.iter().map(|meta| meta.location.clone()).collect();
+            let error = match self.chain_of(found, &mut known, seen).await {
+                Err(error @ (Error::Broken { .. } | Error::RolledBack { .. })) => error,
+                done => return done,
+            };
+            // A full backup may have been added, and all before it pruned, since the listing.
+            found = self.manifests().await?;
+            if found.iter().all(|meta| listed.contains(&meta.location)) {
+                return Err(error);
+            }
+        }
         self.chain_of(found, &mut known, seen).await
+    }
+
+    /// Handles the `error` of a reader. If pruning removed a backup file that it needed, returns
+    /// the new chain to start over with. `attempts` counts from 1.
+    pub(super) async fn after_pruning(
+        &self,
+        error: Error,
+        seen: u64,
+        attempts: &mut u32,
+    ) -> Result<Vec<Manifest>, Error> {
+        let Error::Missing(name) = &error else {
+            return Err(error);
+        };
+        // Pruning removes a manifest before its file, so a file that is still listed was lost.
+        let chain = self.chain(seen).await?;
+        if chain.iter().any(|manifest| manifest.part.name == *name) {
+            return Err(error);
+        }
+        if *attempts == READ_ATTEMPTS_MAX {
+            return Err(Error::Reach(format!(
+                "the archive was pruned {attempts} times while it was being read; try again"
+            )));
+        }
+        *attempts += 1;
+        Ok(chain)
+    }
+
+    /// The object at `at`, if it exists.
+    async fn find(&self, at: &Path) -> Result<Option<ObjectMeta>, Error> {
+        match self.store.head(at).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    /// Removes an object, unless another process that prunes the archive was faster.
+    async fn delete(&self, at: &Path) -> Result<(), Error> {
+        match self.store.delete(at).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            deleted => Ok(deleted?),
+        }
+    }
+
+    /// Corrects a listing of manifests. A listing is not a snapshot: it can skip a manifest that
+    /// was added or pruned meanwhile, and still show its neighbours. A real gap stays.
+    async fn close_gaps(&self, listed: &mut BTreeMap<u64, ObjectMeta>) -> Result<(), Error> {
+        let mut above = listed.keys().next_back().copied().unwrap_or(0);
+        while let Some(below) = listed.range(..above).next_back().map(|(number, _)| *number) {
+            above -= 1;
+            if below == above {
+                continue;
+            }
+            if let Some(added) = self.find(&self.at(&Manifest::name_of(above))).await? {
+                listed.insert(above, added);
+                continue;
+            }
+            // Pruning removes the oldest first, so it leaves nothing below a gap.
+            if self.find(&listed[&below].location).await?.is_none() {
+                *listed = listed.split_off(&above);
+            }
+            break;
+        }
+        Ok(())
     }
 
     async fn manifests(&self) -> Result<Vec<ObjectMeta>, Error> {
@@ -250,13 +353,18 @@ impl Vault {
         known: &mut BTreeMap<u64, Link>,
         seen: u64,
     ) -> Result<(Vec<Manifest>, String), Error> {
-        let (mut there, mut reads) = (BTreeSet::new(), Vec::new());
+        let mut listed = BTreeMap::new();
         for meta in found {
             let number = meta.location.filename().and_then(|n| n.parse::<u64>().ok());
             let Some(number) = number else {
                 return Err(Error::Tampered(meta.location.to_string()));
             };
-            there.insert(number);
+            listed.insert(number, meta);
+        }
+        self.close_gaps(&mut listed).await?;
+        let mut there: BTreeSet<u64> = listed.keys().copied().collect();
+        let mut reads = Vec::new();
+        for (number, meta) in listed {
             let look = look_of(&meta);
             if known.get(&number).is_none_or(|link| link.look != look) {
                 let store = self.store.clone();
@@ -277,6 +385,12 @@ impl Vault {
         // The oldest are pruned first: with one that is gone, those before it are.
         let gone = read.iter().filter(|(.., sealed)| sealed.is_none());
         let pruned = gone.map(|(number, ..)| *number).max();
+        // Pruning keeps the newest manifest, so an empty chain means that there is a newer one.
+        if let Some(number) = pruned.filter(|number| there.last() == Some(number) && *number > seen)
+        {
+            let what = "it was removed while it was being read";
+            return Err(Error::Broken { number, what });
+        }
         there.retain(|number| Some(*number) > pruned);
         let mut new = BTreeMap::new();
         for (number, look, sealed) in read {
@@ -307,10 +421,12 @@ impl Vault {
 
     /// A file for a part that is being sealed. An archive that is a folder has it there from the start: a copy would leave all of it to one
     /// sync, which everybody who syncs on that disk would wait for.
-    pub(super) fn draft(&self) -> io::Result<Draft> {
+    pub(super) fn draft(&self, name: &str) -> io::Result<Draft> {
         let Some(folder) = &self.folder else {
-            let file = tempfile::tempfile()?;
-            return Ok(Draft { file, path: None });
+            return Ok(Draft::Remote(Upload::new(
+                self.store.clone(),
+                self.at(name),
+            )));
         };
         let parts = folder.join(self.at("part").as_ref());
         std::fs::create_dir_all(&parts)?;
@@ -318,9 +434,7 @@ impl Vault {
         let open = std::fs::Permissions::from_mode(0o666);
         let mut named = tempfile::Builder::new();
         named.prefix("draft-").suffix(&self.mark).permissions(open);
-        let (file, path) = named.tempfile_in(parts)?.into_parts();
-        let path = Some(path);
-        Ok(Draft { file, path })
+        Ok(Draft::Local(named.tempfile_in(parts)?))
     }
 
     /// Checks that a file of `len` bytes leaves room in an archive that is a folder. Nodes may be on its disk, and where that is nearly
@@ -341,12 +455,12 @@ impl Vault {
     /// Adds a part, which lies sealed in a [`Vault::draft`]: the object first, then its manifest.
     pub(super) async fn add(&self, draft: Draft, part: Part) -> Result<Manifest, Error> {
         let at = self.at(&part.name);
-        let local = match draft.path.zip(self.folder.as_ref()) {
-            Some((path, folder)) => {
-                let draft = NamedTempFile::from_parts(draft.file, path);
-                Some((draft, folder.join(at.as_ref())))
+        let local = match draft {
+            Draft::Local(file) => {
+                let folder = self.folder.as_ref();
+                folder.map(|folder| (file, folder.join(at.as_ref())))
             }
-            None => self.upload(draft.file, &at).await.map(|()| None)?,
+            Draft::Remote(upload) => upload.finish().await.map(|()| None)?,
         };
         // Only now: others may have added to it while that took its time.
         let (chain, previous) = self.chain_and_hash(0).await?;
@@ -371,35 +485,6 @@ impl Vault {
         Ok(manifest)
     }
 
-    async fn upload(&self, file: std::fs::File, at: &Path) -> Result<(), Error> {
-        let failed = |e| Error::Io(format!("the draft of {at}"), e);
-        let mut sealed = tokio::fs::File::from_std(file);
-        sealed.rewind().await.map_err(failed)?;
-        let len = sealed.metadata().await.map_err(failed)?.len();
-        let part = PIECE.max(usize::try_from(len / PARTS_MAX).unwrap_or(usize::MAX));
-        let to = self.store.put_multipart(at).await?;
-        let mut out = WriteMultipart::new_with_chunk_size(to, part);
-        let mut piece = vec![0; PIECE];
-        let sent = async {
-            loop {
-                let read = sealed.read(&mut piece).await.map_err(failed)?;
-                if read == 0 {
-                    return Ok::<_, Error>(());
-                }
-                out.write(&piece[..read]);
-                out.wait_for_capacity(2).await?;
-            }
-        }
-        .await;
-        if let Err(error) = sent {
-            // A store keeps what came of it, which no list shows, until it is told.
-            let _ = out.abort().await;
-            return Err(error);
-        }
-        out.finish().await?;
-        Ok(())
-    }
-
     /// Removes what is not needed to restore any time from `from_ms` (Unix milliseconds) on, and what an attempt that was
     /// broken off left a day ago or earlier. How many parts went.
     ///
@@ -412,7 +497,7 @@ impl Vault {
         // The oldest first: whatever is left is a chain, also where this is broken off.
         for manifest in &old {
             let at = self.at(&Manifest::name_of(manifest.number));
-            self.store.delete(&at).await?;
+            self.delete(&at).await?;
         }
         let unneeded: BTreeSet<Path> = old.iter().map(|m| self.at(&m.part.name)).collect();
         let now = SystemTime::now()
@@ -451,7 +536,7 @@ impl Vault {
         let mut found: Vec<ObjectMeta> = parts.try_collect().await?;
         found.retain(|meta| !named.contains(&meta.location) && goes(meta));
         for meta in &found {
-            self.store.delete(&meta.location).await?;
+            self.delete(&meta.location).await?;
         }
         Ok(found.len())
     }
@@ -497,19 +582,19 @@ impl Vault {
         file: &File,
     ) -> Result<(), Error> {
         let at = self.at(&part.name);
-        let size = match self.store.head(&at).await {
-            Ok(found) => found.size,
-            Err(object_store::Error::NotFound { .. }) => {
-                return Err(Error::Missing(part.name.clone()));
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let missing = || Error::Missing(part.name.clone());
+        let size = self.find(&at).await?.ok_or_else(missing)?.size;
         let failed = |e| Error::Io(file.display().to_string(), e);
         let mut out = tokio::fs::File::create(file).await.map_err(failed)?;
+        check_room(file.parent().unwrap_or(file), size)
+            .map_err(|e| Error::Io(part.name.clone(), e))?;
         let (mut hash, mut len) = (manifest::Hasher::new(), 0u64);
         while len < size {
             let end = size.min(len + FETCH_LEN);
-            let piece = self.store.get_range(&at, len..end).await?;
+            let piece = match self.store.get_range(&at, len..end).await {
+                Err(object_store::Error::NotFound { .. }) => return Err(missing()),
+                piece => piece?,
+            };
             hash.update(&piece);
             len += piece.len() as u64;
             self.read.fetch_add(piece.len() as u64, Relaxed);
@@ -538,164 +623,5 @@ fn name(draft: NamedTempFile, to: &File) -> io::Result<()> {
     sync_dir(folder)
 }
 
-/// The folder that `url` is the path of, if it is one.
-fn folder_of(url: &str) -> Option<&File> {
-    (!url.contains("://")).then(|| File::new(url))
-}
-
-fn store_of(url: &str) -> Result<(Arc<dyn ObjectStore>, Path), Error> {
-    if let Some(folder) = folder_of(url) {
-        let failed = |e| Error::Io(url.to_string(), e);
-        std::fs::create_dir_all(folder).map_err(failed)?;
-        let store = object_store::local::LocalFileSystem::new_with_prefix(folder)?.with_fsync(true);
-        return Ok((Arc::new(store), Path::default()));
-    }
-    // What talks to the provider takes the process's default; that there is one already is fine.
-    let _ = rustls::crypto::CryptoProvider::install_default((*crate::tls::provider()).clone());
-    let parsed = url::Url::parse(url).map_err(|e| Error::Reach(format!("{url}: {e}")))?;
-    let (store, path) = object_store::parse_url_opts(&parsed, std::env::vars())?;
-    Ok((store.into(), path))
-}
-
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::backup::manifest::{Kind, LogPlace};
-
-    /// The name of its part.
-    async fn add_base(vault: &Vault) -> String {
-        let place = LogPlace { term: 1, index: 7 };
-        let base = Part {
-            name: vault.part_name(7, "base"),
-            kind: Kind::Base,
-            first: place,
-            last: place,
-            last_time_ms: 0,
-            digest: None,
-            len: 0,
-            sha256: String::new(),
-        };
-        let added = vault.add(vault.draft().unwrap(), base).await;
-        added.unwrap().part.name
-    }
-
-    #[tokio::test]
-    async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().display().to_string();
-        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-        let open = async || Vault::open(&url, &master, "one", true).await.unwrap();
-        let (killed, now) = (open().await.of_console(1), open().await.of_console(2));
-        let by_hand = open().await;
-        let archive = dir.path().join("one");
-        let finished = archive.join(add_base(&killed).await);
-        let unfinished = |vault: &Vault| {
-            let part = archive.join(vault.part_name(8, "log"));
-            std::fs::write(&part, b"without a manifest").unwrap();
-            [part, vault.draft().unwrap().path.unwrap().keep().unwrap()]
-        };
-        let (left, others) = (unfinished(&killed), [&now, &by_hand].map(unfinished));
-        let behind = now.remove_unfinished(2).await;
-        assert!(
-            matches!(behind, Err(Error::RolledBack { .. })),
-            "{behind:?}"
-        );
-        assert_eq!(by_hand.remove_unfinished(1).await.unwrap(), 0);
-        assert_eq!(now.remove_unfinished(1).await.unwrap(), 2);
-        assert!(left.iter().all(|path| !path.exists()));
-        assert!(finished.exists() && others.iter().flatten().all(|path| path.exists()));
-    }
-
-    #[tokio::test]
-    async fn a_manifest_is_read_once_and_again_where_it_was_written_over() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().display().to_string();
-        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-        let open = || Vault::open(&url, &master, "one", true);
-        let vault = open().await.unwrap();
-        add_base(&vault).await;
-        assert_eq!(vault.chain(1).await.unwrap().len(), 1);
-        // What is in it now is seen by who reads it alone.
-        let path = dir.path().join("one").join(Manifest::name_of(1));
-        let before = std::fs::metadata(&path).unwrap();
-        std::fs::write(&path, vec![0_u8; before.len() as usize]).unwrap();
-        let file = std::fs::File::options().write(true).open(&path).unwrap();
-        let written = before.modified().unwrap();
-        file.set_modified(written).unwrap();
-        let other = open().await.unwrap().knowing(vault.known.clone());
-        assert_eq!(other.chain(1).await.unwrap().len(), 1);
-        let fresh = open().await.unwrap().chain(1).await;
-        assert!(matches!(fresh, Err(Error::Tampered(_))), "{fresh:?}");
-        file.set_modified(written + Duration::from_secs(1)).unwrap();
-        let again = vault.chain(1).await;
-        assert!(matches!(again, Err(Error::Tampered(_))), "{again:?}");
-        std::fs::remove_file(&path).unwrap();
-        let gone = vault.chain(1).await;
-        assert!(matches!(gone, Err(Error::RolledBack { .. })), "{gone:?}");
-        assert_eq!(vault.known.chain().await.len(), 1, "as it last was one");
-        assert!(vault.chain(0).await.unwrap().is_empty());
-        assert!(vault.known.chain().await.is_empty());
-    }
-
-    #[tokio::test]
-    async fn a_chain_is_read_while_it_is_pruned() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().display().to_string();
-        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-        let vault = Vault::open(&url, &master, "one", true).await.unwrap();
-        for _ in 0..3 {
-            add_base(&vault).await;
-        }
-        let found = vault.manifests().await.unwrap();
-        let read = async |gone: u64| {
-            std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(gone))).unwrap();
-            vault.chain_of(found.clone(), &mut BTreeMap::new(), 3).await
-        };
-        // The first was read just before it went.
-        let (chain, _) = read(2).await.unwrap();
-        assert_eq!(chain.iter().map(|m| m.number).collect::<Vec<_>>(), [3]);
-        let newest = read(3).await;
-        assert!(
-            matches!(newest, Err(Error::RolledBack { .. })),
-            "{newest:?}"
-        );
-    }
-
-    #[tokio::test]
-    async fn another_master_key_takes_the_place_of_the_first() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().display().to_string();
-        let [old, new] = ["ab", "cd"].map(|two| MasterKey::parse(&two.repeat(32)).unwrap());
-        Vault::open(&url, &old, "one", true).await.unwrap();
-        for _ in 0..2 {
-            assert!(Vault::rewrap(&url, "one", &old, &new).await.unwrap());
-        }
-        assert!(!Vault::rewrap(&url, "two", &old, &new).await.unwrap());
-        Vault::open(&url, &new, "one", false).await.unwrap();
-        let before = Vault::open(&url, &old, "one", false).await;
-        assert!(matches!(before, Err(Error::WrongKey(_))));
-    }
-
-    #[tokio::test]
-    async fn a_removed_archive_is_gone_and_the_others_are_not() {
-        let dir = tempfile::tempdir().unwrap();
-        let url = dir.path().display().to_string();
-        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-        for service in ["one", "two"] {
-            let vault = Vault::open(&url, &master, service, true).await.unwrap();
-            let part = PutPayload::from_static(b"sealed");
-            vault.store.put(&vault.at("part/x"), part).await.unwrap();
-        }
-        Vault::remove(&url, "one").await.unwrap();
-        // Broken off in the middle, it is done again.
-        Vault::remove(&url, "one").await.unwrap();
-        let gone = Vault::open(&url, &master, "one", false).await;
-        assert!(matches!(gone, Err(Error::Reach(_))));
-        assert!(!dir.path().join("one").exists());
-        assert_eq!(Vault::services(&url).await.unwrap(), ["two"]);
-        Vault::open(&url, &master, "two", false).await.unwrap();
-        assert!(dir.path().join("two/part/x").exists());
-    }
-}
+mod tests;

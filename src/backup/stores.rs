@@ -1,0 +1,87 @@
+//! Opens the object store that a URL names.
+//!
+//! Always: a store is configured only by the environment variables of its own provider.
+
+use std::ffi::OsString;
+use std::sync::Arc;
+
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreScheme};
+
+use super::Error;
+
+/// Azure sets this variable, without its usual prefix, where a managed identity is available.
+const AZURE_IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
+
+/// The directory that `url` names, if it is a plain path.
+pub(super) fn folder_of(url: &str) -> Option<&std::path::Path> {
+    (!url.contains("://")).then(|| std::path::Path::new(url))
+}
+
+/// The store, and the path within it.
+pub(super) fn store_of(url: &str) -> Result<(Arc<dyn ObjectStore>, Path), Error> {
+    if let Some(folder) = folder_of(url) {
+        let failed = |e| Error::Io(url.to_string(), e);
+        std::fs::create_dir_all(folder).map_err(failed)?;
+        let store = object_store::local::LocalFileSystem::new_with_prefix(folder)?.with_fsync(true);
+        return Ok((Arc::new(store), Path::default()));
+    }
+    // The HTTP client uses the process's default provider, which may be installed already.
+    let _ = rustls::crypto::CryptoProvider::install_default((*crate::tls::provider()).clone());
+    let parsed = url::Url::parse(url).map_err(|e| Error::Reach(format!("{url}: {e}")))?;
+    let (scheme, _) = ObjectStoreScheme::parse(&parsed).map_err(object_store::Error::from)?;
+    let options = provider_options(&scheme, std::env::vars_os());
+    let (store, path) = object_store::parse_url_opts(&parsed, options)?;
+    Ok((store.into(), path))
+}
+
+/// The variables of the scheme's provider. `object_store` also accepts every option without its
+/// prefix, so an unrelated `TOKEN` or `ENDPOINT` would otherwise configure the store.
+fn provider_options(
+    scheme: &ObjectStoreScheme,
+    environment: impl Iterator<Item = (OsString, OsString)>,
+) -> Vec<(String, String)> {
+    let is_own = |name: &str| match scheme {
+        ObjectStoreScheme::AmazonS3 => name.starts_with("AWS_"),
+        ObjectStoreScheme::MicrosoftAzure => {
+            name.starts_with("AZURE_") || name == AZURE_IDENTITY_ENDPOINT
+        }
+        ObjectStoreScheme::GoogleCloudStorage => name.starts_with("GOOGLE_"),
+        _ => false,
+    };
+    environment
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter(|(name, _)| is_own(name))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::ffi::OsStringExt;
+
+    use super::*;
+
+    #[test]
+    fn each_provider_gets_only_its_own_variables() {
+        let names = [
+            "TOKEN",
+            "ENDPOINT",
+            "SERVICE_ACCOUNT",
+            "aws_region",
+            "AWS_REGION",
+            "AZURE_STORAGE_ACCOUNT_NAME",
+            "IDENTITY_ENDPOINT",
+            "GOOGLE_SERVICE_ACCOUNT",
+        ];
+        let passed = |scheme| -> Vec<String> {
+            let not_utf8 = ("AWS_PROFILE".into(), OsString::from_vec(vec![0xff]));
+            let environment = names.iter().map(|name| (name.into(), "value".into()));
+            let options = provider_options(&scheme, environment.chain([not_utf8]));
+            options.into_iter().map(|(name, _)| name).collect()
+        };
+        assert_eq!(passed(ObjectStoreScheme::AmazonS3), names[4..5]);
+        assert_eq!(passed(ObjectStoreScheme::MicrosoftAzure), names[5..7]);
+        assert_eq!(passed(ObjectStoreScheme::GoogleCloudStorage), names[7..]);
+        assert!(passed(ObjectStoreScheme::Local).is_empty());
+    }
+}

@@ -1,0 +1,195 @@
+//! Streams a backup file to a remote object store while it is being encrypted.
+//!
+//! Always: nothing is written to a local file; at most two chunks are in memory, one being filled
+//! and one being sent; and the object appears only when [`Upload::finish`] succeeds.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use object_store::path::Path;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+
+use super::Error;
+
+/// The size of the first chunks, bytes.
+const CHUNK_LEN: usize = 8 << 20;
+/// Stores accept 10,000 chunks per object, and the total size is unknown in advance. After this
+/// many chunks (31 GiB) their size doubles every 1,000 chunks, which reaches about 1 TiB.
+const EQUAL_CHUNKS: usize = 4_000;
+
+fn chunk_len(number: usize) -> usize {
+    let doublings = (number + 1).saturating_sub(EQUAL_CHUNKS).div_ceil(1_000);
+    CHUNK_LEN << doublings.min(6)
+}
+
+/// An object that is being written. Clones write to the same object. Writing blocks, and must not
+/// happen on a thread of the runtime. Dropping the last clone aborts an unfinished upload.
+#[derive(Clone)]
+pub(super) struct Upload(Arc<Mutex<State>>);
+
+struct State {
+    store: Arc<dyn ObjectStore>,
+    location: Path,
+    runtime: Handle,
+    chunk: Vec<u8>,
+    chunks_sent: usize,
+    /// Started with the first full chunk. A smaller object takes a single request.
+    multipart: Option<Box<dyn MultipartUpload>>,
+    in_flight: Option<JoinHandle<object_store::Result<()>>>,
+}
+
+impl Upload {
+    /// Must be called within a runtime, which then sends the requests.
+    pub fn new(store: Arc<dyn ObjectStore>, location: Path) -> Upload {
+        Upload(Arc::new(Mutex::new(State {
+            store,
+            location,
+            runtime: Handle::current(),
+            chunk: Vec::new(),
+            chunks_sent: 0,
+            multipart: None,
+            in_flight: None,
+        })))
+    }
+
+    /// Sends the rest and completes the object.
+    pub async fn finish(self) -> Result<(), Error> {
+        let location = self.0.lock().location.to_string();
+        let upload = self.clone();
+        let done = tokio::task::spawn_blocking(move || upload.0.lock().finish()).await;
+        let done = done.map_err(io::Error::other).and_then(|done| done);
+        if done.is_err() {
+            self.abort().await;
+        }
+        done.map_err(|error| match error.downcast() {
+            Ok(error) => Error::Store(error),
+            Err(error) => Error::Io(location, error),
+        })
+    }
+
+    /// Has the store discard the chunks, which it would otherwise keep without listing them.
+    pub async fn abort(self) {
+        let aborting = self.0.lock().abort();
+        if let Some(aborting) = aborting {
+            let _ = aborting.await;
+        }
+    }
+}
+
+impl State {
+    fn wait<T>(&self, task: JoinHandle<object_store::Result<T>>) -> io::Result<T> {
+        self.runtime.block_on(task)?.map_err(io::Error::other)
+    }
+
+    fn wait_for_chunk(&mut self) -> io::Result<()> {
+        let in_flight = self.in_flight.take();
+        in_flight.map_or(Ok(()), |task| self.wait(task))
+    }
+
+    fn send_chunk(&mut self) -> io::Result<()> {
+        self.wait_for_chunk()?;
+        let mut multipart = match self.multipart.take() {
+            Some(multipart) => multipart,
+            None => {
+                let (store, location) = (self.store.clone(), self.location.clone());
+                let start = async move { store.put_multipart(&location).await };
+                self.wait(self.runtime.spawn(start))?
+            }
+        };
+        let request = multipart.put_part(std::mem::take(&mut self.chunk).into());
+        self.multipart = Some(multipart);
+        self.in_flight = Some(self.runtime.spawn(request));
+        self.chunks_sent += 1;
+        Ok(())
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        if self.multipart.is_some() {
+            self.send_chunk()?;
+            self.wait_for_chunk()?;
+        }
+        let (store, location) = (self.store.clone(), self.location.clone());
+        let (multipart, whole) = (self.multipart.take(), std::mem::take(&mut self.chunk));
+        let complete = async move {
+            let Some(mut multipart) = multipart else {
+                return store.put(&location, whole.into()).await;
+            };
+            let completed = multipart.complete().await;
+            if completed.is_err() {
+                let _ = multipart.abort().await;
+            }
+            completed
+        };
+        self.wait(self.runtime.spawn(complete)).map(drop)
+    }
+
+    fn abort(&mut self) -> Option<JoinHandle<()>> {
+        let mut multipart = self.multipart.take()?;
+        if let Some(task) = self.in_flight.take() {
+            task.abort();
+        }
+        Some(self.runtime.spawn(async move {
+            if let Err(error) = multipart.abort().await {
+                tracing::warn!(%error, "cannot abort an unfinished upload");
+            }
+        }))
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        self.abort();
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut state = self.0.lock();
+        // A full chunk waits for more bytes, so that the last chunk is never empty.
+        if !bytes.is_empty() && state.chunk.len() == chunk_len(state.chunks_sent) {
+            state.send_chunk()?;
+        }
+        let room = chunk_len(state.chunks_sent) - state.chunk.len();
+        let taken = bytes.len().min(room);
+        state.chunk.reserve_exact(room);
+        state.chunk.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use object_store::memory::InMemory;
+
+    use super::*;
+
+    #[test]
+    fn ten_thousand_chunks_hold_a_terabyte() {
+        assert_eq!(chunk_len(EQUAL_CHUNKS - 1), CHUNK_LEN);
+        assert!((0..10_000).map(chunk_len).sum::<usize>() > 1_000_000_000_000);
+    }
+
+    #[tokio::test]
+    async fn an_object_appears_whole_and_only_when_finished() {
+        for len in [0, 1, CHUNK_LEN, CHUNK_LEN + 1, 2 * CHUNK_LEN] {
+            let (store, location) = (Arc::new(InMemory::new()), Path::from("object"));
+            let upload = Upload::new(store.clone(), location.clone());
+            let mut content = b"0123456".repeat(len / 7 + 1);
+            content.truncate(len);
+            let (mut writer, bytes) = (upload.clone(), content.clone());
+            let written = tokio::task::spawn_blocking(move || writer.write_all(&bytes));
+            written.await.unwrap().unwrap();
+            assert!(store.head(&location).await.is_err());
+            upload.finish().await.unwrap();
+            let stored = store.get(&location).await.unwrap().bytes().await.unwrap();
+            assert!(stored == content, "{len}");
+        }
+    }
+}
