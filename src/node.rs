@@ -31,6 +31,7 @@ use crate::raft::admin;
 use crate::raft::group::{Group, Options};
 use crate::raft::link::Stream;
 use crate::raft::peers::Peers;
+use crate::raft::recovery::rules::Rules;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::types::Member;
 use crate::raft::{listener, log_storage, peer_service, recovery};
@@ -93,7 +94,6 @@ async fn serve_on(
     tokio::pin!(shutdown);
     let (fatal, mut stopped) = mpsc::channel::<anyhow::Error>(4);
 
-    // Clients are listened to first: while the data loads they get LOADING, not silence.
     let engine = Engine::with_clock(
         Keyspace::new(config.databases as u32, Seed::default()),
         settings(&config),
@@ -130,11 +130,6 @@ async fn serve_on(
         listening.with_context(|| format!("metrics_addr: {addr} cannot be listened on"))?;
     }
     let witness = config.role == config::Role::Witness;
-    let pool = match witness {
-        // Clients get no answer here: nothing listens, and nothing is relayed.
-        true => None,
-        false => Some(ground.clients(&config, &server).await?),
-    };
 
     // The log, the store, and the data that they hold; the log is read while the data is loaded.
     let log = {
@@ -170,6 +165,17 @@ async fn serve_on(
         let opening = work::blocking(move || Store::open(options, Box::new(stopped)));
         let (store, position) = opening.await??;
         let (engine, store) = (engine.clone(), Arc::new(store));
+        // The port for clients opens once the stored rules are known, and before the data loads:
+        // clients then get LOADING instead of silence. A witness has no such port.
+        let pool = match witness {
+            true => None,
+            false => {
+                let stored = store.clone();
+                let rules = work::blocking(move || Rules::in_store(&stored)).await??;
+                server.enforce_while_loading(&rules)?;
+                Some(ground.clients(&config, &server).await?)
+            }
+        };
         let for_sm = store.clone();
         let snapshots = config.data_dir.join("snapshots");
         let (databases, threads) = (config.databases as u32, config.threads());
@@ -185,9 +191,9 @@ async fn serve_on(
             ms = started.elapsed().as_millis() as u64,
             "the data is loaded"
         );
-        Ok::<_, anyhow::Error>((store, sm))
+        Ok::<_, anyhow::Error>((store, sm, pool))
     };
-    let (log, (store, sm)) = tokio::try_join!(log, data)?;
+    let (log, (store, sm, pool)) = tokio::try_join!(log, data)?;
 
     if let Some(applied) = sm.applied()
         && log_storage::supersede(&log, &applied)?

@@ -14,6 +14,7 @@ mod part;
 mod plain;
 mod prove;
 mod restore;
+pub(crate) mod rules;
 pub mod scratch;
 mod stores;
 mod take;
@@ -22,6 +23,7 @@ mod vault;
 
 pub use error::Error;
 pub use prove::prove;
+pub(crate) use restore::restore_with;
 pub use restore::{Restored, Target, restore};
 pub use take::{Client, archive, base};
 pub use vault::{Known, Vault};
@@ -46,6 +48,28 @@ pub fn millis(text: &str) -> Result<u64, String> {
         .ok_or_else(|| {
             format!("{text:?} is no time: write it like 2026-11-25T14:03:07Z or 2026-11-25T14:03:07.250+01:00")
         })
+}
+
+/// How far in the future a restore time may be, to allow for clocks that differ, milliseconds.
+const CLOCK_SKEW_MAX_MS: u64 = 60_000;
+
+fn now_ms() -> u64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Refuses a restore time in the future, which is a typo or a wrong time zone.
+pub(crate) fn check_restore_time(ms: u64) -> Result<u64, String> {
+    let now = now_ms();
+    if ms <= now.saturating_add(CLOCK_SKEW_MAX_MS) {
+        return Ok(ms);
+    }
+    Err(format!(
+        "the restore time {} is in the future (it is now {}); check the date and the time zone, \
+         or omit the time to restore the newest backup",
+        stamp(ms),
+        stamp(now - now % 1000)
+    ))
 }
 
 /// Unix milliseconds as people write a time.

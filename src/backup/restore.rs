@@ -9,9 +9,10 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use super::key::DataKey;
 use super::manifest::{Kind, Manifest};
+use super::rules::{Installed, Replacement};
 use super::{Error, Vault, part, plain};
 use crate::log::{Entry, Id};
-use crate::raft::recovery::{found, shift_after, time_of};
+use crate::raft::recovery::{found_with, shift_after, time_of};
 use crate::raft::types::{Member, NodeId};
 
 /// How far a restore goes.
@@ -46,6 +47,9 @@ const SHIFT_LEN: u64 = 4 * 1024 * 1024;
 /// Such entries, at most.
 const SHIFTS_MAX: u64 = 256;
 
+/// Decrypted entries that wait to be applied. Beyond: decryption waits.
+const ENTRIES_QUEUED_MAX: usize = 64;
+
 /// What was restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
@@ -68,14 +72,50 @@ pub struct Restored {
 /// When the archive does not reach the target, a part is not what was written, or the disk fails.
 pub async fn restore(
     vault: &Vault,
-    (target, shift_expiry): (Target, bool),
+    target: (Target, bool),
     data_dir: &Path,
     node: (NodeId, Member),
     cluster: &str,
 ) -> Result<Restored, Error> {
-    let chain = vault.chain(0).await?;
-    let base = newest_base(&chain, target)?;
-    let logs = logs_after(&chain, base.part.last.index).filter(|m| target.has_all_of(m));
+    let rules = Replacement::default();
+    let (restored, _) = restore_with(vault, target, data_dir, node, cluster, &rules).await?;
+    Ok(restored)
+}
+
+/// The same, with other rules than those in the backup.
+pub(crate) async fn restore_with(
+    vault: &Vault,
+    target: (Target, bool),
+    data_dir: &Path,
+    node: (NodeId, Member),
+    cluster: &str,
+    rules: &Replacement,
+) -> Result<(Restored, Installed), Error> {
+    if let Target::Time(ms) = target.0 {
+        super::check_restore_time(ms).map_err(Error::Reach)?;
+    }
+    let mut chain = vault.chain(0).await?;
+    let mut attempts = 1;
+    loop {
+        let new = (node.clone(), cluster, rules);
+        match attempt(vault, &chain, target, data_dir, new).await {
+            Err(error) => chain = vault.after_pruning(error, 0, &mut attempts).await?,
+            done => return done,
+        }
+    }
+}
+
+/// Restores from the backup files that `chain` lists. After a failure it can be repeated in the
+/// same directory.
+async fn attempt(
+    vault: &Vault,
+    chain: &[Manifest],
+    (target, shift_expiry): (Target, bool),
+    data_dir: &Path,
+    (node, cluster, rules): ((NodeId, Member), &str, &Replacement),
+) -> Result<(Restored, Installed), Error> {
+    let base = newest_base(chain, target)?;
+    let logs = logs_after(chain, base.part.last.index).filter(|m| target.has_all_of(m));
     let needed = base.part.len + logs.map(|m| m.part.len).sum::<u64>();
     vault.expect(needed);
     std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
@@ -84,17 +124,24 @@ pub async fn restore(
     let sealed = scratch.path().join("sealed");
     let unpacked = scratch.path().join("base");
 
-    unpack(vault, base, &chain, &sealed, &unpacked).await?;
+    unpack(vault, base, chain, &sealed, &unpacked).await?;
 
-    // Entries go from the archive to the log as they are opened; the log is written on a thread of its own.
+    // Entries are applied on another thread as they are decrypted.
     let at = Id {
         term: base.part.last.term,
         index: base.part.last.index,
     };
-    let (out, entries) = sync_channel::<anyhow::Result<Entry>>(1024);
-    let (dir, cluster) = (data_dir.to_path_buf(), cluster.to_string());
+    let (out, entries) = sync_channel::<anyhow::Result<Entry>>(ENTRIES_QUEUED_MAX);
+    let (dir, cluster, rules) = (data_dir.to_path_buf(), cluster.to_string(), rules.clone());
     let making = tokio::task::spawn_blocking(move || {
-        found(&dir, &unpacked, at, entries.into_iter(), node, &cluster)
+        found_with(
+            &dir,
+            (&unpacked, at),
+            entries.into_iter(),
+            node,
+            &cluster,
+            &rules,
+        )
     });
     let begun = Restored {
         index: at.index,
@@ -103,7 +150,7 @@ pub async fn restore(
         base: at.index,
         shifted_ms: None,
     };
-    let replayed = replay(vault, &chain, target, &sealed, begun, &out).await;
+    let replayed = replay(vault, chain, target, &sealed, begun, &out).await;
     let (mut last, read) = match replayed {
         Ok(replayed) => replayed,
         Err(error) => {
@@ -123,8 +170,8 @@ pub async fn restore(
         drop(out);
     }
     let made = making.await.map_err(|e| Error::Content(e.to_string()))?;
-    made.map_err(|e| Error::Content(format!("{e:#}")))?;
-    Ok(last)
+    let (_, installed) = made.map_err(|e| Error::Content(format!("{e:#}")))?;
+    Ok((last, installed))
 }
 
 /// The last entry of an archive.
@@ -250,10 +297,7 @@ async fn shift(
     stored: u64,
     out: SyncSender<anyhow::Result<Entry>>,
 ) -> Result<u64, Error> {
-    let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |d| d.as_millis());
-    let by_ms = u64::try_from(now_ms)
-        .unwrap_or(0)
-        .saturating_sub(last.time_ms);
+    let by_ms = super::now_ms().saturating_sub(last.time_ms);
     let mut end = Id {
         term: last.term,
         index: last.index,
@@ -290,7 +334,8 @@ pub(super) async fn unpack(
     let done = tokio::task::spawn_blocking(move || {
         opened(&key, &name, &from, |plain| {
             plain::unpack(&mut *plain, &to).map_err(|e| Error::Io(name.clone(), e))
-        })
+        })?;
+        std::fs::remove_file(&from).map_err(|e| Error::Io(from.display().to_string(), e))
     });
     done.await.map_err(|e| Error::Content(e.to_string()))?
 }

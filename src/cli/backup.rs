@@ -1,5 +1,7 @@
 //! `pontoon backup`: a cluster's data and log into an archive, and a new cluster from it.
 
+pub(super) mod rules;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,6 +16,7 @@ use super::dev::{self, Plan};
 use super::{Answer, Output, print};
 use crate::backup::key::MasterKey;
 use crate::backup::manifest::{Kind, Manifest};
+use crate::backup::rules::{Installed, Replacement, Report, SavedRules};
 use crate::backup::scratch::MEMORY;
 use crate::backup::{self, Restored, Target, Vault, stamp};
 use crate::base::secret;
@@ -142,7 +145,7 @@ enum Action {
         /// The new cluster's folder
         #[arg(long, value_name = "DIR", requires = "port")]
         to: Option<PathBuf>,
-        /// The folder of a cluster that is stopped: what it holds is replaced; its URI, password and CA stay, its nodes go
+        /// The folder of a cluster that is stopped: its data and nodes are replaced; its URI, CA, users, allow-list and settings stay
         #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "port", "plan", "memory", "bind", "service_host", "engines", "name"])]
         in_place: Option<PathBuf>,
         /// The port of its stable address
@@ -175,6 +178,13 @@ enum Action {
         /// Keys have as much time left as they had then; otherwise they expire when they did
         #[arg(long)]
         shift_expiry: bool,
+        /// Start with the users, allow-list and settings in this file, the rules.json of a service
+        /// [default: the cluster's current ones with --in-place, the backup's with --to]
+        #[arg(long, value_name = "FILE")]
+        rules: Option<PathBuf>,
+        /// Let the default user log in only with the new cluster's own password
+        #[arg(long, conflicts_with = "in_place")]
+        new_password: bool,
     },
 }
 
@@ -360,6 +370,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
             index,
             time,
             shift_expiry,
+            rules,
+            new_password,
         } => {
             ensure!(
                 plan.nodes() == 1,
@@ -368,13 +380,17 @@ async fn act(action: Action) -> anyhow::Result<()> {
             );
             let target = match (index, time) {
                 (Some(index), _) => Target::Index(index),
-                (_, Some(time)) => Target::Time(backup::millis(&time).map_err(|e| anyhow!(e))?),
+                (_, Some(time)) => {
+                    let ms = backup::millis(&time).and_then(backup::check_restore_time);
+                    Target::Time(ms.map_err(|e| anyhow!(e))?)
+                }
                 _ => Target::Newest,
             };
             let target = (target, shift_expiry);
+            let given = rules.as_deref().map(rules::given).transpose()?;
             let vault = place.vault(of.service, false).await?;
             vault.chain(of.seen).await?;
-            let (done, to) = match (to, in_place, port) {
+            let ((done, installed), to) = match (to, in_place, port) {
                 (Some(to), None, Some(port)) => {
                     let wanted = dev::Wanted {
                         plan: Some(plan),
@@ -386,12 +402,17 @@ async fn act(action: Action) -> anyhow::Result<()> {
                         name: name.unwrap_or_default(),
                         ..dev::Wanted::default()
                     };
-                    (into_folder(&vault, target, &to, &wanted).await?, to)
+                    let rules = Replacement {
+                        new_password,
+                        ..replacement(&vault, given)
+                    };
+                    (into_folder(&vault, target, &to, &wanted, &rules).await?, to)
                 }
-                (None, Some(dir), None) => (in_the_place(&vault, target, &dir).await?, dir),
+                (None, Some(dir), None) => (in_the_place(&vault, target, &dir, given).await?, dir),
                 _ => bail!("give --to DIR and --port PORT, or --in-place DIR"),
             };
             let at = stamp(done.time_ms);
+            let report = Report::of(&installed);
             print(
                 place.output,
                 || {
@@ -399,17 +420,24 @@ async fn act(action: Action) -> anyhow::Result<()> {
                         format!("; keys expire {} s later than they did", ms / 1000)
                     });
                     format!(
-                        "restored to log index {} of {at}, from the base at {}{shifted}; start it with: pontoon dev --dir {}",
+                        "restored to log index {} of {at}, from the base at {}{shifted}; start it with: pontoon dev --dir {}\n{}",
                         done.index,
                         done.base,
-                        to.display()
+                        to.display(),
+                        report.text("the backup")
                     )
                 },
-                || json!({"index": done.index, "term": done.term, "time_ms": done.time_ms, "base": done.base, "shifted_ms": done.shifted_ms, "dir": to}),
+                || json!({"index": done.index, "term": done.term, "time_ms": done.time_ms, "base": done.base, "shifted_ms": done.shifted_ms, "dir": to, "rules": report}),
             );
         }
     }
     Ok(())
+}
+
+fn replacement(vault: &Vault, current: Option<SavedRules>) -> Replacement {
+    current.map_or_else(Replacement::default, |saved| {
+        saved.replacement(vault.service())
+    })
 }
 
 async fn into_folder(
@@ -417,7 +445,8 @@ async fn into_folder(
     target: (Target, bool),
     to: &Path,
     wanted: &dev::Wanted,
-) -> anyhow::Result<Restored> {
+    rules: &Replacement,
+) -> anyhow::Result<(Restored, Installed)> {
     ensure!(
         // A try that failed left its lock.
         !to.exists() || std::fs::read_dir(to)?.all(|e| e.is_ok_and(|e| e.file_name() == "lock")),
@@ -443,13 +472,22 @@ async fn into_folder(
     // Before it is: what is left of one that was broken off is a node whose disk is gone, and no new cluster that begins empty.
     folder.set_formed(&[id])?;
     eprintln!("backup: the archive is being read");
-    let restore = backup::restore(vault, target, &data, (id, own), &cluster);
-    noted(vault, to, restore).await.map_err(|error| {
-        // It was empty before, and half a node is none.
-        drop(folder);
-        discard(to);
-        error.into()
-    })
+    let restore = backup::restore_with(vault, target, &data, (id, own), &cluster, rules);
+    match noted(vault, to, restore).await {
+        Ok((done, installed)) => {
+            rules::save(
+                to,
+                &SavedRules::installed(&cluster, done.term, done.index, &installed),
+            );
+            Ok((done, installed))
+        }
+        Err(error) => {
+            // It was empty before, and half a node is none.
+            drop(folder);
+            discard(to);
+            Err(error.into())
+        }
+    }
 }
 
 /// Removes what came of a restore that failed. Why that was is what is to be said, also where something stays, such as a mount point.
@@ -480,8 +518,14 @@ async fn in_the_place(
     vault: &Vault,
     target: (Target, bool),
     dir: &Path,
-) -> anyhow::Result<Restored> {
+    given: Option<SavedRules>,
+) -> anyhow::Result<(Restored, Installed)> {
     let mut folder = dev::hold(dir)?;
+    let current = match given {
+        None => rules::current(&folder).await,
+        given => given,
+    };
+    let rules = replacement(vault, current);
     let node = folder.beside()?;
     let own = Member {
         peer_addr: folder.spec.peer_addr(&node),
@@ -499,12 +543,16 @@ async fn in_the_place(
     }
     let cluster = dev::new_cluster_id();
     eprintln!("backup: the archive is being read");
-    let restore = backup::restore(vault, target, &data, (node.id, own), &cluster);
+    let restore = backup::restore_with(vault, target, &data, (node.id, own), &cluster, &rules);
     let done = noted(vault, dir, restore).await;
     match done {
-        Ok(done) => {
+        Ok((done, installed)) => {
             folder.become_restored(node, &cluster)?;
-            Ok(done)
+            rules::save(
+                dir,
+                &SavedRules::installed(&cluster, done.term, done.index, &installed),
+            );
+            Ok((done, installed))
         }
         Err(error) => {
             discard(&folder.node_dir(node.id));
@@ -696,7 +744,8 @@ mod tests {
         };
         runtime.block_on(async {
             let target = (Target::Newest, false);
-            let mut restore = pin!(into_folder(&vault, target, &to, &wanted));
+            let rules = Replacement::default();
+            let mut restore = pin!(into_folder(&vault, target, &to, &wanted, &rules));
             let polled = poll_fn(|cx| Poll::Ready(restore.as_mut().poll(cx))).await;
             assert!(polled.is_pending());
         });

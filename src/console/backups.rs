@@ -4,6 +4,7 @@
 //! Always: one of a service is taken at a time, from a standby where one answers; its data path never waits for it. Each name that
 //! a service's cluster had is a timeline with an archive of its own: a restore begins one, and none is ever continued.
 
+mod rules;
 mod schedule;
 
 use std::collections::HashMap;
@@ -157,14 +158,14 @@ impl Moment {
     /// What was asked for.
     ///
     /// # Errors
-    /// When the time is none, or both are given.
+    /// When the time is invalid or more than a minute in the future, or both are given.
     pub fn of(index: Option<u64>, time: Option<&str>) -> Result<Moment, Error> {
         match (index, time) {
             (None, None) => Ok(Moment::Newest),
             (Some(index), None) => Ok(Moment::Index(index)),
             (None, Some(time)) => {
-                let ms = backup::millis(time).map_err(Error::Invalid)?;
-                Ok(Moment::Time(time.to_string(), ms))
+                let ms = backup::millis(time).and_then(backup::check_restore_time);
+                Ok(Moment::Time(time.to_string(), ms.map_err(Error::Invalid)?))
             }
             _ => Err(Error::Invalid("give an index or a time, not both".into())),
         }
@@ -415,10 +416,21 @@ impl Console {
         }
         let aim = Aim::named(&service.restore)?;
         let (timeline, _) = self.timeline(id, &aim.moment).await?;
-        let args = self.restore_args(id, &timeline, &aim)?;
+        let mut args = self.restore_args(id, &timeline, &aim)?;
+        // The restore also reads the rules on the nodes' disks, but would have to copy a
+        // container's whole volume for that.
+        if self
+            .provider
+            .place(id)?
+            .is_some_and(|p| p.is_of_containers())
+        {
+            args.extend(self.rules_flag(id));
+        }
         // It may accept passwords that have ended since. Noted first: where this console is killed meanwhile, the restore comes to
         // its end all the same, and is done once more.
-        self.store.set(&format!("{STRANGE}/{id}"), "yes")?;
+        let strange = format!("{STRANGE}/{id}");
+        let was_strange = self.store.setting(&strange)?.unwrap_or_default();
+        self.store.set(&strange, "yes")?;
         let restored = format!("{RESTORED}/{id}");
         let before = self.store.setting(&restored)?.unwrap_or_default();
         let cluster = self.cluster_of(id);
@@ -430,10 +442,15 @@ impl Console {
         }
         let done = done?;
         self.begin_timeline(id)?;
+        let report = self.rules_report(id);
+        if report.as_ref().is_some_and(|report| report.current) {
+            self.store.set(&strange, &was_strange)?;
+        }
         Ok(format!(
-            "it holds what it held at log index {}, {}; what was written after that is not there",
+            "it holds what it held at log index {}, {}; what was written after that is not there{}",
             done.index,
-            stamp(done.time_ms)
+            stamp(done.time_ms),
+            report.map_or_else(String::new, |r| format!("; {}", r.text("the backup")))
         ))
     }
 
@@ -608,7 +625,7 @@ impl Console {
         };
         let from = now_ms() - i64::from(plan.history_days) * DAY_MS;
         let from = u64::try_from(from).unwrap_or(0);
-        let _one = self.backing_up.of(id).await;
+        let _one = self.turn_to_prune(id).await?;
         let mut newest = true;
         for (cluster, seen) in self.store.timelines(id)? {
             let vault = self.vault(id, &cluster, false).await?;

@@ -198,6 +198,9 @@ impl Console {
         if let Some(dns) = &self.dns {
             args.push(format!("--name={}", dns::name_of(new, &dns.zone)));
         }
+        self.refresh_rules(id).await;
+        args.extend(self.rules_flag(id));
+        args.push("--new-password".into());
         // An earlier console may have made it and could not note it.
         self.provider.delete(new).await?;
         let made = self.provider.restore(new, port, &args).await;
@@ -210,6 +213,10 @@ impl Console {
                 return Err(error.into());
             }
         };
+        let report = self.rules_report(new);
+        if let Some(report) = report.filter(|r| !r.current || !r.notes.is_empty()) {
+            self.tell(asked, new, "fork", &report.text("the backup"));
+        }
         keeper::keep(self.clone(), service.clone());
         Ok(Forked {
             service,

@@ -245,7 +245,9 @@ impl Console {
             return Ok(());
         }
         let mut talk = self.talk(id).await?;
-        said(&mut talk, &words).await.map(drop)
+        said(&mut talk, &words).await?;
+        self.rules_changed(id).await;
+        Ok(())
     }
 
     /// Makes a new password of the user that the URI has; the old one is valid until `overlap` has passed.
@@ -261,6 +263,7 @@ impl Console {
         // The new one is accepted before anybody is given it.
         let words = ["ACL", "SETUSER", user, &format!(">{new}")];
         said(&mut talk, &words).await?;
+        self.rules_changed(id).await;
         // Before clients are given the new one: a console that is killed in between would leave the old one valid for ever.
         self.store
             .add_old_password(id, &hashed(&old.password), until)?;
@@ -298,6 +301,7 @@ impl Console {
         let old = self.store.old_passwords(id)?;
         words.extend(old.iter().map(|hash| format!("#{hash}")));
         said(&mut talk, &words).await?;
+        self.rules_changed(id).await;
         if is_strange {
             self.store.set(&strange, "no")?;
         }
@@ -327,6 +331,7 @@ impl Console {
                 // A script runs, the primary does not answer, or the like: it is tried again later, and others' end all the same.
                 Err(_) => continue,
             }
+            self.rules_changed(&id).await;
             self.store.forget_password(&id, &hash)?;
             self.note(
                 Some(&id),
@@ -376,6 +381,7 @@ impl Console {
         words.extend(preset.rules());
         let mut talk = self.talk(id).await?;
         said(&mut talk, &words).await?;
+        self.rules_changed(id).await;
         Ok(password)
     }
 
@@ -384,7 +390,10 @@ impl Console {
         let mut talk = self.talk(id).await?;
         match said(&mut talk, &["ACL", "DELUSER", name]).await?.as_int() {
             Some(0) => Err(Error::Missing(format!("there is no user {name:?}"))),
-            _ => Ok(()),
+            _ => {
+                self.rules_changed(id).await;
+                Ok(())
+            }
         }
     }
 

@@ -424,6 +424,7 @@ impl Keeper {
             Action::Stop => {
                 // An import that has nothing to carry over would not notice, and of a service that is gone nobody can end it.
                 let _ = console.stop_import(&id);
+                console.refresh_rules(&id).await;
                 provider.stop(&id).await?;
                 (self.watch, self.primary) = (None, None);
                 if provider
@@ -459,6 +460,7 @@ impl Keeper {
                 self.note("hand-over", why.into());
             }
             Action::Restore => {
+                console.refresh_rules(&id).await;
                 provider.stop(&id).await?;
                 (self.watch, self.primary, self.admitted) = (None, None, None);
                 // It takes a while, in which it does not serve.

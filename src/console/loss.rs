@@ -81,8 +81,10 @@ impl Console {
             0 => String::new(),
             ms => format!(", {}", stamp(ms)),
         };
+        let report = self.rules_report(&service.id);
+        let rules = report.map_or_else(String::new, |r| format!("; {}", r.text("that disk")));
         Ok(format!(
-            "it goes on with what node {node} had, up to log index {last}{time}; what only the others had is lost"
+            "it goes on with what node {node} had, up to log index {last}{time}; what only the others had is lost{rules}"
         ))
     }
 }

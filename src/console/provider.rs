@@ -80,6 +80,11 @@ pub trait Provider: Send + Sync {
     ) -> BoxFuture<'a, anyhow::Result<()>>;
     /// Keeps with a service what people call it, for a console whose database was lost.
     fn keep_name(&self, id: &str, name: &str) -> anyhow::Result<()>;
+    /// The file that holds the copy of a service's users and settings, which
+    /// [`Provider::restore_in_place`] and [`Provider::recover`] read. By default no copy is kept.
+    fn rules_file(&self, _id: &str) -> Option<PathBuf> {
+        None
+    }
     /// The services that are there, whoever made them.
     fn found(&self) -> anyhow::Result<Vec<Found>>;
     /// Whether something else begins and ends the processes of a service.

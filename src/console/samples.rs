@@ -18,8 +18,14 @@ use crate::tls::peer::Credentials;
 const EVERY: Duration = Duration::from_secs(5);
 /// How long it may take to answer.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The commands that are sent here, as INFO has them.
-const OWN: [&str; 2] = ["info:", "latency|histogram:"];
+/// The commands that the console sends regularly, as INFO has them.
+const OWN: [&str; 5] = [
+    "info:",
+    "latency|histogram:",
+    "debug:",
+    "acl|list:",
+    "config|get:",
+];
 
 /// Figures of a moment.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]

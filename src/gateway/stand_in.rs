@@ -13,6 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use crate::base::allow::Allow;
 use crate::base::limits::{HANDSHAKE_SECONDS_MAX, STAND_IN_CONNECTIONS_MAX};
 use crate::resp::Parser;
 use crate::tls::client::Certificate;
@@ -46,6 +47,16 @@ impl StandIn {
     /// # Errors
     /// When the certificate cannot be read, or the address not be listened on.
     pub async fn start(addr: SocketAddr, pair: Pair, progress: PathBuf) -> anyhow::Result<StandIn> {
+        StandIn::start_for(Allow::default(), addr, pair, progress).await
+    }
+
+    /// The same, and clients that are not on the allow-list are disconnected without an answer.
+    pub(crate) async fn start_for(
+        allow: Allow,
+        addr: SocketAddr,
+        pair: Pair,
+        progress: PathBuf,
+    ) -> anyhow::Result<StandIn> {
         let progress: Arc<Path> = progress.into();
         let tls = TlsAcceptor::from(Certificate::open(pair)?.server_config()?);
         let listener = TcpListener::bind(addr).await?;
@@ -55,6 +66,7 @@ impl StandIn {
                 tokio::select! {
                     Some(_) = all.join_next(), if !all.is_empty() => {}
                     accepted = listener.accept(), if all.len() < STAND_IN_CONNECTIONS_MAX => match accepted {
+                        Ok((_, from)) if !allow.holds(from.ip()) => {}
                         Ok((tcp, _)) => drop(all.spawn(answer(tcp, tls.clone(), progress.clone()))),
                         Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                     },

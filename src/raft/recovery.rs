@@ -5,8 +5,12 @@
 //! how much that was. The new cluster has another id, which is part of every certificate, so that no node of the old one
 //! can ever reach it; the data folder names the cluster that it belongs to, and a node of another does not start on it.
 
+mod replay;
+pub(crate) mod rules;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc;
 
@@ -18,6 +22,8 @@ use crate::log::{self, Log};
 use crate::mutation;
 use crate::store::{self, Store};
 
+use self::replay::replay;
+use self::rules::{Installed, Replacement, Rules};
 use super::codec;
 use super::types::{Entry, LogId, Member, Membership, NodeId, Payload, StoredMembership, Vote};
 
@@ -118,11 +124,8 @@ impl Survivor {
         };
         let log = Log::open(data_dir.join("log"), options)
             .context("the node must be stopped and its log sound")?;
-        let (store, position) = Store::open(
-            store::Options::new(data_dir.join("store")),
-            Box::new(|_| ()),
-        )
-        .context("the node must be stopped and its store sound")?;
+        let (store, position) =
+            open_store(data_dir).context("the node must be stopped and its store sound")?;
         drop(store);
         let stored: StoredMembership = match &position {
             Some(at) if !at.membership.is_empty() => serde_json::from_slice(&at.membership)?,
@@ -141,16 +144,12 @@ impl Survivor {
         let last = beyond.unwrap_or(end);
         let mut stamped = None;
         let first = log.first_index().unwrap_or(last.index + 1);
-        let mut next = first.max(applied.map_or(0, |at| at.index + 1));
-        while next <= last.index {
-            for e in log.read(next..last.index + 1, limits::LOG_READ_LEN as usize)? {
-                next = e.id.index + 1;
-                let id = LogId::new_term_index(e.id.term, e.id.index);
-                match codec::entry_of_parts(id, e.kind, e.body)?.payload {
-                    EntryPayload::Membership(newer) => membership = newer,
-                    EntryPayload::Normal(ours) => stamped = Some(ours),
-                    EntryPayload::Blank => {}
-                }
+        let next = first.max(applied.map_or(0, |at| at.index + 1));
+        for entry in read_log(&log, next..last.index + 1) {
+            match entry?.payload {
+                EntryPayload::Membership(newer) => membership = newer,
+                EntryPayload::Normal(ours) => stamped = Some(ours),
+                EntryPayload::Blank => {}
             }
         }
         let time_ms = stamped.map(|ours| time_in(&ours)).transpose()?.flatten();
@@ -183,6 +182,54 @@ impl Survivor {
     /// # Errors
     /// When the node is no member with data, or the disk fails; then nothing was decided, and it can be done again.
     pub fn recover(&self, data_dir: &Path, cluster: &str) -> anyhow::Result<log::Id> {
+        let own = self.claim(data_dir, cluster)?;
+        self.stand_alone(own)
+    }
+
+    /// The same, and the node starts with the newest rules: `rules`, or those at the end of its
+    /// log. `databases` is the number in its configuration. Blocks.
+    pub(crate) fn recover_with(
+        &self,
+        data_dir: &Path,
+        cluster: &str,
+        databases: u32,
+        rules: &Replacement,
+    ) -> anyhow::Result<(log::Id, Installed)> {
+        let own = self.claim(data_dir, cluster)?;
+        let (store, position) = open_store(data_dir)?;
+        let stored = Rules::in_store(&store)?;
+        let unapplied = || self.entries_after(position.as_ref());
+        let in_log = stored.clone().after(position.as_ref(), unapplied())?;
+        // Newer rules are installed even if the store has them: an earlier attempt may have
+        // written them and stopped before it purged the log.
+        let installed = if rules.applicable(self.last).is_none() && stored == in_log {
+            drop(store);
+            Installed {
+                is_current: rules.current.as_ref() == Some(&stored),
+                rules: stored,
+                notes: Vec::new(),
+            }
+        } else {
+            let opened = (store, position.clone());
+            let (last, installed) = replay(data_dir, opened, databases, unapplied(), rules)?;
+            self.log.purge(last)?;
+            installed
+        };
+        Ok((self.stand_alone(own)?, installed))
+    }
+
+    /// The entries of the log that a store at `position` does not hold yet.
+    fn entries_after(
+        &self,
+        position: Option<&store::Position>,
+    ) -> impl Iterator<Item = anyhow::Result<Entry>> {
+        let first = self.log.first_index().unwrap_or(self.last.index + 1);
+        let next = first.max(position.map_or(0, |at| at.index + 1));
+        read_log(&self.log, next..self.last.index + 1)
+    }
+
+    /// Takes the disk for the new cluster, and returns this node's entry in the membership.
+    fn claim(&self, data_dir: &Path, cluster: &str) -> anyhow::Result<Member> {
         let Some(own) = self.own.clone().filter(|m| m.data) else {
             bail!(
                 "node {} is no member with data, by its own log: it cannot be a cluster",
@@ -196,10 +243,55 @@ impl Survivor {
             self.log.truncate(self.last.index)?;
             self.log.purge(self.last)?;
         }
+        Ok(own)
+    }
+
+    fn stand_alone(&self, own: Member) -> anyhow::Result<log::Id> {
         let last = stand_alone(&self.log, self.last, self.term, self.id, own)?;
         self.log.close();
         Ok(last)
     }
+}
+
+/// The last entry on the disk of the stopped node `id` of `cluster`, and the rules after it. Blocks.
+pub(crate) fn rules_on_disk(
+    data_dir: &Path,
+    id: NodeId,
+    cluster: &str,
+) -> anyhow::Result<(log::Id, Rules)> {
+    ensure!(data_dir.join(CLUSTER).exists(), "it holds no data");
+    claim(data_dir, cluster)?;
+    let node = Survivor::open(data_dir, id, log::Options::default().segment_len)?;
+    let (store, position) = open_store(data_dir)?;
+    let position = position.as_ref();
+    let rules = Rules::in_store(&store)?.after(position, node.entries_after(position))?;
+    Ok((node.last, rules))
+}
+
+fn open_store(data_dir: &Path) -> Result<(Store, Option<store::Position>), store::Error> {
+    let options = store::Options::new(data_dir.join("store"));
+    Store::open(options, Box::new(|_| ()))
+}
+
+fn decode(entry: log::Entry) -> anyhow::Result<Entry> {
+    let id = LogId::new_term_index(entry.id.term, entry.id.index);
+    Ok(codec::entry_of_parts(id, entry.kind, entry.body)?)
+}
+
+/// The entries in `range`, read a few at a time. The caller stops at the first error.
+fn read_log(log: &Log, mut range: Range<u64>) -> impl Iterator<Item = anyhow::Result<Entry>> {
+    let mut read = Vec::new().into_iter();
+    std::iter::from_fn(move || {
+        if read.len() == 0 && !range.is_empty() {
+            match log.read(range.clone(), limits::LOG_READ_LEN as usize) {
+                Ok(entries) => read = entries.into_iter(),
+                Err(error) => return Some(Err(error.into())),
+            }
+        }
+        let entry: log::Entry = read.next()?;
+        range.start = entry.id.index + 1;
+        Some(decode(entry))
+    })
 }
 
 /// Whether a log has an entry, or had it before it was purged.
@@ -243,10 +335,7 @@ fn stand_alone(
 /// # Errors
 /// When it cannot be read.
 pub fn time_of(entry: &log::Entry) -> anyhow::Result<Option<u64>> {
-    let id = LogId::new_term_index(entry.id.term, entry.id.index);
-    let EntryPayload::Normal(ours) =
-        codec::entry_of_parts(id, entry.kind, entry.body.clone())?.payload
-    else {
+    let EntryPayload::Normal(ours) = decode(entry.clone())?.payload else {
         return Ok(None);
     };
     time_in(&ours)
@@ -280,16 +369,34 @@ pub fn found(
     base: &Path,
     at: log::Id,
     entries: impl Iterator<Item = anyhow::Result<log::Entry>>,
-    (id, own): (NodeId, Member),
+    node: (NodeId, Member),
     cluster: &str,
 ) -> anyhow::Result<log::Id> {
+    let rules = Replacement::default();
+    let (last, _) = found_with(data_dir, (base, at), entries, node, cluster, &rules)?;
+    Ok(last)
+}
+
+/// The same, with other rules than those in the backup.
+pub(crate) fn found_with(
+    data_dir: &Path,
+    (base, at): (&Path, log::Id),
+    entries: impl Iterator<Item = anyhow::Result<log::Entry>>,
+    (id, own): (NodeId, Member),
+    cluster: &str,
+    rules: &Replacement,
+) -> anyhow::Result<(log::Id, Installed)> {
+    /// The part of a store's position that says how many databases its node had.
+    #[derive(serde::Deserialize)]
+    struct Extra {
+        databases: u32,
+    }
     ensure!(
         !data_dir.join(CLUSTER).exists(),
         "{} holds a node already",
         data_dir.display()
     );
-    let options = store::Options::new(data_dir.join("store"));
-    let (store, _) = Store::open(options, Box::new(|_| ()))?;
+    let (store, _) = open_store(data_dir)?;
     let position = store.install_blocking(base)?;
     ensure!(
         (position.term, position.index) == (at.term, at.index),
@@ -299,11 +406,10 @@ pub fn found(
         at.term,
         at.index
     );
-    store.close()?;
-    let log = Log::open(data_dir.join("log"), log::Options::default())?;
-    log.purge(at)?;
+    let Extra { databases } = serde_json::from_slice(&position.extra)
+        .context("the checkpoint is not of a node with data")?;
     let mut last = at;
-    for entry in entries {
+    let entries = entries.map(|entry| {
         let entry = entry?;
         ensure!(
             entry.id.index == last.index + 1 && entry.id.term >= last.term,
@@ -314,17 +420,14 @@ pub fn found(
             last.index
         );
         last = entry.id;
-        let (tx, rx) = mpsc::channel();
-        log.append(vec![entry], Box::new(move |r| drop(tx.send(r))))?;
-        // A few at a time are in memory, whatever the archive holds.
-        if last.index.is_multiple_of(64) {
-            rx.recv().context("the log stopped")??;
-        }
-    }
-    let term = last.term;
-    let end = stand_alone(&log, last, term, id, own)?;
+        decode(entry)
+    });
+    let (last, installed) = replay(data_dir, (store, Some(position)), databases, entries, rules)?;
+    let log = Log::open(data_dir.join("log"), log::Options::default())?;
+    log.purge(last)?;
+    let end = stand_alone(&log, last, last.term, id, own)?;
     log.close();
     // The mark last: without it nothing of this is taken for a node.
     mark(data_dir, cluster)?;
-    Ok(end)
+    Ok((end, installed))
 }

@@ -2,10 +2,25 @@
 //! came; an operator, known by certificate, is not.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::Server;
+use crate::base::allow::Allow;
+use crate::data::Seed;
+use crate::keyspace::{Effects, Keyspace};
+use crate::raft::recovery::rules::Rules;
 
 impl Server {
+    /// Enforces the allow-list and the users of `rules` while the data is still loading.
+    pub(crate) fn enforce_while_loading(&self, rules: &Rules) -> anyhow::Result<()> {
+        let allow = Allow::parse(&rules.allow_list()).unwrap_or_default();
+        self.live.allow.store(Arc::new(allow));
+        let mut tables = Keyspace::new(0, Seed::default());
+        rules.write(&mut tables, &mut Effects::default())?;
+        self.engine.lock().users.read(&tables.system);
+        Ok(())
+    }
+
     /// Whether someone from there may connect.
     pub fn lets_in(&self, addr: IpAddr) -> bool {
         self.live.allow.load().holds(addr)

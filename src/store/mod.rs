@@ -20,6 +20,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -256,6 +257,20 @@ impl Store {
         self.shared.db()?.scan(key, Some(&next), &mut |_, value| {
             found = Some(value.to_vec());
             Ok(true)
+        })?;
+        Ok(found)
+    }
+
+    /// The rows on disk whose keys start with `prefix`, with the prefix removed.
+    pub(crate) fn rows_with_prefix(
+        &self,
+        prefix: &[u8],
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Error> {
+        let mut found = BTreeMap::new();
+        self.shared.db()?.scan(prefix, None, &mut |key, value| {
+            let name = key.strip_prefix(prefix);
+            found.extend(name.map(|name| (name.to_vec(), value.to_vec())));
+            Ok(name.is_some())
         })?;
         Ok(found)
     }

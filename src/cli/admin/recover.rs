@@ -9,6 +9,8 @@ use anyhow::{anyhow, bail, ensure};
 use rand::Rng;
 use serde_json::json;
 
+use crate::backup::rules::{Replacement, Report, SavedRules};
+use crate::cli::backup::rules;
 use crate::cli::{Answer, Output, dev, print};
 use crate::config;
 use crate::raft::recovery::Survivor;
@@ -79,11 +81,22 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     );
     config::check_cluster_id(&new).map_err(|e| anyhow!("--new-cluster-id {new}: {e}"))?;
     say_loudly(&survivor, &new);
-    let last = survivor.recover(&node.data_dir, &new)?;
-    drop(survivor);
+    // The console's copy of the rules may be newer than this disk.
+    let saved = held.as_ref().and_then(|(folder, _)| rules::saved(folder));
+    let current = saved.map_or_else(Replacement::default, |s| s.replacement(&node.cluster_id));
+    let (data_dir, cluster) = (node.data_dir.clone(), new.clone());
+    let databases = u32::try_from(node.databases)?;
+    let recover = move || survivor.recover_with(&data_dir, &cluster, databases, &current);
+    let (last, installed) = tokio::task::spawn_blocking(recover).await??;
     if let Some((folder, id)) = held {
+        let dir = folder.dir.clone();
         folder.become_one(id, &new)?;
+        rules::save(
+            &dir,
+            &SavedRules::installed(&new, last.term, last.index, &installed),
+        );
     }
+    let report = Report::of(&installed);
     let by_folder = dir.is_some();
     print(
         output,
@@ -97,14 +110,17 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
                 )
             };
             format!(
-                "node {} is now the only member of the new cluster {new} (log id {}-{})\n{next}, then add nodes under new ids",
-                node.node_id, last.term, last.index
+                "node {} is now the only member of the new cluster {new} (log id {}-{})\n{next}, then add nodes under new ids\n{}",
+                node.node_id,
+                last.term,
+                last.index,
+                report.text("this node's disk")
             )
         },
         || {
             json!({
                 "recovered": true, "node": node.node_id, "old_cluster_id": node.cluster_id, "cluster_id": new,
-                "last_log": { "term": last.term, "index": last.index },
+                "last_log": { "term": last.term, "index": last.index }, "rules": report,
             })
         },
     );

@@ -76,6 +76,20 @@ impl Turns {
     }
 }
 
+impl Console {
+    /// Waits for the turn of a service at a time when no restore or fork reads its archive.
+    pub(super) async fn turn_to_prune(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
+        loop {
+            let turn = self.backing_up.of(id).await;
+            if self.service(id)?.restore.is_empty() && self.forks_of(id).is_empty() {
+                return Ok(turn);
+            }
+            drop(turn);
+            tokio::time::sleep(LOOK).await;
+        }
+    }
+}
+
 /// Does what the console has to do now and then beside the backups of its services, until it ends.
 pub async fn schedule(console: Arc<Console>) {
     let mut troubles = Troubles::default();
@@ -98,10 +112,10 @@ pub async fn schedule(console: Arc<Console>) {
 
 /// What could not be done at the last look, and why: it is tried again at each, and told once.
 #[derive(Default)]
-struct Troubles(HashMap<&'static str, String>);
+pub(super) struct Troubles(HashMap<&'static str, String>);
 
 impl Troubles {
-    fn news(&mut self, what: &'static str, done: Result<(), Error>) -> Option<String> {
+    pub fn news(&mut self, what: &'static str, done: Result<(), Error>) -> Option<String> {
         let Err(error) = done else {
             self.0.remove(what);
             return None;
@@ -115,6 +129,8 @@ impl Troubles {
 
 /// Takes the backups of a service by the schedule, and has each base proven, until it is gone.
 pub async fn keep(console: Arc<Console>, id: String) {
+    let (copier, of) = (console.clone(), id.clone());
+    tokio::spawn(async move { super::rules::keep_copied(&copier, &of).await });
     if let Err(error) = console.remove_unfinished(&id).await {
         // They go by their age then; what is wrong with the archive is told when the next backup fails.
         tracing::warn!(service = id, %error, "unfinished parts of backups stay for a day");
@@ -228,13 +244,15 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     if unproven(console, id).is_none_or(rests) {
         return;
     }
-    let _one = ONE.lock().await;
+    let one = ONE.lock().await;
     // Another may have been taken while this waited.
     let Some(base) = unproven(console, id) else {
         return;
     };
     let begun = Instant::now();
     let proven = console.prove(id).await;
+    // Pruning may have to wait for a restore, which must not delay other services.
+    drop(one);
     let is_proven = proven.is_ok();
     // The base may be all that stays: only one that was proven takes the place of those before.
     let plan = console.catalog.plan(&service.plan);
@@ -387,6 +405,17 @@ mod tests {
         let base = unproven(&console, "s-1");
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
         assert!(crate::console::hooks::KINDS.contains(&"problem"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pruning_waits_for_a_restore() {
+        let dir = tempfile::tempdir().unwrap();
+        let console = console_with_one(dir.path());
+        let may_prune = || console.turn_to_prune("s-1").now_or_never().is_some();
+        console.store.set_restore("s-1", "index=7").unwrap();
+        assert!(!may_prune());
+        console.store.end_restore("s-1", "index=7").unwrap();
+        assert!(may_prune());
     }
 
     #[test]

@@ -16,6 +16,8 @@ use futures_util::future::BoxFuture;
 use serde::Deserialize;
 
 use super::{Birth, Fork, Found, Place, Placed, Provider};
+use crate::backup::rules::{self, SavedRules};
+use crate::base::allow::Allow;
 use crate::base::limits::LOG_SHOWN_LEN;
 use crate::base::program::{asked, ours};
 use crate::base::{durable, lock, program, secret};
@@ -382,6 +384,7 @@ impl Provider for Local {
         /// What this needs of `cluster.json`.
         #[derive(Deserialize)]
         struct Spec {
+            cluster_id: String,
             bind: IpAddr,
             port: u16,
             #[serde(default)]
@@ -404,7 +407,10 @@ impl Provider for Local {
                 },
             };
             let at = SocketAddr::new(spec.bind, spec.port);
-            StandIn::start(at, pair, dir.join(PROGRESS)).await
+            let saved = SavedRules::read_of(&dir.join(rules::FILE), &spec.cluster_id)?;
+            let list = saved.map_or_else(String::new, |saved| saved.rules.allow_list());
+            let allow = Allow::parse(&list).map_err(anyhow::Error::msg)?;
+            StandIn::start_for(allow, at, pair, dir.join(PROGRESS)).await
         })
     }
 
@@ -450,6 +456,10 @@ impl Provider for Local {
         }
         durable::replace_unsynced(&path, name.as_bytes(), 0o600)
             .with_context(|| path.display().to_string())
+    }
+
+    fn rules_file(&self, id: &str) -> Option<PathBuf> {
+        Some(self.folder(id).join(rules::FILE))
     }
 
     fn found(&self) -> anyhow::Result<Vec<Found>> {

@@ -51,7 +51,9 @@ fn login(x: &mut Exec<'_>, args: Args<'_>, user: &[u8], password: &[u8]) -> Resu
         x.session.log_in(&user.name);
         return Ok(());
     }
-    if early || x.core.role == Role::Loading && x.core.users.get(user).is_none() {
+    // At startup the users are those in the store, and the log may hold a newer password.
+    let may_be_newer = x.server.engine.era() == 0 || x.core.users.get(user).is_none();
+    if early || x.core.role == Role::Loading && may_be_newer {
         return Err(Fail::LOADING);
     }
     let user = Bytes::copy_from_slice(&user[..user.len().min(ACL_LOG_OBJECT_LEN_MAX)]);

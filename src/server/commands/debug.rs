@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use sha2::{Digest, Sha256};
 
-use crate::base::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX};
+use crate::base::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX, OPERATOR_REPLY_LEN_MAX};
 use crate::base::number;
 use crate::command::args::{self, is};
 use crate::command::table::Spec;
@@ -82,6 +82,7 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             x.core.settings.active_expire = switch(args[2]);
             out.ok();
         }
+        ("rules", 2) if x.session.operator => return rules(x, out),
         ("digest", 2) => {
             let digest = x.core.ks.digest();
             out.simple(&format!("{digest:040x}"));
@@ -156,6 +157,35 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             )));
         }
         _ => return Err(Fail::subcommand(args)),
+    }
+    Ok(())
+}
+
+/// DEBUG RULES, for operators only: the cluster id, the term and index of the last applied entry,
+/// and the stored rows of all users and settings. The console keeps a copy of them for restores.
+fn rules(x: &mut Exec<'_>, out: &mut Out) -> Result<(), Fail> {
+    /// Half of what an operator's client reads, which leaves room for names and framing.
+    const RULES_LEN_MAX: usize = OPERATOR_REPLY_LEN_MAX / 2;
+    if !x.leading() {
+        return Err(Fail::new("TRYAGAIN this node is not the primary"));
+    }
+    let (system, tables) = (&x.core.ks.system, [Table::Users, Table::Settings]);
+    if tables.iter().map(|t| system.size(*t).1).sum::<usize>() > RULES_LEN_MAX {
+        return Err(Fail::text(format!(
+            "ERR users and settings exceed {RULES_LEN_MAX} bytes; shorten the users' rules"
+        )));
+    }
+    let (index, term) = x.core.applied;
+    out.array(5);
+    out.bulk(x.server.view.borrow().cluster_id.as_bytes());
+    out.int(term.cast_signed());
+    out.int(index.cast_signed());
+    for table in tables {
+        out.array(2 * system.size(table).0);
+        for (name, value) in system.iter(table) {
+            out.bulk(name);
+            out.bulk(value);
+        }
     }
     Ok(())
 }

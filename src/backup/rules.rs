@@ -1,0 +1,198 @@
+//! The file `rules.json` in a service's directory: a copy of its users, allow-list and settings.
+//!
+//! The copy outlives the nodes' disks, so that a restore can keep the current rules. Always: only
+//! its owner can read the file, which holds password hashes; and it names the cluster and log entry
+//! at which the rules were read, so that an outdated copy never replaces newer rules.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context, anyhow, ensure};
+use serde::{Deserialize, Serialize};
+
+use crate::base::durable;
+use crate::log;
+pub(crate) use crate::raft::recovery::rules::{Entries, Installed, Replacement, Rules};
+
+/// The file's name.
+pub(crate) const FILE: &str = "rules.json";
+const VERSION: u32 = 1;
+/// A report lists at most this many names of users, and of settings.
+const NAMES_LISTED_MAX: usize = 20;
+
+/// The rules of a cluster as of one log entry.
+#[derive(Clone)]
+pub(crate) struct SavedRules {
+    pub cluster: String,
+    pub term: u64,
+    pub index: u64,
+    pub rules: Rules,
+    /// Set by the restore or recovery that created the cluster, until the rules are read again.
+    pub report: Option<Report>,
+}
+
+/// Which rules a restored or recovered service starts with. Holds no secret.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// False if the rules came with the restored data.
+    pub current: bool,
+    pub users: Vec<String>,
+    pub allow_list: String,
+    /// The names of the settings that were changed from their defaults.
+    pub settings: Vec<String>,
+    pub notes: Vec<String>,
+}
+
+/// The file's format. Names and values are in hexadecimal, because they need not be UTF-8.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    version: u32,
+    cluster: String,
+    term: u64,
+    index: u64,
+    users: Vec<(String, String)>,
+    settings: Vec<(String, String)>,
+    partial: bool,
+    report: Option<Report>,
+}
+
+impl SavedRules {
+    /// The rules that the new `cluster` starts with, whose data ends at the given entry.
+    pub fn installed(cluster: &str, term: u64, index: u64, installed: &Installed) -> SavedRules {
+        SavedRules {
+            cluster: cluster.into(),
+            term,
+            index,
+            rules: installed.rules.clone(),
+            report: Some(Report::of(installed)),
+        }
+    }
+
+    /// Reads the file; `None` if it does not exist.
+    pub fn read(path: &Path) -> anyhow::Result<Option<SavedRules>> {
+        let parsed = match std::fs::read(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => Err(error.into()),
+            Ok(text) => SavedRules::parse(&text),
+        };
+        let context = || format!("cannot read the rules in {}", path.display());
+        parsed.map(Some).with_context(context)
+    }
+
+    /// Reads the file if it belongs to `cluster`. A copy of any other cluster dates from before a
+    /// restore that did not maintain the file.
+    pub fn read_of(path: &Path, cluster: &str) -> anyhow::Result<Option<SavedRules>> {
+        Ok(SavedRules::read(path)?.filter(|saved| saved.cluster == cluster))
+    }
+
+    fn parse(text: &[u8]) -> anyhow::Result<SavedRules> {
+        // The parser's own message may quote the content.
+        let stored: Stored = serde_json::from_slice(text).map_err(|e| {
+            anyhow!(
+                "not a valid {FILE} (line {}, column {})",
+                e.line(),
+                e.column()
+            )
+        })?;
+        ensure!(
+            stored.version == VERSION,
+            "it has version {}, and this release reads version {VERSION}",
+            stored.version
+        );
+        let decode = |entries: Vec<(String, String)>| -> anyhow::Result<Entries> {
+            let pair = |(name, value)| Ok((hex::decode(name)?, hex::decode(value)?));
+            entries.into_iter().map(pair).collect()
+        };
+        Ok(SavedRules {
+            cluster: stored.cluster,
+            term: stored.term,
+            index: stored.index,
+            rules: Rules {
+                users: decode(stored.users)?,
+                settings: decode(stored.settings)?,
+                partial: stored.partial,
+            },
+            report: stored.report,
+        })
+    }
+
+    /// Replaces the file atomically and durably. Blocks.
+    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+        let encode = |entries: &Entries| {
+            let pair = |(name, value)| (hex::encode(name), hex::encode(value));
+            entries.iter().map(pair).collect()
+        };
+        let text = serde_json::to_vec(&Stored {
+            version: VERSION,
+            cluster: self.cluster.clone(),
+            term: self.term,
+            index: self.index,
+            users: encode(&self.rules.users),
+            settings: encode(&self.rules.settings),
+            partial: self.rules.partial,
+            report: self.report.clone(),
+        })?;
+        let context = || format!("cannot write {}", path.display());
+        durable::replace(path, &text, 0o600).with_context(context)
+    }
+
+    /// Orders the copies of one cluster.
+    pub fn position(&self) -> (u64, u64) {
+        (self.term, self.index)
+    }
+
+    /// These rules as the current ones for data that comes from `cluster`.
+    pub fn replacement(self, cluster: &str) -> Replacement {
+        let (term, index) = self.position();
+        Replacement {
+            read_at: (self.cluster == cluster).then_some(log::Id { term, index }),
+            current: Some(self.rules),
+            new_password: false,
+        }
+    }
+}
+
+impl Report {
+    pub fn of(installed: &Installed) -> Report {
+        let names = |entries: &Entries| -> Vec<String> {
+            let text = |name: &Vec<u8>| String::from_utf8_lossy(name).into_owned();
+            entries.keys().map(text).collect()
+        };
+        Report {
+            current: installed.is_current,
+            users: names(&installed.rules.users),
+            allow_list: installed.rules.allow_list(),
+            settings: names(&installed.rules.settings),
+            notes: installed.notes.clone(),
+        }
+    }
+
+    /// One line for the operator. `origin` names where the data came from.
+    pub fn text(&self, origin: &str) -> String {
+        let summary = match self.current {
+            true => "users, passwords, the allow-list and settings are the current ones".into(),
+            false => format!(
+                "users, passwords, the allow-list and settings came from {origin}, so check them \
+                 (users: {}; allow-list: {}; settings: {})",
+                listed(&self.users, "default only"),
+                match self.allow_list.as_str() {
+                    "" => "none, any address may connect",
+                    list => list,
+                },
+                listed(&self.settings, "all defaults"),
+            ),
+        };
+        [&[summary], &self.notes[..]].concat().join("; ")
+    }
+}
+
+fn listed(names: &[String], if_empty: &str) -> String {
+    match names.len() {
+        0 => if_empty.into(),
+        1..=NAMES_LISTED_MAX => names.join(", "),
+        count => {
+            let first = names[..NAMES_LISTED_MAX].join(", ");
+            format!("{first} and {} more", count - NAMES_LISTED_MAX)
+        }
+    }
+}

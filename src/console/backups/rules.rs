@@ -1,0 +1,224 @@
+//! Keeps a copy of each service's users, allow-list and settings outside its nodes' disks, so that
+//! a restore, a recovery or a fork can start with the current ones.
+//!
+//! Always: a change made through the console is copied before the request is answered; any other
+//! change is copied within `POLL_INTERVAL`; and a copy is never replaced by an older one.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context;
+use parking_lot::Mutex;
+
+use super::schedule::Troubles;
+use crate::backup::rules::{Entries, Report, Rules, SavedRules};
+use crate::console::inside::SETTINGS;
+use crate::console::{Console, Error};
+use crate::gateway::talk::Talk;
+use crate::resp::Value;
+
+/// How often the primary is asked for its rules.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a request, a stop or a restore waits for the primary's rules.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Held while a copy is compared and replaced. Copies are small and rarely written.
+static WRITING: Mutex<()> = Mutex::new(());
+
+/// An operator session at a primary.
+struct Session {
+    talk: Talk,
+    /// The node is of a release without `DEBUG RULES`.
+    is_legacy: bool,
+}
+
+impl Session {
+    async fn open(console: &Console, id: &str) -> Result<Session, Error> {
+        Ok(Session {
+            talk: console.talk(id).await?,
+            is_legacy: false,
+        })
+    }
+
+    /// Fails with `Error::Conflict` if the node cannot answer for now.
+    async fn ask(&mut self, words: &[&str]) -> Result<Value, Error> {
+        match self.talk.ask(words).await {
+            Ok(Value::Error(text)) if text.starts_with("ERR ") => Err(Error::Invalid(text)),
+            Ok(Value::Error(text)) => Err(Error::Conflict(text)),
+            Ok(reply) => Ok(reply),
+            Err(error) => Err(Error::Conflict(format!(
+                "the primary did not answer: {error}"
+            ))),
+        }
+    }
+
+    async fn read(&mut self) -> Result<SavedRules, Error> {
+        if !self.is_legacy {
+            match self.ask(&["DEBUG", "RULES"]).await {
+                Err(Error::Invalid(text)) if text.contains("unknown subcommand") => {
+                    self.is_legacy = true;
+                }
+                reply => return Ok(parse(&reply?).context("invalid reply to DEBUG RULES")?),
+            }
+        }
+        // The position comes first, so that the rules are at least as new.
+        let info = self.ask(&["INFO", "pontoon"]).await?;
+        let users = self.ask(&["ACL", "LIST"]).await?;
+        let mut words = vec!["CONFIG", "GET", "replicaof"];
+        words.extend(SETTINGS.iter().map(|setting| setting.name));
+        let settings = self.ask(&words).await?;
+        parse_legacy(&info, &users, &settings)
+            .ok_or_else(|| Error::Conflict("the node is no longer the primary".into()))
+    }
+}
+
+fn parse(reply: &Value) -> Option<SavedRules> {
+    let [cluster, term, index, users, settings] = reply.as_slice()? else {
+        return None;
+    };
+    Some(SavedRules {
+        cluster: String::from_utf8_lossy(cluster.as_bytes()?).into(),
+        term: term.as_int()?.try_into().ok()?,
+        index: index.as_int()?.try_into().ok()?,
+        rules: Rules {
+            users: pairs(users)?,
+            settings: pairs(settings)?,
+            partial: false,
+        },
+        report: None,
+    })
+}
+
+fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRules> {
+    let info = String::from_utf8_lossy(info.as_bytes()?);
+    let fields: HashMap<&str, &str> = info.lines().filter_map(|l| l.split_once(':')).collect();
+    if *fields.get("node_role")? != "primary" {
+        return None;
+    }
+    // A line is `user NAME RULES`, and the rules are valid as a stored row.
+    let user = |line: &Value| {
+        let mut words = line.as_bytes()?.splitn(3, |&b| b == b' ').skip(1);
+        Some((words.next()?.to_vec(), words.next()?.to_vec()))
+    };
+    Some(SavedRules {
+        cluster: fields.get("cluster_id")?.to_string(),
+        term: fields.get("term")?.parse().ok()?,
+        index: fields.get("log_last_index")?.parse().ok()?,
+        rules: Rules {
+            users: users.as_slice()?.iter().map(user).collect::<Option<_>>()?,
+            settings: pairs(settings)?,
+            partial: true,
+        },
+        report: None,
+    })
+}
+
+fn pairs(reply: &Value) -> Option<Entries> {
+    let pair = |two: &[Value]| Some((two[0].as_bytes()?.to_vec(), two[1].as_bytes()?.to_vec()));
+    reply.as_slice()?.chunks_exact(2).map(pair).collect()
+}
+
+impl Console {
+    /// Copies the rules of a running service now.
+    async fn copy_rules(&self, id: &str) -> Result<(), Error> {
+        let read = async { Session::open(self, id).await?.read().await };
+        let late = |_| Error::Conflict("the primary did not answer in time".into());
+        let rules = tokio::time::timeout(READ_TIMEOUT, read)
+            .await
+            .map_err(late)??;
+        self.write_rules(id, rules).await
+    }
+
+    /// Copies the rules after the console changed them. The change stands even if this fails.
+    pub(in crate::console) async fn rules_changed(&self, id: &str) {
+        if let Err(error) = self.copy_rules(id).await {
+            let text = format!(
+                "a change of users or settings was applied but not yet copied, so a restore after \
+                 a disk loss could undo it; the console keeps trying: {error}"
+            );
+            self.note(Some(id), "problem", &text);
+        }
+    }
+
+    /// Updates the copy before it is needed, if the service still has a primary.
+    pub(in crate::console) async fn refresh_rules(&self, id: &str) {
+        if let Err(error) = self.copy_rules(id).await {
+            tracing::debug!(service = id, %error, "using the last copy of the rules");
+        }
+    }
+
+    async fn write_rules(&self, id: &str, rules: SavedRules) -> Result<(), Error> {
+        let Some(path) = self.provider.rules_file(id) else {
+            return Ok(());
+        };
+        let write = move || {
+            let _writing = WRITING.lock();
+            // An unreadable copy is replaced.
+            match SavedRules::read_of(&path, &rules.cluster) {
+                Ok(Some(saved)) if saved.position() > rules.position() => Ok(()),
+                _ => rules.write(&path),
+            }
+        };
+        let written = tokio::task::spawn_blocking(write).await;
+        Ok(written.map_err(anyhow::Error::from)??)
+    }
+
+    /// The copy of a service's rules and its path, if there is a usable one.
+    fn saved_rules(&self, id: &str) -> Option<(PathBuf, SavedRules)> {
+        let path = self.provider.rules_file(id)?;
+        let read = SavedRules::read_of(&path, &self.cluster_of(id)?);
+        let read = read.inspect_err(|error| tracing::warn!(service = id, "{error:#}"));
+        Some((path, read.ok()??))
+    }
+
+    /// The flag that makes `pontoon backup restore` use that copy.
+    pub(in crate::console) fn rules_flag(&self, id: &str) -> Option<String> {
+        let (path, _) = self.saved_rules(id)?;
+        Some(format!("--rules={}", path.display()))
+    }
+
+    /// Which rules a service starts with that was just restored, recovered or forked.
+    pub(in crate::console) fn rules_report(&self, id: &str) -> Option<Report> {
+        self.saved_rules(id)?.1.report
+    }
+}
+
+/// Copies changes that were not made through the console, until the service is deleted.
+pub(super) async fn keep_copied(console: &Console, id: &str) {
+    let mut session = None;
+    let mut troubles = Troubles::default();
+    while !matches!(console.store.service(id), Ok(None)) {
+        match poll(console, id, &mut session).await {
+            // Without a primary the rules cannot change either.
+            Err(Error::Conflict(_) | Error::NoService(_)) => {}
+            done => {
+                let what = "cannot copy the users and settings, so a restore could undo changes";
+                if let Some(text) = troubles.news(what, done) {
+                    console.note(Some(id), "problem", &text);
+                }
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Leaves `session` empty after an error.
+async fn poll(console: &Console, id: &str, session: &mut Option<Session>) -> Result<(), Error> {
+    let (mut open, is_new) = match session.take() {
+        Some(open) => (open, false),
+        None => (Session::open(console, id).await?, true),
+    };
+    let read = open.read().await?;
+    let is_saved = || {
+        let path = console.provider.rules_file(id)?;
+        let saved = SavedRules::read_of(&path, &read.cluster).ok()??;
+        Some(saved.rules == read.rules)
+    };
+    // Between two sessions the rules may have changed and changed back, so the position matters.
+    if is_new || is_saved() != Some(true) {
+        console.write_rules(id, read).await?;
+    }
+    *session = Some(open);
+    Ok(())
+}
