@@ -733,14 +733,16 @@ fn who_redirects_lets_clients_ask_for_the_cluster_and_its_commands() {
             o.redirect = redirect;
             o.restricted = ["cluster", "command"].map(String::from).into();
         }));
-        let (slot, list): (String, String) = match redirect {
-            true => ("12182".into(), found.into()),
-            false => (refusal("cluster|keyslot"), refusal("command|list")),
+        let disabled = "-ERR This instance has cluster support disabled";
+        let (slot, list, reset): (&str, String, String) = if redirect {
+            ("12182", found.into(), refusal("cluster|reset"))
+        } else {
+            (disabled, refusal("command|list"), disabled.into())
         };
         s.check(&[
-            ("cluster keyslot foo", &slot),
+            ("cluster keyslot foo", slot),
             ("command list filterby pattern xre*", &list),
-            ("cluster reset", &refusal("cluster|reset")),
+            ("cluster reset", &reset),
         ]);
     }
 }
