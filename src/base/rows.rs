@@ -1,8 +1,12 @@
 //! A batch of row changes as flat bytes: what one committed entry does to the store, in order.
 //!
 //! One buffer holds the whole batch, so that building it costs no allocation per row and handing
-//! it over moves a pointer. Always: each record is complete, and its key does not begin with
-//! `RESERVED`, the first byte of the store's own rows.
+//! it over moves a pointer. Only the chunks of a large string stay outside, shared with the keyspace.
+//! Always: each record is complete, and its key does not begin with `RESERVED`, the first byte of
+//! the store's own rows.
+
+use std::ops::Range;
+use std::sync::Arc;
 
 /// Rows of the store itself begin with this byte; rows of callers must not.
 pub const RESERVED: u8 = 0;
@@ -13,6 +17,8 @@ const HEAD: usize = 1 + 4 + 4;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
+/// A put whose value is in `Rows::shared`. The record holds its index there.
+const PUT_SHARED: u8 = 4;
 
 /// One change to rows, borrowed from a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +38,18 @@ pub enum RowOp<'a> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rows {
     bytes: Vec<u8>,
+    shared: Vec<Shared>,
+}
+
+/// A row's value that is a part of someone else's buffer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Shared {
+    /// The offset of its record.
+    offset: usize,
+    buffer: Arc<Vec<u8>>,
+    range: Range<usize>,
+    /// The bytes that this value and all shared values before it keep alive.
+    total: usize,
 }
 
 impl Rows {
@@ -44,6 +62,7 @@ impl Rows {
     pub fn with_capacity(bytes: usize) -> Self {
         Self {
             bytes: Vec::with_capacity(bytes),
+            shared: Vec::new(),
         }
     }
 
@@ -68,6 +87,34 @@ impl Rows {
         self.bytes[head + 5..head + HEAD].copy_from_slice(&len.to_le_bytes());
     }
 
+    /// Sets a row to a part of `buffer` without copying it. The row counts as `weight` bytes.
+    pub(crate) fn put_shared(
+        &mut self,
+        key: &[u8],
+        buffer: &Arc<Vec<u8>>,
+        range: Range<usize>,
+        weight: usize,
+    ) {
+        check(key);
+        let offset = self.bytes.len();
+        self.record(PUT_SHARED, key, &self.shared.len().to_le_bytes());
+        self.shared.push(Shared {
+            offset,
+            buffer: buffer.clone(),
+            range,
+            total: self.shared_len() + weight,
+        });
+    }
+
+    fn shared_len(&self) -> usize {
+        self.shared.last().map_or(0, |last| last.total)
+    }
+
+    /// The bytes that the batch keeps alive: its encoded size and its shared values.
+    pub(crate) fn weight(&self) -> usize {
+        self.bytes.len() + self.shared_len()
+    }
+
     /// Removes a row.
     pub fn delete(&mut self, key: &[u8]) {
         check(key);
@@ -84,12 +131,17 @@ impl Rows {
 
     /// Adds the changes of `other` after those here.
     pub fn append(&mut self, other: &Rows) {
-        self.bytes.extend_from_slice(&other.bytes);
+        match other.shared.is_empty() {
+            true => self.bytes.extend_from_slice(&other.bytes),
+            false => self.append(&other.iter().collect()),
+        }
     }
 
     /// Forgets what was added since the batch had that encoded size.
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
+        let kept = self.shared.partition_point(|value| value.offset < len);
+        self.shared.truncate(kept);
     }
 
     /// The encoded size, bytes.
@@ -145,6 +197,12 @@ impl Rows {
         let op = match head[0] {
             PUT => RowOp::Put { key, value },
             DELETE => RowOp::Delete { key },
+            PUT_SHARED => {
+                let index = value.try_into().expect("the record holds an index");
+                let shared = &self.shared[usize::from_le_bytes(index)];
+                let value = &shared.buffer[shared.range.clone()];
+                RowOp::Put { key, value }
+            }
             _ => RowOp::DeleteRange {
                 from: key,
                 to: value,
@@ -233,6 +291,24 @@ mod tests {
                 value: b"abc"
             }]
         );
+    }
+
+    #[test]
+    fn shared_values_are_read_appended_and_truncated_like_others() {
+        let buffer = Arc::new(b"abcdef".to_vec());
+        let mut rows = Rows::new();
+        rows.put_shared(b"a", &buffer, 0..2, 3);
+        let first = rows.len();
+        rows.put_shared(b"b", &buffer, 3..6, 3);
+        assert_eq!(rows.weight(), rows.len() + 6);
+        let mut copied = Rows::new();
+        copied.put(b"a", b"ab");
+        copied.put(b"b", b"def");
+        let mut appended = Rows::new();
+        appended.append(&rows);
+        assert!(rows.iter().eq(copied.iter()) && appended == copied);
+        rows.truncate(first);
+        assert_eq!((rows.weight(), Arc::strong_count(&buffer)), (first + 3, 2));
     }
 
     #[test]

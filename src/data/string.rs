@@ -4,6 +4,8 @@
 //! `Int` is stored only for canonical decimal text. A value changed in place stays "raw", as in
 //! Redis.
 
+use std::sync::Arc;
+
 use super::size::{alloc_size, vec_bytes};
 use super::view::{View, parse_int};
 
@@ -11,6 +13,8 @@ use super::view::{View, parse_int};
 const INLINE_MAX: usize = 22;
 /// The longest string that Redis calls "embstr", bytes.
 const EMBSTR_MAX: usize = 44;
+/// From this length on, in bytes, the store's rows share a value instead of copying it.
+const SHARED_MIN: usize = 128 * 1024;
 /// From here on a buffer grows by an eighth instead of doubling, bytes.
 const GROWTH_SLOW_FROM: usize = 1024 * 1024;
 
@@ -27,6 +31,8 @@ enum Repr {
         bytes: [u8; INLINE_MAX],
     },
     Boxed(Box<[u8]>),
+    /// Copied before it is changed, unless this is the last reference.
+    Shared(Arc<Vec<u8>>),
     // Boxed again, because a vector would make every value 32 bytes.
     #[allow(clippy::box_collection)]
     Buffer(Box<Vec<u8>>),
@@ -55,9 +61,19 @@ impl Str {
                 len: bytes.len() as u8,
                 bytes: inline,
             }
-        } else {
+        } else if bytes.len() < SHARED_MIN {
             Repr::Boxed(bytes.into())
+        } else {
+            Repr::Shared(Arc::new(bytes.to_vec()))
         })
+    }
+
+    /// The bytes of a large value that was never changed in place.
+    pub(crate) fn shared(&self) -> Option<&Arc<Vec<u8>>> {
+        match &self.0 {
+            Repr::Shared(bytes) => Some(bytes),
+            _ => None,
+        }
     }
 
     /// A value that counts as changed in place, as SETRANGE and SETBIT make them: always "raw".
@@ -84,6 +100,7 @@ impl Str {
             Repr::Int(int) => View::int(*int),
             Repr::Inline { len, bytes } => View::Bytes(&bytes[..usize::from(*len)]),
             Repr::Boxed(bytes) => View::Bytes(bytes),
+            Repr::Shared(bytes) => View::Bytes(bytes),
             Repr::Buffer(bytes) => View::Bytes(bytes),
         }
     }
@@ -102,6 +119,7 @@ impl Str {
             Repr::Int(int) => View::int(*int).len(),
             Repr::Inline { len, .. } => usize::from(*len),
             Repr::Boxed(bytes) => bytes.len(),
+            Repr::Shared(bytes) => bytes.len(),
             Repr::Buffer(bytes) => bytes.len(),
         }
     }
@@ -117,7 +135,7 @@ impl Str {
             Repr::Int(_) => "int",
             Repr::Inline { .. } => "embstr",
             Repr::Boxed(bytes) if bytes.len() <= EMBSTR_MAX => "embstr",
-            Repr::Boxed(_) | Repr::Buffer(_) => "raw",
+            Repr::Boxed(_) | Repr::Shared(_) | Repr::Buffer(_) => "raw",
         }
     }
 
@@ -172,6 +190,7 @@ impl Str {
     pub fn into_boxed(self) -> Box<[u8]> {
         match self.0 {
             Repr::Boxed(bytes) => bytes,
+            Repr::Shared(bytes) => Arc::unwrap_or_clone(bytes).into_boxed_slice(),
             Repr::Buffer(bytes) => bytes.into_boxed_slice(),
             other => Str(other).as_bytes().to_boxed(),
         }
@@ -182,6 +201,7 @@ impl Str {
         match &self.0 {
             Repr::Int(_) | Repr::Inline { .. } => 0,
             Repr::Boxed(bytes) => alloc_size(bytes.len()),
+            Repr::Shared(bytes) => alloc_size(bytes.len()),
             Repr::Buffer(bytes) => alloc_size(size_of::<Vec<u8>>()) + vec_bytes(bytes),
         }
     }
@@ -270,6 +290,14 @@ mod tests {
         str.truncate(2);
         assert_eq!(&*str.as_bytes(), b"aB");
         assert_eq!(&*str.into_boxed(), b"aB");
+    }
+
+    #[test]
+    fn changing_a_shared_value_leaves_its_readers_the_old_bytes() {
+        let mut str = Str::new(&[1; super::SHARED_MIN]);
+        let reader = str.shared().unwrap().clone();
+        str.set_range(0, &[2]);
+        assert_eq!((reader[0], str.as_bytes()[0]), (1, 2));
     }
 
     #[test]

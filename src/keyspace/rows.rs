@@ -6,6 +6,8 @@
 //! `X`, a table's number, a name → an entry of `keyspace::system`.
 //! Formats are versioned by the store's format row.
 
+use std::sync::Arc;
+
 use crate::base::rows::Rows;
 use crate::mutation::codec::{get_u64, put_u64};
 
@@ -167,9 +169,23 @@ pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut Rows) {
 pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &mut Rows) {
     for i in from / STR_ROW_MAX..to.min(bytes.len()).div_ceil(STR_ROW_MAX) {
         let chunk = &bytes[i * STR_ROW_MAX..bytes.len().min((i + 1) * STR_ROW_MAX)];
-        let end = chunk.iter().rposition(|&b| b != 0).map_or(0, |at| at + 1);
-        put_element(generation, &(i as u32).to_be_bytes(), &chunk[..end], rows);
+        let chunk = &chunk[..trimmed_len(chunk)];
+        put_element(generation, &(i as u32).to_be_bytes(), chunk, rows);
     }
+}
+
+/// The same rows for a whole string, without copying its bytes.
+fn share_chunks(generation: u64, bytes: &Arc<Vec<u8>>, rows: &mut Rows) {
+    for (i, chunk) in bytes.chunks(STR_ROW_MAX).enumerate() {
+        let key = element_row(generation, &(i as u32).to_be_bytes());
+        let from = i * STR_ROW_MAX;
+        rows.put_shared(&key, bytes, from..from + trimmed_len(chunk), chunk.len());
+    }
+}
+
+/// The length of a chunk without its trailing zeros.
+fn trimmed_len(chunk: &[u8]) -> usize {
+    chunk.iter().rposition(|&b| b != 0).map_or(0, |at| at + 1)
 }
 
 /// All rows of a key and its elements.
@@ -177,7 +193,10 @@ pub fn put_all(slot: u32, entry: &Entry, rows: &mut Rows) {
     put_key(slot, entry, rows);
     match &entry.value {
         Value::Str(_) => {}
-        Value::Long(c) => put_chunks(c.generation, &c.data.as_bytes(), 0, c.data.len(), rows),
+        Value::Long(c) => match c.data.shared() {
+            Some(bytes) => share_chunks(c.generation, bytes, rows),
+            None => put_chunks(c.generation, &c.data.as_bytes(), 0, c.data.len(), rows),
+        },
         Value::List(c) => {
             let first = c.data.first_pos();
             for (i, value) in c.data.iter().enumerate() {
