@@ -20,6 +20,7 @@ pub const BATCH_LEN_MAX: usize = 1024 * 1024 * 1024;
 /// and refused.
 pub const EFFECTS_LEN_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// Bytes of what is executed and not proposed yet. Beyond: requests wait until the log has taken it.
+/// A plan below 2 GiB has a lower limit; `base::memory` has the limits that follow from the plan.
 pub const TURN_LEN_MAX: usize = 64 * 1024 * 1024;
 /// Databases of a service, at most: `databases`, by configuration or as a setting.
 pub const DATABASES_MAX: u32 = 16384;
@@ -174,7 +175,7 @@ pub const PEER_MESSAGE_LEN_MAX: usize = ENTRY_LEN_MAX + 8 * 1024 * 1024;
 /// the other node wakes once.
 pub const PEER_WRITE_LEN: usize = 256 * 1024;
 /// Bytes of entries that a follower has not yet acknowledged, for each follower. Beyond: sending waits.
-pub const APPEND_INFLIGHT_BYTES: usize = 64 * 1024 * 1024;
+pub const APPEND_INFLIGHT_BYTES: usize = 16 * 1024 * 1024;
 /// Appends that a follower has not yet acknowledged, for each follower. Beyond: sending waits.
 pub const APPEND_INFLIGHT: usize = 256;
 /// Commits that wait to be applied at a node. Beyond: Raft answers nothing there until one is. Enough for the time in which a

@@ -9,6 +9,7 @@ pub mod handover;
 pub mod http;
 pub mod limits;
 pub mod lock;
+pub(crate) mod memory;
 pub mod near;
 pub mod number;
 pub mod planted;

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
 use super::{Answer, LogFormat, told_to_stop};
-use crate::base::limits;
+use crate::base::{limits, memory};
 use crate::{config, node, telemetry};
 
 /// Runs one node until SIGTERM, SIGINT or SIGHUP.
@@ -138,6 +138,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         version = super::VERSION,
         "the node starts"
     );
+    memory::set_plan(config.memory_mib);
     let id = config.node_id;
     let ended = super::runtime(config.raft_threads())?.block_on(node::run(config, async {
         if let Err(error) = told_to_stop().await {

@@ -3,6 +3,8 @@
 //! Every look at a key goes through here: it deletes what has expired (by a mutation, at the
 //! leader), notes the access for eviction, and raises the batch number that the reply waits for.
 
+mod budget;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -119,6 +121,7 @@ impl Ctx<'_> {
             // What has been done so far is taken back where the command ends.
             return Err(Fail::TOO_MUCH);
         }
+        self.afford(&m)?;
         self.turn.effects.access = evict::fresh(self.now, &self.settings.eviction);
         self.before(&m);
         let created = self.creates(&m);

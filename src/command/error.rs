@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use crate::resp::Out;
+
 /// Why a command failed, as its error reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fail(pub Cow<'static, str>);
@@ -66,6 +68,14 @@ impl Fail {
     pub const DB_INDEX: Fail = Fail::new("ERR DB index is out of range");
     pub const SAME_OBJECT: Fail = Fail::new("ERR source and destination objects are the same");
     pub const OOM: Fail = Fail::new("OOM command not allowed when used memory > 'maxmemory'.");
+    /// A request or its changes do not fit in the node's memory budget.
+    pub(crate) const NO_MEMORY: Fail = Fail::new(
+        "OOM not enough free memory for a request this large; nothing was changed: split it, try again, or use a larger plan",
+    );
+    /// A reply does not fit in the node's memory budget.
+    pub(crate) const NO_MEMORY_FOR_REPLY: Fail = Fail::new(
+        "OOM the reply is longer than one may be with the memory that is free now; nothing was changed: ask for less at once, or try again",
+    );
     pub const LOADING: Fail = Fail::new("LOADING Redis is loading the dataset in memory");
     pub const READONLY: Fail = Fail::new("READONLY You can't write against a read only replica.");
     pub const INVALID_CURSOR: Fail = Fail::new("ERR invalid cursor");
@@ -81,6 +91,15 @@ impl Fail {
     pub const UNKNOWN_OUTCOME: Fail = Fail::new(
         "UNKNOWNOUTCOME the primary changed while this command was in flight; it may or may not have taken effect",
     );
+
+    /// The error that replaces the reply in `out` if a part of that reply was left out.
+    pub(crate) fn of_overflow(out: &mut Out) -> Option<Fail> {
+        match (out.take_overflown(), out.take_out_of_memory()) {
+            (false, _) => None,
+            (true, false) => Some(Fail::new(REPLY_TOO_LONG)),
+            (true, true) => Some(Fail::NO_MEMORY_FOR_REPLY),
+        }
+    }
 
     /// A fixed text.
     pub const fn new(text: &'static str) -> Fail {

@@ -71,6 +71,12 @@ impl Turn {
         self.mutations.is_empty()
     }
 
+    /// Bytes that the mutations, their rows and their undo steps take.
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.mutations.len() + self.effects.weight()
+    }
+
     /// Where the turn stands now.
     pub fn mark(&self, next_gen: u64, said: usize) -> Mark {
         Mark {

@@ -12,6 +12,9 @@ use hashbrown::HashMap;
 /// Watched keys at which the marks of sessions that are gone are first swept away.
 const SWEEP_MIN: usize = 1024;
 
+/// The same in bytes of keys: a few long ones weigh as much as many short ones.
+const SWEEP_BYTES_MIN: usize = 1024 * 1024;
+
 /// What is at a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -53,14 +56,19 @@ pub struct Watches {
     dbs: HashMap<u32, HashMap<Box<[u8]>, Vec<Watcher>>>,
     keys: usize,
     sweep_at: usize,
+    /// Bytes of the keys that the last sweep kept, and of those added since.
+    kept_bytes: usize,
+    added_bytes: usize,
 }
 
 impl Watches {
     /// A session watches a key: its flag is raised when the key changes. `expired`: the key is there
     /// but its time has passed.
     pub fn add(&mut self, db: u32, key: &[u8], expired: bool, dirty: &Arc<AtomicBool>) {
-        if self.keys >= self.sweep_at {
+        if self.keys >= self.sweep_at || self.added_bytes > self.kept_bytes.max(SWEEP_BYTES_MIN) {
             self.retain(|_, _, watcher| watcher.dirty.strong_count() > 0);
+            let kept = self.dbs.values().flat_map(HashMap::keys);
+            (self.kept_bytes, self.added_bytes) = (kept.map(|key| key.len()).sum(), 0);
             self.sweep_at = SWEEP_MIN.max(2 * self.keys);
         }
         let watchers = self.dbs.entry(db).or_default().entry(key.into());
@@ -68,6 +76,7 @@ impl Watches {
             hashbrown::hash_map::Entry::Occupied(there) => there.into_mut(),
             hashbrown::hash_map::Entry::Vacant(free) => {
                 self.keys += 1;
+                self.added_bytes += key.len();
                 free.insert(Vec::new())
             }
         };
@@ -208,5 +217,9 @@ mod tests {
             watches.add(0, &i.to_le_bytes(), false, &Arc::default());
         }
         assert!(watches.keys <= SWEEP_MIN, "{}", watches.keys);
+        for byte in 0..10 {
+            watches.add(0, &vec![byte; SWEEP_BYTES_MIN], false, &Arc::default());
+        }
+        assert!(watches.keys <= 2, "{}", watches.keys);
     }
 }

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use crate::base::memory;
 use crate::base::rows::Rows;
 use crate::keyspace::system::Table;
 use crate::keyspace::{Diverged, Effects, Garbage, Undos, evict};
@@ -205,12 +206,20 @@ impl Core {
         };
         // A mutation that is larger than a part is put together again.
         let mut begun = Vec::new();
-        for part in std::mem::take(&mut self.parts) {
+        let mut parts = std::mem::take(&mut self.parts).into_iter();
+        while let Some(part) = parts.next() {
             let Entry::Batch(Header { cut, .. }, mutations) = decode(&part)? else {
                 continue;
             };
+            if cut && begun.is_empty() {
+                // Room for all that may follow: a buffer that doubles is copied each time.
+                let rest: usize = parts.as_slice().iter().map(Bytes::len).sum();
+                begun.reserve_exact(part.len() + rest + payload.len());
+            }
             if cut || !begun.is_empty() {
                 begun.extend_from_slice(mutations);
+                // The allocator would keep the parts that were copied, beside their copy.
+                memory::relieve();
             }
             match (cut, begun.is_empty()) {
                 (true, _) => {}

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use crate::base::limits::BATCH_LEN_MAX;
 use crate::command::acl::Denied;
 use crate::command::blocking::{Delivery, Ran, Waiter};
-use crate::command::{self, Fail, REPLY_TOO_LONG};
+use crate::command::{self, Fail};
 use crate::keyspace::Entry;
 use crate::resp::Out;
 
@@ -51,7 +51,7 @@ impl Core {
         };
         let started = Instant::now();
         let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|a| &a[..]).collect();
-        let mut out = Out::new(waiter.proto);
+        let mut out = Out::new(waiter.proto).budgeted();
         // Its user's rules are those of now, not those of when it began to wait.
         self.refresh_users();
         let spec = waiter.command.spec();
@@ -67,29 +67,32 @@ impl Core {
         let rules = self.gate.system();
         let begun = self.mark();
         let mark = self.begin_record();
-        let mut ctx = self.ctx(waiter.db);
-        ctx.client = waiter.client;
-        ctx.no_touch = waiter.no_touch;
-        ctx.user = user;
-        let result = match allowed {
-            Ok(()) => handler(&mut ctx, &args, &mut out),
-            Err(denied) => Err(Fail::text(format!(
-                "NOPERM {}",
-                denied.message(&waiter.user, spec)
-            ))),
-        };
-        let (wait, block) = (ctx.wait.max(rules), ctx.block.take());
-        let too_much = self.bytes_since(&begun) > BATCH_LEN_MAX;
-        let result = if out.take_overflown() || too_much {
-            self.rollback(begun);
-            out.clear();
-            Err(match too_much {
-                true => Fail::TOO_MUCH,
-                false => Fail::new(REPLY_TOO_LONG),
-            })
+        let (mut result, wait, block) = self.within_budget(|core| {
+            let mut ctx = core.ctx(waiter.db);
+            ctx.client = waiter.client;
+            ctx.no_touch = waiter.no_touch;
+            ctx.user = user;
+            let result = match allowed {
+                Ok(()) => handler(&mut ctx, &args, &mut out),
+                Err(denied) => Err(Fail::text(format!(
+                    "NOPERM {}",
+                    denied.message(&waiter.user, spec)
+                ))),
+            };
+            (result, ctx.wait.max(rules), ctx.block.take())
+        });
+        let refusal = if self.bytes_since(&begun) > BATCH_LEN_MAX {
+            Some(Fail::TOO_MUCH)
+        } else if result == Err(Fail::NO_MEMORY) {
+            Some(Fail::NO_MEMORY)
         } else {
-            result
+            Fail::of_overflow(&mut out)
         };
+        if let Some(fail) = refusal {
+            self.rollback(begun);
+            out = Out::new(waiter.proto);
+            result = Err(fail);
+        }
         if let Some(mark) = &mark {
             self.record_done(mark, spec, &args, waiter.db, out.as_slice());
             self.end_unit(true);

@@ -15,6 +15,7 @@ use crate::base::clock::Clock;
 use crate::base::limits::{
     DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED, IN_FLIGHT_ENTRIES_MAX, MEMORY_BASE,
 };
+use crate::base::memory;
 use crate::command::acl::{Operator, Users};
 use crate::command::ctx::{Stats, Watches};
 use crate::command::propagate::Record;
@@ -22,7 +23,7 @@ use crate::command::turn::{Event, Mark};
 use crate::command::{Blocking, Ctx, Gate, Settings, Tracking, Turn};
 use crate::keyspace::system::Table;
 use crate::keyspace::{Effects, Freed, Keyspace, Sequence};
-use crate::mutation::codec::PIECE_LEN_MAX;
+use crate::mutation::codec::{PIECE_LEN_MAX, Piece};
 use crate::mutation::entry::{Header, encode_batch, encode_open};
 
 use super::clock::{Course, ServiceClock};
@@ -31,6 +32,9 @@ use super::{EventSink, LatencySink, Outcome, SettingsSink, UsersSink};
 
 /// How many of those who came last for a batch are looked at for the same task.
 const WAKERS_COMPARED: usize = 8;
+
+/// Memory that a request's changes may take without asking the budget: enough for a 1 MiB value.
+const UNCHECKED_BYTES: usize = 4 * memory::STEP;
 
 /// What this node does with commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +144,10 @@ pub struct Core {
     /// Mutations executed here before this turn, and as many when SAVE was last called.
     changes: u64,
     saved: u64,
+    /// A command of the running transaction or script was refused for lack of memory.
+    pub(crate) out_of_memory: bool,
+    /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
+    pub(super) evicted_to: u64,
     /// A planted bug: pieces of transactions, each a batch of its own.
     #[cfg(feature = "planted-bugs")]
     torn: VecDeque<Proposal>,
@@ -199,6 +207,8 @@ impl Core {
             differed: 0,
             changes: 0,
             saved: 0,
+            out_of_memory: false,
+            evicted_to: 0,
             #[cfg(feature = "planted-bugs")]
             torn: VecDeque::new(),
         }
@@ -346,6 +356,7 @@ impl Core {
             sink(self);
             self.on_settings = Some(sink);
         }
+        memory::follow_maxmemory(self.settings.maxmemory);
     }
 
     /// Tells the front end of users that have changed.
@@ -438,6 +449,16 @@ impl Core {
     /// Where the turn stands, to go back to with [`Core::rollback`].
     pub fn mark(&self) -> Mark {
         self.turn.mark(self.ks.next_gen(), self.record.len())
+    }
+
+    /// Runs one request. Once its changes exceed `UNCHECKED_BYTES` they must fit in the memory
+    /// budget; where they do not, the caller rolls the request back.
+    #[inline]
+    pub(crate) fn within_budget<T>(&mut self, request: impl FnOnce(&mut Core) -> T) -> T {
+        self.turn.mutations.check_at = Some(self.turn.bytes() + UNCHECKED_BYTES);
+        let result = request(self);
+        self.turn.mutations.check_at = None;
+        result
     }
 
     /// Takes back what was executed since a mark: a command or transaction that turned out to be too large.
@@ -598,7 +619,13 @@ impl Core {
     /// Bytes of what is executed and not proposed, its rows and before-images included, and of messages that may wait for a
     /// commit.
     pub fn turn_len(&self) -> usize {
-        self.turn.mutations.len() + self.turn.effects.weight() + self.published
+        self.turn.bytes() + self.published
+    }
+
+    /// Whether the log must take the turn before more is executed.
+    #[inline]
+    pub(crate) fn is_turn_full(&self) -> bool {
+        self.turn_len() > memory::turn_len_max()
     }
 
     pub(super) fn wants_proposal(&self) -> bool {
@@ -697,24 +724,16 @@ impl Core {
             cut: false,
             digest: self.ks.digest(),
         };
-        let pieces = turn.mutations.pieces(self.piece_len);
-        let last = pieces.len() - 1;
-        let payloads = pieces
-            .iter()
-            .enumerate()
-            .map(|(i, piece)| {
-                encode_batch(
-                    &Header {
-                        part: i as u64,
-                        more: i < last,
-                        cut: piece.cut,
-                        ..header
-                    },
-                    piece.bytes,
-                )
-                .into()
-            })
-            .collect();
+        let encode = |number: usize, more, piece: Piece<'_>| {
+            let header = Header {
+                part: number as u64,
+                more,
+                cut: piece.cut,
+                ..header
+            };
+            encode_batch(&header, piece.bytes).into()
+        };
+        let payloads = turn.mutations.into_pieces(self.piece_len, encode);
         let next_gen_before = std::mem::replace(&mut self.turn_next_gen, self.ks.next_gen());
         self.in_flight.push_back(InFlight {
             batch,
@@ -775,6 +794,7 @@ impl Core {
         self.gather.end();
         self.ready.clear();
         self.published = 0;
+        self.evicted_to = 0;
         self.abandon_caches();
         self.let_wait_on(committed);
         for (_, wakers) in std::mem::take(&mut self.waiters) {

@@ -1,27 +1,74 @@
 //! Making room and clearing what expired, at the leader, by mutations like everything else.
 
-use crate::base::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX, TURN_LEN_MAX};
+use crate::base::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
 use crate::command::settings::notify;
 use crate::mutation::Mutation;
 
 use super::core::{Core, Role};
+
+/// The most bytes that one command evicts to make up for what was written since the last eviction.
+const CATCH_UP_MAX: u64 = 2 << 20;
 
 impl Core {
     /// Evicts until the data fits maxmemory or the policy has nothing left. Says whether it fits. Where the service follows
     /// another Redis, that one evicts.
     pub fn make_room(&mut self) -> bool {
         let max = self.settings.maxmemory;
-        let paused = self.now_ms() < self.settings.paused_until;
-        if max == 0 || self.memory() <= max || paused || self.settings.follows {
+        if self.memory() <= max || !self.may_evict() {
             return true;
         }
         let begun_us = self.boottime_us();
-        let fits = self.evict_down_to(max);
+        // With a fixed number of keys per command, large writes would outrun small evictions.
+        let at_least_to = match self.evicted_to {
+            0 => u64::MAX,
+            last => last.max(self.memory().saturating_sub(CATCH_UP_MAX)),
+        };
+        let fits = self.evict_down_to(max, at_least_to);
+        let unfinished = fits && self.memory() > max;
+        self.evicted_to = if unfinished { self.memory() } else { 0 };
         self.note_cycle("eviction-cycle", begun_us);
         fits
     }
 
-    fn evict_down_to(&mut self, max: u64) -> bool {
+    /// Continues an eviction that a command left unfinished. Returns whether to call again.
+    pub(crate) fn evict_more(&mut self) -> bool {
+        if self.evicted_to == 0 || self.is_turn_full() {
+            return false;
+        }
+        self.tick();
+        if self.memory() <= self.settings.maxmemory || !self.may_evict() {
+            self.evicted_to = 0;
+            return false;
+        }
+        self.make_room();
+        self.serve_blocked();
+        self.evicted_to > 0
+    }
+
+    /// Evicts some keys for a request that needs `bytes` more than the node has free, as Redis does
+    /// for its query buffers, but not below half of maxmemory. Returns whether it is making room.
+    pub(crate) fn evict_ahead(&mut self, bytes: usize) -> bool {
+        let (max, before) = (self.settings.maxmemory, self.memory());
+        let target = max - (bytes as u64).min(max / 2);
+        self.tick();
+        if !self.leading_role() || !self.may_evict() || before <= target {
+            return false;
+        }
+        if self.is_turn_full() {
+            return true;
+        }
+        self.evict_down_to(target, u64::MAX);
+        self.serve_blocked();
+        self.memory() < before
+    }
+
+    fn may_evict(&self) -> bool {
+        let paused = self.now_ms() < self.settings.paused_until;
+        self.settings.maxmemory != 0 && !paused && !self.settings.follows
+    }
+
+    /// Stops early after `EVICT_PER_COMMAND_MAX` keys, once the data takes at most `at_least_to`.
+    fn evict_down_to(&mut self, max: u64, at_least_to: u64) -> bool {
         let mut evicted = 0;
         while self.memory() > max {
             let now_ms = self.now_ms();
@@ -41,7 +88,7 @@ impl Core {
             self.end_unit(false);
             self.stats.evicted += 1;
             evicted += 1;
-            if evicted >= EVICT_PER_COMMAND_MAX {
+            if evicted >= EVICT_PER_COMMAND_MAX && self.memory() <= at_least_to {
                 // The next command goes on; this one is let through, as the excess is shrinking.
                 return true;
             }
@@ -71,7 +118,7 @@ impl Core {
             return false;
         }
         // Millions may expire at once. As clients do, they wait until the log has taken what there is.
-        if self.turn_len() > TURN_LEN_MAX {
+        if self.is_turn_full() {
             return false;
         }
         let begun_us = self.boottime_us();

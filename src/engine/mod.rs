@@ -35,7 +35,7 @@ pub use self::pause::Pause;
 
 use self::clock::Course;
 use crate::base::clock::Clock;
-use crate::base::limits::{SETTLE_MAX, TURN_LEN_MAX};
+use crate::base::limits::SETTLE_MAX;
 use crate::base::work;
 use crate::command::acl::Users;
 use crate::command::turn::Event;
@@ -389,7 +389,7 @@ impl Drop for Guard<'_> {
         let proposable = propose || core.gathers().is_some();
         publish(&self.engine.proposable, proposable);
         let wake = std::mem::take(&mut core.wake);
-        if core.turn_len() > TURN_LEN_MAX {
+        if core.is_turn_full() {
             self.engine.crowded.begin();
         } else if self.engine.crowded.active() {
             // Under the lock: after it another may have begun it anew.

@@ -30,6 +30,8 @@ pub struct Writer {
     has_key: bool,
     /// Where the bytes may be cut: behind each of these a mutation names its key in full.
     cuts: Vec<usize>,
+    /// The size of the batch at which the running request next asks the memory budget, if one runs.
+    pub(crate) check_at: Option<usize>,
 }
 
 /// A part of a batch's mutations.
@@ -64,6 +66,41 @@ impl Writer {
         pieces
     }
 
+    /// Turns each of [`Writer::pieces`] into a `T`. `make` also gets the piece's number and whether
+    /// more follow. The buffer shrinks with each piece, so a large batch is never in memory twice.
+    pub(crate) fn into_pieces<T>(
+        mut self,
+        max: usize,
+        make: impl Fn(usize, bool, Piece<'_>) -> T,
+    ) -> Vec<T> {
+        let shapes = self.pieces(max).into_iter().map(|p| (p.bytes.len(), p.cut));
+        let shapes: Vec<_> = shapes.collect();
+        let mut made = Vec::with_capacity(shapes.len());
+        for (number, (len, cut)) in shapes.into_iter().enumerate().rev() {
+            let from = self.buf.len() - len;
+            let bytes = &self.buf[from..];
+            made.push(make(number, !made.is_empty(), Piece { bytes, cut }));
+            if from > 0 {
+                self.buf.truncate(from);
+                self.buf.shrink_to_fit();
+            }
+        }
+        made.reverse();
+        made
+    }
+
+    /// The bytes that are copied to make room for `more`.
+    pub(crate) fn copied_by(&self, more: usize) -> usize {
+        match self.buf.capacity() - self.buf.len() < more {
+            true => self.buf.len(),
+            false => 0,
+        }
+    }
+
+    pub(crate) fn reserve(&mut self, more: usize) {
+        self.buf.reserve(more);
+    }
+
     /// The bytes so far.
     pub fn bytes(&self) -> &[u8] {
         &self.buf
@@ -87,6 +124,9 @@ impl Writer {
     /// Takes back everything after `len` bytes: a command that was undone before it was proposed.
     pub fn truncate(&mut self, len: usize) {
         self.buf.truncate(len);
+        if self.buf.capacity() - self.buf.len() > ENTRY_LEN_MAX {
+            self.buf.shrink_to_fit();
+        }
         self.cuts.retain(|&cut| cut <= len);
         self.has_key = false;
     }

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::base::clock::Clock;
 use crate::base::limits::{COMMITS_WAITING_MAX, ENTRY_LEN_MAX, PARTS_IN_FLIGHT_MAX};
-use crate::base::work;
+use crate::base::{memory, work};
 use crate::engine::{Engine, Role};
 use crate::log::{Log, Space};
 use crate::store::Store;
@@ -199,7 +199,9 @@ impl Group {
             ..Default::default()
         };
         let config = Arc::new(config.validate()?);
-        engine.lock().set_piece_len(log.entry_len() / 2);
+        // Every part in flight is copied for the log and for each follower: small plans get small ones.
+        let piece_len = (log.entry_len() / 2).min(memory::turn_len_max() / 4);
+        engine.lock().set_piece_len(piece_len);
         let restarted = log.vote().is_some();
         let empty = !restarted && log.last().is_none();
         let storage = LogStorage::new(log.clone());
@@ -595,7 +597,14 @@ impl Group {
                 continue;
             }
             // What has expired is gone for clients whether its deletion is written or not.
-            while self.log.space() != Space::Full && self.engine.locked().await.expire_due() {
+            while self.log.space() != Space::Full {
+                let more = {
+                    let mut core = self.engine.locked().await;
+                    core.expire_due() | core.evict_more()
+                };
+                if !more {
+                    break;
+                }
                 tokio::task::yield_now().await;
             }
             let idle = self

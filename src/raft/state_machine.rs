@@ -322,7 +322,7 @@ impl RaftStateMachine<Config> for StateMachine {
             if crate::base::planted::staged("slow-apply") && !self.engine.lock().serves() {
                 tokio::time::sleep(std::time::Duration::from_millis(3)).await;
             }
-            let (garbage, idle) = {
+            let (garbage, at_once) = {
                 let mut core = self.engine.locked().await;
                 let applied = match &entry.payload {
                     EntryPayload::Normal(Payload(payload)) => {
@@ -341,18 +341,19 @@ impl RaftStateMachine<Config> for StateMachine {
                     }
                     _ => core.apply_other(index, term),
                 };
-                let idle = applied.rows.is_empty();
+                // A large batch may have replaced as much as it wrote.
+                let at_once = applied.rows.is_empty() || applied.rows.weight() > LARGE;
                 if applied.complete {
                     let position = self.position(&core, index, term, applied.digest);
                     self.store.submit(applied.rows, position);
                 }
-                (applied.garbage, idle)
+                (applied.garbage, at_once)
             };
             let dropped = self.dropped.get_mut();
             self.freed.add(garbage.objects());
             dropped.append(garbage);
             // To wake a thread for each batch costs more than most of what it would free; a large value does not wait.
-            if idle || dropped.len() >= GARBAGE_BATCHES || dropped.objects() > 0 {
+            if at_once || dropped.len() >= GARBAGE_BATCHES || dropped.objects() > 0 {
                 let _ = self.garbage.send(std::mem::take(dropped));
             }
             self.applied = Some(entry.log_id);

@@ -6,9 +6,12 @@
 mod out;
 mod parse;
 mod request;
+mod skip;
 mod value;
 
 pub use out::{Deferred, Out, Proto};
+pub(crate) use parse::Partial;
 pub use parse::{Parser, ProtocolError, Request, Span, words};
 pub use request::put_request;
+pub(crate) use skip::Skip;
 pub use value::{Value, ValueError, parse_value};

@@ -7,6 +7,7 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::base::limits::REPLY_LEN_MAX;
+use crate::base::memory::{self, STEP};
 use crate::base::number::{self, LongDouble};
 
 /// The protocol version of a connection; HELLO changes it.
@@ -35,23 +36,22 @@ pub struct Out {
     /// Bulk strings beyond are left out.
     limit: usize,
     overflown: bool,
+    /// Whether the buffer asks the memory budget as it grows, and whether that refused.
+    budgeted: bool,
+    out_of_memory: bool,
 }
 
 /// Room for more than this is given back when what filled it is forgotten, bytes.
 const ROOM_KEPT: usize = 1024 * 1024;
+/// The most bytes that a bulk string's header and line ending take.
+const BULK_FRAMING_MAX: usize = 24;
 /// The bytes kept free for the header of a deferred aggregate: `*N\r\n` with one digit, which most have.
 const DEFERRED_HEADER_LEN: usize = 4;
 
 impl Out {
     /// An empty buffer that writes `proto`.
     pub fn new(proto: Proto) -> Self {
-        Self {
-            buffer: BytesMut::new(),
-            proto,
-            errors: 0,
-            limit: REPLY_LEN_MAX,
-            overflown: false,
-        }
+        Self::with_capacity(proto, 0)
     }
 
     /// An empty buffer with room for `capacity` bytes.
@@ -62,12 +62,21 @@ impl Out {
             errors: 0,
             limit: REPLY_LEN_MAX,
             overflown: false,
+            budgeted: false,
+            out_of_memory: false,
         }
     }
 
     /// Holds no more than `limit` bytes; see [`Out::take_overflown`].
     pub fn limited(mut self, limit: usize) -> Self {
         self.limit = limit;
+        self
+    }
+
+    /// Also leaves out what does not fit in the node's memory. Only for replies whose writer checks
+    /// [`Out::take_overflown`].
+    pub(crate) fn budgeted(mut self) -> Self {
+        self.budgeted = true;
         self
     }
 
@@ -135,6 +144,20 @@ impl Out {
         self.buffer.extend_from_slice(encoded);
     }
 
+    /// Like [`Out::raw`], but a large reply is moved instead of copied.
+    pub(crate) fn adopt(&mut self, mut encoded: BytesMut) {
+        if encoded.len() < STEP || self.buffer.len() > encoded.len() {
+            return self.raw(&encoded);
+        }
+        if !self.buffer.is_empty() {
+            let (before, len) = (self.buffer.len(), encoded.len());
+            encoded.resize(before + len, 0);
+            encoded.copy_within(..len, before);
+            encoded[..before].copy_from_slice(&self.buffer);
+        }
+        self.buffer = encoded;
+    }
+
     /// `+OK`.
     pub fn ok(&mut self) {
         self.buffer.extend_from_slice(b"+OK\r\n");
@@ -176,9 +199,35 @@ impl Out {
         std::mem::take(&mut self.overflown)
     }
 
-    fn is_too_much(&self, more: usize) -> bool {
+    /// Whether since the last call something was left out for lack of memory, not for its length.
+    pub(crate) fn take_out_of_memory(&mut self) -> bool {
+        std::mem::take(&mut self.out_of_memory)
+    }
+
+    #[inline]
+    fn is_too_much(&mut self, more: usize) -> bool {
+        self.buffer.len() + more > ROOM_KEPT && self.is_too_much_when_large(more)
+    }
+
+    #[cold]
+    fn is_too_much_when_large(&mut self, more: usize) -> bool {
+        let len = self.buffer.len();
         // One string alone may be as long as a string may be.
-        self.buffer.len() + more > self.limit && self.buffer.len() > ROOM_KEPT
+        if self.overflown || len + more > self.limit && len > ROOM_KEPT {
+            return true;
+        }
+        // The first step may be earlier replies, and a reply of one step is never refused.
+        let end = len + more + BULK_FRAMING_MAX;
+        if !self.budgeted || end < 2 * STEP || !memory::crosses_step(len, end) {
+            return false;
+        }
+        let grows = end + STEP > self.buffer.capacity();
+        // A buffer that grows is copied.
+        self.out_of_memory = !memory::fits(more + STEP + if grows { len } else { 0 });
+        if grows && !self.out_of_memory {
+            self.buffer.reserve(more + 2 * STEP);
+        }
+        self.out_of_memory
     }
 
     /// A bulk string.
@@ -187,7 +236,7 @@ impl Out {
             self.overflown = true;
             return;
         }
-        self.buffer.reserve(value.len() + 24);
+        self.buffer.reserve(value.len() + BULK_FRAMING_MAX);
         self.header(b'$', value.len() as i64);
         self.buffer.put_slice(value);
         self.buffer.put_slice(b"\r\n");

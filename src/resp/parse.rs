@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use super::Skip;
 use crate::base::limits::{
     ARGS_MAX, BULK_LEN_MAX, LINE_LEN_MAX, REQUEST_LEN_MAX, UNAUTHENTICATED_ARGS_MAX,
     UNAUTHENTICATED_BULK_LEN_MAX,
@@ -139,6 +140,41 @@ impl Default for Parser {
     }
 }
 
+/// What is known of an array whose end has not arrived.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Partial {
+    /// The bytes up to the end of the last argument whose length was declared.
+    len: usize,
+    /// The arguments in those bytes, and after them.
+    declared: usize,
+    undeclared: usize,
+}
+
+impl Partial {
+    /// Arguments from which the length of the others is estimated.
+    const SAMPLE_MIN: usize = 3;
+    /// With no more than these still to come, they are taken for options.
+    const OPTIONS_MAX: usize = 8;
+
+    /// The request is at least this long, in bytes.
+    pub(crate) fn known_len(self) -> usize {
+        self.len
+    }
+
+    /// Its length if the arguments to come resemble those so far.
+    pub(crate) fn likely_len(self) -> usize {
+        match self.declared >= Self::SAMPLE_MIN && self.undeclared > Self::OPTIONS_MAX {
+            true => self.len + self.len.div_ceil(self.declared) * self.undeclared,
+            false => self.len,
+        }
+    }
+
+    /// Discards the request, starting again at its first byte.
+    pub(crate) fn skip(self) -> Skip {
+        Skip::new(self.len, self.undeclared)
+    }
+}
+
 /// Memory that one large request leaves behind is given back above this many arguments or bytes.
 const KEPT_MAX: usize = 1024;
 
@@ -169,6 +205,17 @@ impl Parser {
             return self.inline(buffer);
         }
         self.array(buffer, authenticated)
+    }
+
+    /// The incomplete array for which [`Parser::next`] has just asked for more bytes.
+    pub(crate) fn partial(&self) -> Option<Partial> {
+        let missing = self.missing.filter(|_| !self.done)?;
+        let begun = usize::from(self.bulk_len.is_some());
+        Some(Partial {
+            len: self.at + self.bulk_len.map_or(0, |len| len + 2),
+            declared: self.spans.len() + begun,
+            undeclared: missing - begun,
+        })
     }
 
     /// Forgets what was understood: the next call begins anew.

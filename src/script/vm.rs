@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 use smallvec::SmallVec;
 
-use crate::base::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_KEPT, SCRIPT_MEMORY_MAX};
+use crate::base::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_KEPT};
 use crate::resp::Out;
 
 use super::api::{self, Exchange, Request};
@@ -163,10 +163,11 @@ impl Vm {
         }
         // Looking through all that is in use after each run would take longer than the runs.
         let much = SCRIPT_MEMORY_KEPT + self.left.load(Relaxed);
-        if self.memory() > much.min(SCRIPT_MEMORY_MAX / 2) {
+        if self.memory() > much.min(memory::limit() / 2) {
             self.release();
             self.lua.gc_collect()?;
             self.left.store(self.memory(), Relaxed);
+            memory::collected();
         }
         Ok(ending)
     }
@@ -247,7 +248,7 @@ impl Vm {
         self.exchange.lock().resp3 = false;
         let from = out.len();
         self.watch.begin(run.until, LATE);
-        let result = self.run_inner(script, run, host, out);
+        let result = memory::renew(&self.lua).and_then(|()| self.run_inner(script, run, host, out));
         let result = self.finish().and_then(|ending| match ending {
             Some(LATE) => Ok(Ended::OutOfTime),
             // Killed before its first line, it has no place to name.

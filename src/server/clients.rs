@@ -1,5 +1,7 @@
 //! The connected clients, as other clients see and reach them.
 
+mod names;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -9,6 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use self::names::Names;
 use crate::base::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
 /// One client: what CLIENT LIST says of it, and its inbox.
@@ -28,6 +31,8 @@ pub struct Client {
     /// Shared with who serves its waiting requests.
     pub(super) killed: Arc<AtomicBool>,
     bounds: Arc<Bounds>,
+    /// The memory of its subscriptions and watched keys.
+    pub(crate) names: Arc<Names>,
 }
 
 /// What a connection costs besides its buffers, bytes: its task, session and parser.
@@ -235,7 +240,7 @@ impl Client {
     /// Bytes that it holds in all: `tot-mem` of CLIENT LIST.
     pub fn memory(&self) -> usize {
         let buffers = self.about.lock().buffers();
-        FIXED_BYTES + buffers + self.unread().1
+        FIXED_BYTES + buffers + self.unread().1 + self.names.bytes()
     }
 
     /// Whether it has left more than the soft bound unread for too long.
@@ -261,6 +266,8 @@ pub struct Clients {
     all: Mutex<hashbrown::HashMap<u64, Arc<Client>>>,
     next: AtomicU64,
     node: u64,
+    /// The bytes that all clients' subscriptions and watched keys take.
+    names: Arc<AtomicUsize>,
     /// How much each of them may leave unread.
     pub bounds: Arc<Bounds>,
 }
@@ -272,6 +279,7 @@ impl Clients {
             all: Mutex::default(),
             next: AtomicU64::new(1),
             node,
+            names: Arc::default(),
             bounds: Arc::default(),
         }
     }
@@ -355,6 +363,7 @@ impl Clients {
             inbox: Mutex::default(),
             killed: Arc::default(),
             bounds: self.bounds.clone(),
+            names: Names::new(self.names.clone()),
         });
         all.insert(id, client.clone());
         Some(client)

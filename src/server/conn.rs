@@ -2,6 +2,7 @@
 
 mod ahead;
 mod forward;
+mod intake;
 mod meanwhile;
 mod room;
 
@@ -12,11 +13,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use crate::base::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX, TURN_LEN_MAX};
+use crate::base::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX};
 use crate::command::blocking::{self, Delivery, Parcel, Unserved};
 use crate::command::table::CommandId;
 use crate::raft::link::Stream;
@@ -28,6 +29,7 @@ use super::scripts::long;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, freshness, relay};
 use ahead::Ahead;
+use intake::{Admission, Backlog, Intake};
 
 /// Rounds of reading and running before other connections of the thread get their turn.
 const ROUNDS_MAX: usize = 8;
@@ -67,7 +69,10 @@ pub struct Conn<S> {
     session: Session,
     parser: Parser,
     input: BytesMut,
+    intake: Intake,
     held: Held,
+    /// The rest of a large pushed message, which is copied to `held` piece by piece.
+    pushing: Bytes,
     eof: bool,
     /// Requests were read that can run only once the client has read replies.
     behind: bool,
@@ -149,7 +154,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             session,
             parser: Parser::new(),
             input: BytesMut::new(),
+            intake: Intake::default(),
             held: Held::new(proto),
+            pushing: Bytes::new(),
             eof: false,
             behind: false,
             unseen: false,
@@ -228,6 +235,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.asked.0 = self.asked.0.saturating_sub(len);
         if len > 0 {
             self.again = None;
+            self.release_input(len);
         }
     }
 
@@ -287,20 +295,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if self.server.engine.holds_up(cx.waker()) {
                 return Poll::Pending;
             }
-            let mut progress = false;
-            // What does not fit stays where its bound is: a client that does not read is disconnected there.
-            while self.held.len() < REPLY_BACKLOG_MAX
-                && let Some(message) = self.session.client.receive(cx.waker())
-            {
-                // Who waited was served before it was told of the commit of what served it.
-                self.unblock(cx);
-                // Behind the replies that are on their way, as Redis does.
-                self.held.out.raw(&message);
-                self.held.mark(0, 0);
-                progress = true;
+            let mut progress = self.push_messages(cx);
+            if self.pushing.is_empty() {
+                progress |= self.unblock(cx);
+                progress |= self.long_done(cx);
             }
-            progress |= self.unblock(cx);
-            progress |= self.long_done(cx);
             if self.untold {
                 self.tell(cx);
             }
@@ -317,12 +316,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if self.held.is_cut() {
                 continue;
             }
+            let deferred = self.held.defers();
             match self.write(cx) {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => return Poll::Ready(Event::Closed),
                 Poll::Pending => {}
             }
             progress |= full && self.held.len() < REPLY_BACKLOG_MAX;
+            progress |= deferred && !self.held.defers();
+            // Nothing may be written into the middle of a message.
+            match (self.pushing.is_empty(), progress) {
+                (true, _) => {}
+                (false, true) => continue,
+                (false, false) => return self.rest(cx),
+            }
             let gone = self.eof && self.blocked.is_some();
             let behind = (self.behind || self.unseen) && !self.input.is_empty();
             let ends = self.session.closing || self.eof && self.long.is_none() && !behind;
@@ -338,7 +345,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 && self.held.is_empty()
                 && !self.flushing
             {
-                return Poll::Ready(Event::Needs(need));
+                // Another node would take the rest of a refused request for commands.
+                return Poll::Ready(match self.intake.is_discarding() {
+                    true => Event::Closed,
+                    false => Event::Needs(need),
+                });
             }
             // Nothing runs before the client has read its replies, or while the log is behind.
             let crowded = !self.input.is_empty() && self.server.engine.crowded.holds(cx.waker());
@@ -356,10 +367,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 let held_up = self.paused.is_some() || self.unseen;
                 let waits = held_up || self.blocked.is_some() || self.long.is_some();
                 let room = !waits && !unread || self.input.len() < self.pipeline_len_max();
-                if !progress && !self.eof && room {
+                let backlog = if waits || self.stuck.is_some() {
+                    Backlog::Command
+                } else if self.held.len() >= self.backlog_max() {
+                    Backlog::Replies
+                } else if crowded {
+                    Backlog::Log
+                } else {
+                    Backlog::None
+                };
+                let admission = match !progress && !self.eof && room {
+                    true => self.admit(cx, backlog),
+                    false => Admission::Wait,
+                };
+                if admission == Admission::Close {
+                    return Poll::Ready(Event::Closed);
+                }
+                if admission == Admission::Read {
                     match self.read(cx) {
                         Poll::Ready(Ok(len)) => {
                             self.eof = len == 0;
+                            self.received(len);
                             if unread {
                                 self.behind = true;
                                 self.session.memory.input = self.input.len();
@@ -368,7 +396,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                             progress = true;
                         }
                         Poll::Ready(Err(_)) => return Poll::Ready(Event::Closed),
-                        Poll::Pending => {}
+                        Poll::Pending => self.intake.stalled(cx, self.input.len()),
                     }
                 }
             }
@@ -378,6 +406,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Moves pushed messages behind the replies that are on their way. Returns whether it did.
+    fn push_messages(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut pushed = false;
+        // What does not fit stays where its bound is: a client that does not read is disconnected there.
+        while self.held.len() < REPLY_BACKLOG_MAX {
+            if self.pushing.is_empty() {
+                let Some(message) = self.session.client.receive(cx.waker()) else {
+                    break;
+                };
+                // Who waited was served before it was told of the commit of what served it.
+                self.unblock(cx);
+                self.pushing = message;
+            }
+            // All subscribers share the message; each copies one piece of it at a time.
+            let len = self.pushing.len().min(REPLY_BACKLOG_MAX);
+            self.held.out.raw(&self.pushing[..len]);
+            self.held.mark(0, 0);
+            self.pushing.advance(len);
+            if self.pushing.is_empty() {
+                self.pushing = Bytes::new();
+            }
+            pushed = true;
+        }
+        pushed
     }
 
     /// Nothing is to be done now: comes back when a pause ends, and closes a client that was idle too long.
@@ -538,7 +592,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return true;
         }
         match self.session.reply {
-            ReplyMode::On => self.held.out.raw(&delivery.reply),
+            // An error is read again when it is counted.
+            ReplyMode::On if delivery.reply.starts_with(b"-") => self.held.out.raw(&delivery.reply),
+            ReplyMode::On => self.held.out.adopt(std::mem::take(&mut delivery.reply)),
             // This was the one.
             ReplyMode::Skip => self.session.reply = ReplyMode::On,
             _ => {}
@@ -591,6 +647,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         core.tick();
         // The last command may have run elsewhere, and long ago.
         (self.session.begins, self.session.ended) = (None, None);
+        let credit = self.intake.credit();
         let run = self.held.begin_run();
         let mut long = None;
         let mut ahead = Ahead::default();
@@ -670,7 +727,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             // What follows may be for the node that relays the session.
             let reads = self.teller.is_some() && self.session.last_command == "readonly";
             // Beyond its bound the turn goes to the log before more is done.
-            let full = core.turn_len() > TURN_LEN_MAX;
+            let full = core.is_turn_full();
             if reads || full || self.server.engine.pause.active() {
                 break;
             }
@@ -694,7 +751,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let now = self.session.begins.take().unwrap_or_else(Instant::now);
         let counts = self.server.counters.rated();
         self.server.stats.sample(now, counts, || core.memory());
-        drop(core);
+        drop((core, credit));
         self.count_blocked(self.paused.is_some() && !asleep || self.blocked.is_some());
         self.consume(at);
         if self.input.is_empty() && self.input.capacity() > READ_LEN {
@@ -714,6 +771,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             let session = std::mem::replace(&mut self.session, stays);
             let receiver = long::hand(&self.server, session, args, self.held.out.proto());
             self.long = Some((receiver, len));
+            self.intake.release();
             return true;
         }
         ran > 0 || self.stuck.is_some()

@@ -11,7 +11,7 @@ use bytes::Bytes;
 pub use execute::{execute, served, wall_us};
 
 use crate::base::limits::{QUEUED_BYTES_MAX, QUEUED_COMMANDS_MAX};
-use crate::base::slot;
+use crate::base::{memory, slot};
 use crate::command::acl::Denied;
 use crate::command::args::is;
 use crate::command::blocking::Parcel;
@@ -409,18 +409,20 @@ fn queue(
     }
     multi.flags = multi.flags.union(flags);
     multi.lacks = multi.lacks.union(flags.missing());
+    let before = multi.bytes;
     multi.bytes += args.iter().map(|a| a.len() + 32).sum::<usize>();
-    if multi.queue.len() >= QUEUED_COMMANDS_MAX || multi.bytes > QUEUED_BYTES_MAX {
-        multi.queue = Vec::new();
-        return refuse(
-            server,
-            session,
-            Some(spec),
-            out,
-            &Fail::new(
-                "ERR the transaction is too large: fewer or smaller commands between MULTI and EXEC",
-            ),
-        );
+    let refusal = if multi.queue.len() >= QUEUED_COMMANDS_MAX || multi.bytes > QUEUED_BYTES_MAX {
+        Some(Fail::new(
+            "ERR the transaction is too large: fewer or smaller commands between MULTI and EXEC",
+        ))
+    } else {
+        // EXEC copies the queue twice: into the keyspace and into the log entry.
+        let asks = memory::crosses_step(before, multi.bytes);
+        (asks && !memory::fits(2 * multi.bytes)).then_some(Fail::NO_MEMORY)
+    };
+    if let Some(fail) = refusal {
+        (multi.queue, multi.bytes) = (Vec::new(), 0);
+        return refuse(server, session, Some(spec), out, &fail);
     }
     multi
         .queue

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 
+use crate::base::memory::STEP;
 use crate::engine::Outcome;
 use crate::resp::{Out, Proto};
 
@@ -39,7 +40,7 @@ pub struct Held {
 impl Held {
     pub fn new(proto: Proto) -> Held {
         Held {
-            out: Out::new(proto),
+            out: Out::new(proto).budgeted(),
             stretches: VecDeque::new(),
             marked: 0,
             apart: false,
@@ -89,6 +90,9 @@ impl Held {
 
     /// Moves what may leave to `ready`.
     pub fn release(&mut self, outcome: impl Fn(u64, u64) -> Outcome) {
+        if self.defers() {
+            return;
+        }
         let mut free = 0;
         while let Some(s) = self.stretches.pop_front() {
             match outcome(s.era, s.batch) {
@@ -109,6 +113,11 @@ impl Held {
         if self.cut {
             self.drop_all();
         }
+    }
+
+    /// Whether a large reply waits until `ready` is empty: to append it there would copy it.
+    pub(super) fn defers(&self) -> bool {
+        self.out.len() > 2 * STEP && !self.ready.is_empty()
     }
 
     /// Whether a reply is missing: after what is `ready` the client gets nothing more.
@@ -132,6 +141,10 @@ impl Held {
             std::mem::swap(&mut self.ready, buffer);
         } else if self.ready.is_empty() {
             self.ready = buffer.split_to(len);
+            // The replies behind a large one must not keep its buffer alive.
+            if len > STEP.max(buffer.len()) {
+                *buffer = BytesMut::from(&buffer[..]);
+            }
         } else {
             self.ready.extend_from_slice(&buffer[..len]);
             buffer.advance(len);

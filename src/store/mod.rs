@@ -9,6 +9,7 @@
 
 pub mod base;
 mod error;
+mod large_rows;
 mod live;
 mod load;
 mod position;

@@ -94,8 +94,8 @@ impl Window {
         if rows.is_empty() {
             return;
         }
-        self.bytes += rows.len();
-        if rows.len() > SMALL {
+        self.bytes += rows.weight();
+        if rows.weight() > SMALL {
             self.buffers.push(rows);
             self.open = false;
             return;
@@ -112,6 +112,17 @@ impl Window {
     /// The encoded size of all batches, bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The size of the largest row, or 0 if none has a megabyte.
+    pub(super) fn largest_row(&self) -> usize {
+        let large = self.buffers.iter().filter(|rows| rows.len() >= BUFFER);
+        let sizes = large.flat_map(Rows::iter).map(|op| match op {
+            RowOp::Put { key, value } => key.len() + value.len(),
+            RowOp::Delete { key } => key.len(),
+            RowOp::DeleteRange { .. } => 0,
+        });
+        sizes.filter(|size| *size >= BUFFER).max().unwrap_or(0)
     }
 
     /// Gives the effect of all batches to `each`: first the removed ranges, then each changed row once

@@ -14,6 +14,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use super::base::{Base, Directory};
+use super::large_rows::LargeRows;
 use super::window::Window;
 use super::{Error, FatalHook, Position, Rows, live};
 use crate::base::{limits, work};
@@ -81,6 +82,7 @@ pub struct Shared {
     /// Nobody waits for room any more.
     pub closing: AtomicBool,
     fatal: FatalHook,
+    large_rows: Mutex<LargeRows>,
 }
 
 impl Shared {
@@ -101,6 +103,7 @@ impl Shared {
             disk_room: options.disk_room.clone(),
             closing: AtomicBool::new(false),
             fatal,
+            large_rows: Mutex::default(),
         }
     }
 
@@ -118,7 +121,7 @@ impl Shared {
             "entries are submitted in order"
         );
         let before = queue.window.bytes();
-        self.backlog.fetch_add(rows.len(), Ordering::Relaxed);
+        self.backlog.fetch_add(rows.weight(), Ordering::Relaxed);
         queue.window.push(rows);
         queue.last = Some(at);
         let first = queue.since.is_none();
@@ -251,8 +254,14 @@ impl Shared {
             Some(last) if !dropped => self.write(&window, last, !requests.is_empty()),
             _ => Ok(()),
         };
-        self.backlog.fetch_sub(window.bytes(), Ordering::Relaxed);
+        let (bytes, largest_row) = (window.bytes(), window.largest_row());
         drop(window);
+        // Before the backlog shrinks, so that less is queued while a merge needs the memory.
+        if let (Ok(()), false, Ok(db)) = (&written, dropped || bytes == 0, self.db()) {
+            let has_room = || !self.lacks_room(&*db) && !self.closing.load(Ordering::Relaxed);
+            self.large_rows.lock().wrote(&*db, largest_row, has_room);
+        }
+        self.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.room.notify_waiters();
         let mut result = written;
         for request in requests {

@@ -72,8 +72,6 @@ const ANSWER: Duration = Duration::from_secs(2);
 const MAKE: Duration = Duration::from_secs(60);
 /// How long carrying over a node's data may take.
 const CARRY: Duration = Duration::from_secs(6 * 3600);
-/// What a node needs beside its data, above its plan's memory: the program, threads, and what the kernel counts for it.
-const BESIDE_MIB: u64 = 128;
 
 const SERVICE: &str = "pontoon.service";
 const CLUSTER: &str = "pontoon.cluster";
@@ -551,7 +549,7 @@ fn body(
     for (key, value) in settings {
         cmd.push(format!("--{}={value}", key.replace('_', "-")));
     }
-    let memory_mib = spec.memory_of(node) + BESIDE_MIB;
+    let memory_mib = spec.memory_of(node) + crate::base::memory::OVERHEAD_MIB;
     let ports = [node.client_port, node.peer_port].map(|p| format!("{p}/tcp"));
     let binding = |port: &String| {
         let (number, _) = port.split_once('/').unwrap_or_default();

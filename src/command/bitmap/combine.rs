@@ -33,7 +33,9 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
         return Err(Fail::BITOP_NOT_ONE_KEY);
     }
     for key in keys {
-        ctx.string(key)?;
+        if !crate::base::memory::fits_scratch(ctx.string(key)?.map_or(0, Str::len)) {
+            return Err(Fail::NO_MEMORY);
+        }
     }
     let result = combine(ctx, op, keys);
     if !result.is_empty() {

@@ -34,6 +34,10 @@ pub fn view(value: &Value) -> ValueRef<'_> {
 pub(super) fn dump(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     let limits = ctx.ks.limits;
     match ctx.lookup(args[1]) {
+        // The payload, and its copy in the reply.
+        Some(entry) if !crate::base::memory::fits_scratch(2 * entry.bytes() as usize) => {
+            return Err(Fail::NO_MEMORY_FOR_REPLY);
+        }
         Some(entry) => out.bulk(&payload::encode(view(&entry.value), &limits)),
         None => out.null(),
     }

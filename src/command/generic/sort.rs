@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 
 use crate::base::limits::{BATCH_LEN_MAX, REPLY_LEN_MAX};
+use crate::base::memory;
 use crate::base::number;
 use crate::command::args as arg;
 use crate::command::settings::notify;
@@ -141,9 +142,13 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, may_store: bool) -> Res
     };
     let (mut values, mut bytes) = (Vec::<Option<Element>>::new(), 0);
     each(ctx, chosen, &options.gets, |value| {
+        let before = bytes;
         bytes += size_of::<Option<Element>>() + value.map_or(0, <[u8]>::len);
         if bytes > BATCH_LEN_MAX {
             return Err(Fail::TOO_MUCH);
+        }
+        if memory::crosses_step(before, bytes) && !memory::fits(2 * bytes) {
+            return Err(Fail::NO_MEMORY);
         }
         values.push(value.map(Box::from));
         Ok(())

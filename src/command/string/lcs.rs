@@ -121,6 +121,9 @@ impl<'a> Table<'a> {
         if count * size_of::<u32>() as u128 > u128::from(bytes_max) {
             return Err(Fail::LCS_TABLE_TOO_LARGE);
         }
+        if !crate::base::memory::fits_scratch(count as usize * size_of::<u32>()) {
+            return Err(Fail::LCS_NO_MEMORY);
+        }
         let mut cells = Vec::new();
         cells
             .try_reserve_exact(count as usize)

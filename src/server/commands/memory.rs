@@ -134,21 +134,8 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 }
 
 fn purge(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    use tikv_jemalloc_ctl::{Access, AsName};
-    // An arena whose pages may stay unused for no time at all gives them back at once; then it is as before.
-    let arenas: u32 = b"arenas.narenas\0"[..]
-        .name()
-        .read()
+    crate::base::memory::purge()
         .map_err(|e| Fail::text(format!("ERR Error purging dirty pages: {e}")))?;
-    for arena in 0..arenas {
-        let name = format!("arena.{arena}.dirty_decay_ms\0");
-        let name = name.as_bytes().name();
-        // Arenas that were never used have no such setting.
-        if let Ok(before) = Access::<isize>::read(name) {
-            let _ = name.write(0isize);
-            let _ = name.write(before);
-        }
-    }
     out.ok();
     Ok(())
 }

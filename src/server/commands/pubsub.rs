@@ -64,8 +64,12 @@ fn subscribe(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, kind: Kind) -> Res
             "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
         ));
     }
+    let account = x.session.client.names.clone();
+    let known = x.session.names(kind);
+    let names = args[1..].iter().copied();
+    account.admit(names.filter(|name| !known.contains(*name)))?;
     for name in &args[1..] {
-        if x.session.names(kind).insert(Bytes::copy_from_slice(name)) {
+        if x.session.names(kind).insert(account.charge(name)) {
             x.server.hub.subscribe(kind, name, &x.session.client);
         }
         out.push(3);

@@ -186,6 +186,13 @@ fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     }
     // What EXEC will say is known once one of them has changed.
     let keys: Args<'_> = if watch.dirty() { &[] } else { &args[1..] };
+    let account = &x.session.client.names;
+    let is_new = |key: &&[u8]| !x.core.watches.has(db, key, &watch.dirty);
+    if let Err(fail) = account.admit(keys.iter().copied().filter(is_new)) {
+        // A transaction that was pipelined behind this WATCH must not run unguarded.
+        watch.dirty.store(true, Relaxed);
+        return Err(fail);
+    }
     for key in keys {
         // Asked of the key: a session may watch a million, and each would be held against all before it.
         if x.core.watches.has(db, key, &watch.dirty) {
@@ -195,7 +202,7 @@ fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         watch.wait = watch
             .wait
             .max(x.core.gate.key(db, x.core.ks.seed.hash(key)));
-        watch.keys.push((db, Bytes::copy_from_slice(key)));
+        watch.keys.push((db, account.charge(key)));
         x.core.watches.add(db, key, expired, &watch.dirty);
     }
     out.ok();

@@ -184,8 +184,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Reports the session's progress to the node that forwards it, if no reply is outstanding.
     /// The note is sent with the next flush.
     pub(super) fn note(&mut self) {
+        // A refused request is half discarded, or a pushed message half sent.
+        let mid_message = self.intake.is_discarding() || !self.pushing.is_empty();
         let proto = self.held.out.proto();
         if let Some(teller) = &mut self.teller
+            && !mid_message
             && self.held.is_empty()
             && !self.held.is_cut()
             && self.long.is_none()
@@ -214,6 +217,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let client = self.session.client.clone();
         client.about.lock().relayed = true;
         let input = std::mem::take(&mut self.input);
+        self.intake.release();
         self.again = None;
         let socket = (&mut self.stream, &client);
         let (after, unanswered) =

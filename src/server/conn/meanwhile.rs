@@ -33,7 +33,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.session = done.session;
         if let Some(reply) = done.reply {
             self.held.out.set_proto(reply.proto);
-            self.held.out.raw(&reply.bytes);
+            self.held.out.adopt(reply.bytes);
             self.held.mark(reply.era, reply.wait);
             self.consume(len);
             self.tell(cx);

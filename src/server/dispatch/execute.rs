@@ -13,7 +13,7 @@ use super::{Blocked, Exec, Step, out_of_reach};
 use crate::base::limits::BATCH_LEN_MAX;
 use crate::command::blocking::{self, Block, Delivery, Parcel, Waiter};
 use crate::command::table::{CommandId, Flags, Spec};
-use crate::command::{self, Args, Fail, REPLY_TOO_LONG};
+use crate::command::{self, Args, Fail};
 use crate::engine::Core;
 use crate::resp::Out;
 use crate::server::{Server, Session, access, acks, commands, monitor};
@@ -43,8 +43,22 @@ pub fn execute(
     let (mark, stats) = (core.mark(), core.stats.clone());
     // What EXEC and scripts run is recorded by itself, in between.
     let record = core.begin_record();
-    let mut ran = handle(server, core, session, spec, args, out);
-    let overflown = out.take_overflown();
+    let nested = session.in_exec;
+    let mut run = |core: &mut Core| handle(server, core, session, spec, args, out);
+    let mut ran = match nested {
+        true => run(core),
+        false => core.within_budget(run),
+    };
+    let overflow = Fail::of_overflow(out);
+    // A transaction or script is refused as a whole if one of its writes does not fit in memory.
+    let refused = ran.result == Err(Fail::NO_MEMORY);
+    let out_of_memory = match nested {
+        true => {
+            core.out_of_memory |= refused && spec.has(Flags::WRITE);
+            refused
+        }
+        false => std::mem::take(&mut core.out_of_memory) || refused,
+    };
     if std::mem::take(&mut session.overran) {
         // What encloses it learns of it, too.
         session.overran = session.in_exec;
@@ -56,16 +70,17 @@ pub fn execute(
     let counts = session.counts();
     let too_much = if core.bytes_since(&mark) > BATCH_LEN_MAX {
         Some(Fail::TOO_MUCH)
-    } else if overflown {
-        Some(Fail::new(REPLY_TOO_LONG))
+    } else if out_of_memory {
+        session.db = db;
+        Some(Fail::NO_MEMORY)
     } else {
-        None
+        overflow
     };
     if let Some(fail) = too_much {
         core.rollback(mark);
         out.truncate(from);
         if counts {
-            server.stats.error(b"ERR ");
+            server.stats.error(fail.as_str().as_bytes());
         }
         out.error(fail.as_str());
         ran.wait = 0;

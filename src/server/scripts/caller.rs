@@ -290,7 +290,7 @@ impl Caller<'_, '_> {
 impl Host for Caller<'_, '_> {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
         let proto = if resp3 { Proto::Resp3 } else { Proto::Resp2 };
-        let mut out = Out::new(proto).limited(SCRIPT_CALL_REPLY_MAX);
+        let mut out = Out::new(proto).limited(SCRIPT_CALL_REPLY_MAX).budgeted();
         let counts = self.x.session.counts();
         let resolved = match table::resolve(args) {
             Ok(spec) if spec.accepts(args.len()) => self.refused(spec, args).map(|()| spec),

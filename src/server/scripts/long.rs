@@ -98,7 +98,7 @@ pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto)
     core.tick();
     session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
     let args: SmallVec<[&[u8]; 16]> = args.iter().map(|a| &a[..]).collect();
-    let mut out = Out::new(proto);
+    let mut out = Out::new(proto).budgeted();
     let step = dispatch::run(server, &mut core, session, &args, &mut out);
     session.patient = None;
     let Step::Replied { mut wait } = step else {

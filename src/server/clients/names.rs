@@ -1,0 +1,112 @@
+//! Memory accounting for the names that clients subscribe to or watch.
+//!
+//! Invariant: a name is charged to its client and to the node for as long as the session holds it,
+//! however the session lets go of it. The charge is released when the name is dropped.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use bytes::Bytes;
+
+use crate::base::memory;
+use crate::command::Fail;
+
+/// Bytes that one name takes in the session's and the node's tables, apart from its text.
+const NAME_OVERHEAD: usize = 512;
+/// The limit for all clients of a node whose memory budget is lifted, in bytes.
+const NODE_BYTES_MAX: usize = 1 << 30;
+
+/// The bytes that one client's names take, and those of all clients of its node.
+pub(crate) struct Names {
+    own: AtomicUsize,
+    node: Arc<AtomicUsize>,
+}
+
+struct Charged {
+    name: Box<[u8]>,
+    account: Arc<Names>,
+}
+
+/// The session and the node's table each hold a copy of the text.
+fn cost(name: &[u8]) -> usize {
+    2 * name.len() + NAME_OVERHEAD
+}
+
+impl Names {
+    pub(super) fn new(node: Arc<AtomicUsize>) -> Arc<Names> {
+        let own = AtomicUsize::new(0);
+        Arc::new(Names { own, node })
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.own.load(Relaxed)
+    }
+
+    /// Checks that the client may add these names. All clients together may use a quarter of the
+    /// plan's memory, and one client half of that.
+    pub(crate) fn admit<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<(), Fail> {
+        let limit = memory::quarter_of_plan().unwrap_or(NODE_BYTES_MAX);
+        self.admit_within(names.map(cost).sum(), limit)
+    }
+
+    fn admit_within(&self, bytes: usize, limit: usize) -> Result<(), Fail> {
+        let (whose, limit) = if bytes == 0 {
+            return Ok(());
+        } else if self.bytes() + bytes > limit / 2 {
+            ("this connection", limit / 2)
+        } else if self.node.load(Relaxed) + bytes > limit {
+            ("all connections", limit)
+        } else if !memory::fits_scratch(bytes) {
+            return Err(Fail::NO_MEMORY);
+        } else {
+            return Ok(());
+        };
+        Err(Fail::text(format!(
+            "OOM the subscriptions and watched keys of {whose} would take more than {limit} bytes: \
+             unsubscribe, unwatch, or use a larger plan"
+        )))
+    }
+
+    /// A copy of `name` that is charged until it is dropped.
+    pub(crate) fn charge(self: &Arc<Self>, name: &[u8]) -> Bytes {
+        self.own.fetch_add(cost(name), Relaxed);
+        self.node.fetch_add(cost(name), Relaxed);
+        Bytes::from_owner(Charged {
+            name: name.into(),
+            account: self.clone(),
+        })
+    }
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.name
+    }
+}
+
+impl Drop for Charged {
+    fn drop(&mut self) {
+        self.account.own.fetch_sub(cost(&self.name), Relaxed);
+        self.account.node.fetch_sub(cost(&self.name), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_count_against_their_client_and_the_node_until_dropped() {
+        let node = Arc::<AtomicUsize>::default();
+        let [a, b, c] = [(); 3].map(|()| Names::new(node.clone()));
+        let one = cost(b"news");
+        let refusal = |names: &Names| names.admit_within(one, 2 * one).err().map(|fail| fail.0);
+        let first = a.charge(b"news");
+        assert!(refusal(&a).unwrap().contains("this connection"));
+        assert_eq!(refusal(&b), None);
+        let second = b.charge(b"news");
+        assert!(refusal(&c).unwrap().contains("all connections"));
+        drop((first, second));
+        assert_eq!((refusal(&a), node.load(Relaxed)), (None, 0));
+    }
+}

@@ -1,0 +1,316 @@
+//! Admission of large input: memory is reserved before it is read.
+//!
+//! A request that does not fit waits in its socket. If it is above the plan's limit or has waited
+//! too long, it is discarded as it arrives and answered with an OOM error.
+//!
+//! Invariant: the input buffer grows beyond `UNCHECKED_LEN` only with the budget's consent, or for
+//! one request of less than `memory::STEP` bytes at a time.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::task::Context;
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use tokio::time::{Instant, Sleep};
+
+use super::{Conn, READ_LEN};
+use crate::base::memory::{self, Reservation, STEP};
+use crate::command::Fail;
+use crate::resp::{Parser, Partial, Skip};
+use crate::server::dispatch;
+
+/// Input that a connection may buffer without asking the budget, in bytes.
+const UNCHECKED_LEN: usize = 2 * READ_LEN;
+/// A value that is being written exists in the input buffer, the keyspace and the log entry.
+const COPIES: usize = 3;
+/// How often a waiting request asks the budget again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a request waits for buffers to drain before it has keys evicted.
+const EVICT_DELAY: Duration = Duration::from_millis(500);
+/// How long a request waits while no other request and no eviction is about to free memory.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request waits in all.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A client that sends nothing for this long loses its reservation, and asks again with more bytes.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The state of a connection's large input. An ordinary connection has none.
+#[derive(Default)]
+pub(super) struct Intake(Option<Box<State>>);
+
+#[derive(Default)]
+struct State {
+    reservation: Reservation,
+    /// The input buffer may be filled up to this length.
+    granted: usize,
+    wait: Option<Wait>,
+    timer: Option<Pin<Box<Sleep>>>,
+    /// When bytes last arrived, or the reservation was granted.
+    active_at: Option<Instant>,
+    /// The request that is being discarded, and its error reply.
+    refused: Option<(Skip, Fail)>,
+}
+
+#[derive(Clone, Copy)]
+struct Wait {
+    since: Instant,
+    /// When another request last held a reservation.
+    rivals_at: Instant,
+    /// The same, or when keys were last evicted for this request.
+    hopeful_at: Instant,
+}
+
+/// Why the complete requests in the buffer, if there are any, cannot run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Backlog {
+    /// Nothing holds them up.
+    None,
+    /// The log is behind. That ends without the client's help, so its socket can hold the rest.
+    Log,
+    /// The client has to read replies first, and may not do so before it has sent everything.
+    Replies,
+    /// An earlier command is blocked, paused or still running.
+    Command,
+}
+
+/// What a connection may do about its input.
+#[derive(PartialEq, Eq)]
+pub(super) enum Admission {
+    Read,
+    /// The task is woken when it should ask again.
+    Wait,
+    Close,
+}
+
+impl Intake {
+    /// Ends the reservation: the request has left the buffer.
+    pub(super) fn release(&mut self) {
+        self.0 = None;
+    }
+
+    /// Whether a refused request is being discarded.
+    pub(super) fn is_discarding(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.refused.is_some())
+    }
+
+    /// Lets the command that runs next use what was reserved for it.
+    pub(super) fn credit(&self) -> Option<memory::Credit> {
+        self.0.as_ref().map(|state| state.reservation.credit())
+    }
+
+    /// The socket has no more bytes for now.
+    pub(super) fn stalled(&mut self, cx: &mut Context<'_>, buffered: usize) {
+        let Some(state) = self.0.as_mut().filter(|s| !s.reservation.is_empty()) else {
+            return;
+        };
+        let deadline = *state.active_at.get_or_insert_with(Instant::now) + STALL_TIMEOUT;
+        if deadline <= Instant::now() {
+            state.reservation = Reservation::default();
+            state.granted = buffered + 1;
+        } else {
+            state.wake_at(cx, deadline);
+        }
+    }
+}
+
+impl State {
+    fn wake_at(&mut self, cx: &mut Context<'_>, deadline: Instant) {
+        let new = || Box::pin(tokio::time::sleep_until(deadline));
+        let timer = self.timer.get_or_insert_with(new);
+        timer.as_mut().reset(deadline);
+        if timer.as_mut().poll(cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    fn grant(&mut self, len: usize) -> Admission {
+        (self.granted, self.wait, self.active_at) = (len, None, None);
+        Admission::Read
+    }
+
+    /// Waits a little longer, unless the time is up. `evict` returns whether it evicted anything.
+    fn keep_waiting(&mut self, cx: &mut Context<'_>, evict: impl FnOnce() -> bool) -> bool {
+        let now = Instant::now();
+        let wait = self.wait.get_or_insert(Wait {
+            since: now,
+            rivals_at: now,
+            hopeful_at: now,
+        });
+        if self.reservation.has_rivals() {
+            (wait.rivals_at, wait.hopeful_at) = (now, now);
+        } else if now - wait.rivals_at >= EVICT_DELAY && evict() {
+            wait.hopeful_at = now;
+        }
+        let waits = now - wait.hopeful_at < IDLE_TIMEOUT && now - wait.since < WAIT_TIMEOUT;
+        if waits {
+            self.wake_at(cx, now + RETRY_INTERVAL);
+        }
+        waits
+    }
+}
+
+impl<S> Conn<S> {
+    /// Decides whether more may be read from the socket.
+    #[inline]
+    pub(super) fn admit(&mut self, cx: &mut Context<'_>, backlog: Backlog) -> Admission {
+        match self.input.len() < UNCHECKED_LEN {
+            true => Admission::Read,
+            false => self.admit_large(cx, backlog),
+        }
+    }
+
+    fn admit_large(&mut self, cx: &mut Context<'_>, backlog: Backlog) -> Admission {
+        let Some(limit) = memory::quarter_of_plan() else {
+            return Admission::Read;
+        };
+        if self.input.len() < self.intake.0.get_or_insert_default().granted {
+            return Admission::Read;
+        }
+        // The error reply of a refused request must not overtake an earlier command's reply.
+        let partial = (backlog != Backlog::Command).then(|| self.partial_request());
+        match partial.flatten() {
+            Some(request) => self.admit_request(cx, request, limit),
+            None if backlog == Backlog::Log => Admission::Wait,
+            None => self.admit_pipeline(cx, backlog),
+        }
+    }
+
+    /// The request at the start of the buffer, if it is incomplete.
+    fn partial_request(&mut self) -> Option<Partial> {
+        let authenticated = self.session.authenticated || self.server.users.load().open();
+        if let Ok(None) = self.parser.next(&self.input, authenticated) {
+            return self.parser.partial();
+        }
+        self.parser.restart();
+        None
+    }
+
+    fn admit_request(&mut self, cx: &mut Context<'_>, request: Partial, limit: usize) -> Admission {
+        let buffered = self.input.len();
+        let known = request.known_len().max(buffered + 1);
+        if known > limit {
+            let text = format!(
+                "OOM the request is larger than {limit} bytes, a quarter of the plan's memory: \
+                 split it, or use a larger plan"
+            );
+            return self.refuse_request(request, Fail::text(text));
+        }
+        let state = self.intake.0.get_or_insert_default();
+        let cost = |len: usize| len * COPIES + READ_LEN - buffered;
+        // Requests of many arguments that each reserved only what they have declared so far would
+        // fill the budget together, and none could finish.
+        let likely = request.likely_len().clamp(known, limit);
+        let alone = !state.reservation.has_rivals();
+        let granted = if state.reservation.try_resize(cost(likely)) {
+            Some(likely)
+        } else if alone && known < STEP {
+            state.reservation.resize(cost(known));
+            Some(known)
+        } else {
+            (alone && state.reservation.try_resize(cost(known))).then_some(known)
+        };
+        if let Some(len) = granted {
+            // In one piece: a buffer that doubles is copied each time.
+            if self.input.capacity() < len + READ_LEN {
+                self.input.reserve(len + 2 * READ_LEN - buffered);
+            }
+            return state.grant(len);
+        }
+        // A waiting request that kept its reservation could block the one that it waits for.
+        state.reservation = Reservation::default();
+        let engine = &self.server.engine;
+        let evict = || {
+            let core = engine.try_lock().filter(|_| !engine.pause.active());
+            core.is_some_and(|mut core| core.evict_ahead(cost(known)))
+        };
+        match state.keep_waiting(cx, evict) {
+            true => Admission::Wait,
+            false => self.refuse_request(request, Fail::NO_MEMORY),
+        }
+    }
+
+    /// Reads ahead of requests that cannot run yet.
+    fn admit_pipeline(&mut self, cx: &mut Context<'_>, backlog: Backlog) -> Admission {
+        let buffered = self.input.len();
+        let state = self.intake.0.get_or_insert_default();
+        // The buffer is copied when it grows, and the requests in it need memory to run.
+        if memory::fits(buffered + STEP) {
+            return state.grant(buffered + buffered.min(STEP));
+        }
+        if state.keep_waiting(cx, || false) {
+            return Admission::Wait;
+        }
+        if backlog == Backlog::Replies && !self.held.ready.is_empty() {
+            let (id, addr) = (self.session.client.id, &self.session.client.addr);
+            tracing::warn!(
+                id,
+                addr,
+                buffered,
+                "client closed: its pipeline does not fit in memory"
+            );
+            return Admission::Close;
+        }
+        state.wait = None;
+        state.wake_at(cx, Instant::now() + RETRY_INTERVAL);
+        Admission::Wait
+    }
+
+    fn refuse_request(&mut self, request: Partial, fail: Fail) -> Admission {
+        self.intake.0 = Some(Box::new(State {
+            refused: Some((request.skip(), fail)),
+            ..State::default()
+        }));
+        (self.parser, self.asked) = (Parser::new(), (0, 0));
+        self.discard();
+        self.input = BytesMut::from(&self.input[..]);
+        Admission::Read
+    }
+
+    /// Accounts for `len` bytes that were just appended to the input buffer.
+    #[inline]
+    pub(super) fn received(&mut self, len: usize) {
+        if let Some(state) = &mut self.intake.0 {
+            state.reservation.spend(len);
+            state.active_at = None;
+            self.discard();
+        }
+    }
+
+    /// Drops what has arrived of a refused request, and replies once all of it has.
+    fn discard(&mut self) {
+        let Some((skip, fail)) = self.intake.0.as_mut().and_then(|s| s.refused.as_mut()) else {
+            return;
+        };
+        let out = &mut self.held.out;
+        let from = out.len();
+        match skip.feed(&self.input) {
+            Ok(len) => {
+                self.input.advance(len);
+                if !skip.is_done() {
+                    return;
+                }
+                dispatch::refuse(&self.server, &mut self.session, None, out, fail);
+                let errors = &self.server.counters.errors;
+                errors.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                dispatch::hush(&mut self.session, out, from);
+            }
+            Err(error) => {
+                out.error_bytes(&error.message());
+                self.input.clear();
+                self.session.closing = true;
+            }
+        }
+        self.held.mark(0, 0);
+        self.intake.release();
+    }
+
+    /// Frees the buffer of a large request, of which `len` bytes were just consumed.
+    #[inline]
+    pub(super) fn release_input(&mut self, len: usize) {
+        if len >= UNCHECKED_LEN && len > self.input.len() {
+            self.input = BytesMut::from(&self.input[..]);
+        }
+        self.intake.release();
+    }
+}

@@ -1,0 +1,47 @@
+//! Bounds the memory that RocksDB needs for large rows.
+//!
+//! A collection's element is one row, however large, and a merge or a load holds one block of every
+//! run in memory at once. Twelve runs that each have a 20 MiB row would exceed a small plan.
+//!
+//! Invariant: the largest rows of the unmerged runs add up to less than the limit plus one row.
+
+use super::base::Directory;
+use crate::base::memory::{self, Reservation};
+
+/// How often a row is in memory while RocksDB writes it: as read, in a block, and compressed.
+const WRITE_COPIES: usize = 3;
+
+/// The large rows that were written since the last merge.
+#[derive(Default)]
+pub(super) struct LargeRows {
+    /// The sum of each run's largest row, in bytes.
+    bytes: usize,
+    /// The number of unmerged runs after the last write.
+    runs: u64,
+}
+
+impl LargeRows {
+    /// Notes a run that was just written, and merges all runs if its largest row makes that due.
+    pub(super) fn wrote(
+        &mut self,
+        db: &dyn Directory,
+        largest_row: usize,
+        can_merge: impl FnOnce() -> bool,
+    ) {
+        if memory::quarter_of_plan().is_none() || largest_row == 0 && self.bytes == 0 {
+            return;
+        }
+        let runs = db.runs();
+        if runs < self.runs {
+            self.bytes = 0;
+        }
+        (self.bytes, self.runs) = (self.bytes + largest_row, runs);
+        if self.bytes > 2 * memory::turn_len_max() && can_merge() {
+            let mut reservation = Reservation::default();
+            reservation.resize(self.bytes + WRITE_COPIES * largest_row);
+            let _ = memory::purge();
+            db.merge_all();
+            *self = LargeRows::default();
+        }
+    }
+}
