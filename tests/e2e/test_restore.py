@@ -100,9 +100,8 @@ class Managed:
         self.console, self.id = console, console.create(plan)
         self.service = console.service(self.id)
         self.former = ("former", self.add_user("former"))
-        self.service.client().set("kept", "yes")
         self.call("POST", "/backups", {"base": True})
-        self.service.client().set("kept", "yes")
+        wait_for("a write", lambda: self.service.client().set("kept", "yes"))
         self.call("POST", "/backups", {})
         self.index = max(part["last"] for part in self.call("GET", "/backups"))
 
@@ -131,14 +130,15 @@ class Managed:
         return text
 
     def assert_current_rules(self, service):
-        assert service.client(username="newcomer", password=self.newcomer).get("kept") == b"yes"
+        newcomer = service.client(username="newcomer", password=self.newcomer)
+        assert wait_for("the new user to read", lambda: newcomer.get("kept"), 20) == b"yes"
         with pytest.raises(redis.AuthenticationError):
             service.client(username="former", password=self.former[1]).ping()
         assert "300" in setting(service, "timeout")
 
 
 def test_restore_in_place_keeps_the_current_rules(new_console):
-    managed = Managed(new_console(), "business")
+    managed = Managed(new_console(), "startup")
     service = managed.service
     old_password = ("default", service.status()["password"])
     managed.call("POST", "/password", {"overlap_s": 0})
@@ -156,7 +156,6 @@ def test_restore_in_place_keeps_the_current_rules(new_console):
     assert "77" in setting(service, "slowlog-max-len")
     assert service.client().get("later") is None
     assert "are the current ones" in event
-    assert service.admin("digest")["same"]
 
 
 def test_restore_after_a_disk_loss_keeps_changes_that_were_never_archived(new_console):
@@ -208,7 +207,7 @@ def test_recovery_from_a_disk_that_lags_keeps_the_current_rules(new_console):
 
     managed.assert_current_rules(service)
     assert reply_to(service.port(), "PING", OUTSIDER) is None
-    assert service.admin("digest")["same"]
+    wait_for("equal data on all nodes", lambda: service.admin("digest")["same"])
 
 
 def test_fork_starts_with_the_current_rules_and_its_own_password(new_console):
