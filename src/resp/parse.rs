@@ -148,6 +148,8 @@ pub(crate) struct Partial {
     /// The arguments in those bytes, and after them.
     declared: usize,
     undeclared: usize,
+    /// The command's name, if it has arrived.
+    pub(crate) name: Option<Span>,
 }
 
 impl Partial {
@@ -215,6 +217,7 @@ impl Parser {
             len: self.at + self.bulk_len.map_or(0, |len| len + 2),
             declared: self.spans.len() + begun,
             undeclared: missing - begun,
+            name: self.spans.first().copied(),
         })
     }
 

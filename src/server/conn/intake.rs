@@ -17,13 +17,16 @@ use tokio::time::{Instant, Sleep};
 use super::{Conn, READ_LEN};
 use crate::base::memory::{self, Reservation, STEP};
 use crate::command::Fail;
+use crate::command::args::is;
 use crate::resp::{Parser, Partial, Skip};
 use crate::server::dispatch;
 
 /// Input that a connection may buffer without asking the budget, in bytes.
 const UNCHECKED_LEN: usize = 2 * READ_LEN;
-/// A value that is being written exists in the input buffer, the keyspace and the log entry.
-const COPIES: usize = 3;
+/// A value that is being written is in the input buffer, the keyspace, the log entry and a row.
+const COPIES: usize = 4;
+/// Commands that need one copy less, because the rows of a large string share its bytes.
+const STRING_WRITES: [&str; 6] = ["set", "setex", "psetex", "setnx", "getset", "mset"];
 /// How often a waiting request asks the budget again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a request waits for buffers to drain before it has keys evicted.
@@ -196,8 +199,12 @@ impl<S> Conn<S> {
             );
             return self.refuse_request(request, Fail::text(text));
         }
+        let name = request
+            .name
+            .map_or(&[][..], |name| &self.input[name.range()]);
+        let copies = COPIES - usize::from(STRING_WRITES.iter().any(|write| is(name, write)));
         let state = self.intake.0.get_or_insert_default();
-        let cost = |len: usize| len * COPIES + READ_LEN - buffered;
+        let cost = |len: usize| len * copies + READ_LEN - buffered;
         // Requests of many arguments that each reserved only what they have declared so far would
         // fill the budget together, and none could finish.
         let likely = request.likely_len().clamp(known, limit);
