@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::base::clock::{Manual, Source};
+use crate::base::limits::TURN_LEN_MAX;
 use crate::command::Settings;
 use crate::data::Seed;
 use crate::keyspace::evict::Policy;
