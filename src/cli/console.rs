@@ -70,6 +70,7 @@ pub struct Args {
         long = "webhook",
         value_name = "URL",
         env = "PONTOON_WEBHOOK",
+        hide_env_values = true,
         value_delimiter = ' '
     )]
     webhooks: Vec<String>,

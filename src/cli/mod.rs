@@ -20,6 +20,7 @@ mod health;
 mod import;
 mod node;
 mod progress;
+mod redact;
 mod redis;
 mod service;
 
@@ -124,7 +125,11 @@ enum Answer {
 
 /// Reads the command line, does what it says, and answers the exit code.
 pub fn main() -> ExitCode {
-    let done = match Line::parse().command {
+    let line = match Line::try_parse() {
+        Ok(line) => line,
+        Err(error) => return redact::exit_with_usage(&error),
+    };
+    let done = match line.command {
         Command::Node(args) => node::run(args),
         Command::Dev(args) => dev::run(args),
         Command::Admin(args) => admin::run(args),
@@ -152,7 +157,7 @@ pub fn main() -> ExitCode {
         Ok(Answer::Yes) => ExitCode::SUCCESS,
         Ok(Answer::No) => ExitCode::from(3),
         Err(error) => {
-            eprintln!("pontoon: {error:#}");
+            eprintln!("pontoon: {}", redact::error(&format!("{error:#}")));
             ExitCode::FAILURE
         }
     }

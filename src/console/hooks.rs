@@ -48,11 +48,12 @@ impl Hooks {
     /// # Errors
     /// When one is no such address.
     pub fn begin(urls: &[String]) -> anyhow::Result<Hooks> {
-        for text in urls {
+        // The path of a webhook URL is often its secret, so the error does not quote it.
+        for (number, text) in (1..).zip(urls) {
             let parsed = url::Url::parse(text);
             anyhow::ensure!(
                 parsed.is_ok_and(|u| matches!(u.scheme(), "http" | "https") && u.has_host()),
-                "{text:?} is no address of a webhook: give https://host/path"
+                "the URL of webhook {number} is invalid; use https://host/path"
             );
         }
         if urls.is_empty() {

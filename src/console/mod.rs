@@ -348,6 +348,11 @@ impl Console {
 
     /// Notes an event. One that cannot be noted is logged.
     fn noted(&self, note: Note<'_>) {
+        let text = crate::base::secret::redact(note.text);
+        let note = Note {
+            text: &text,
+            ..note
+        };
         tracing::info!(
             service = note.service,
             kind = note.kind,

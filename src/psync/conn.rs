@@ -4,16 +4,17 @@
 //! longer than [`PATIENCE`], nor once the connection is halted.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{Ipv6Addr, TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use rustls::pki_types::ServerName;
 
 use crate::base::limits::{LINE_LEN_MAX, SOURCE_REPLY_LEN_MAX};
+use crate::base::secret::without_arguments;
 use crate::base::socket::is_clouds_own;
 use crate::resp::{Value, parse_value, put_request};
 use crate::tls;
@@ -24,7 +25,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 const CHUNK: usize = 64 * 1024;
 
 /// Where a server is and how it is entered: `redis://` or `rediss://` (TLS) `[user:password@]host[:port]`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Uri {
     pub tls: bool,
     pub user: String,
@@ -33,8 +34,14 @@ pub struct Uri {
     pub port: u16,
 }
 
+impl std::fmt::Debug for Uri {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.shown())
+    }
+}
+
 impl Uri {
-    /// Reads it.
+    /// Reads it. No error quotes the text, and no part of a password is taken for the host.
     ///
     /// # Errors
     /// When it is not of that form.
@@ -45,18 +52,30 @@ impl Uri {
         ) {
             (Some(rest), _) => (false, rest),
             (_, Some(rest)) => (true, rest),
-            _ => bail!("a URI begins with redis:// or rediss://"),
+            _ => bail!("unsupported URI scheme; use redis://, or rediss:// for TLS"),
         };
-        let rest = rest.split(['/', '?']).next().unwrap_or_default();
+        let (rest, path) = rest.split_once(['/', '?']).unwrap_or((rest, ""));
+        ensure!(
+            !path.contains('@'),
+            "invalid URI; in a password, write / as %2F and ? as %3F"
+        );
         let (entry, address) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = entry.split_once(':').unwrap_or(("", entry));
         let (host, port) = match address.rsplit_once(':') {
             // The colons of an IPv6 address are within brackets.
-            Some((host, port)) if !port.contains(']') => (host, port.parse().context("the port")?),
-            _ => (address, 6379),
+            Some((host, port)) if !port.contains(']') => (host, port.parse().ok()),
+            _ => (address, Some(6379)),
         };
+        let form = "expected redis://[user:password@]host[:port]";
+        let port = port.with_context(|| format!("invalid port in the URI; {form}"))?;
         let host = host.trim_matches(['[', ']']).to_string();
-        ensure!(!host.is_empty(), "the URI names no host");
+        let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        let without_zone = host.split('%').next().unwrap_or_default();
+        let is_ipv6 = without_zone.parse::<Ipv6Addr>().is_ok();
+        ensure!(
+            is_ipv6 || !host.is_empty() && host.chars().all(is_name),
+            "invalid host in the URI; {form}"
+        );
         Ok(Uri {
             tls,
             user: percent_decoded(user)?,
@@ -87,9 +106,11 @@ fn percent_decoded(text: &str) -> anyhow::Result<String> {
             continue;
         }
         let digits: Vec<u8> = rest.by_ref().take(2).collect();
-        bytes.extend(hex::decode(digits).context("a % in the URI stands before two digits")?);
+        let decoded = hex::decode(digits).ok();
+        bytes.extend(decoded.context("invalid escape in the URI; write % as %25")?);
     }
-    Ok(String::from_utf8(bytes)?)
+    let text = String::from_utf8(bytes).ok();
+    text.context("the user name and password in the URI must be UTF-8")
 }
 
 /// Bytes both ways.
@@ -201,7 +222,9 @@ impl Conn {
                 words.push(uri.user.as_bytes());
             }
             words.push(uri.password.as_bytes());
-            conn.ask(&words).context("AUTH")?;
+            // A server that does not know AUTH quotes its arguments.
+            let refused = |error| anyhow!("AUTH: {}", without_arguments(&format!("{error:#}")));
+            conn.ask(&words).map_err(refused)?;
         }
         conn.ask(&[b"PING"]).context("PING")?;
         conn.reply_max = SOURCE_REPLY_LEN_MAX;
@@ -399,7 +422,10 @@ mod tests {
         let uri = Uri::parse("redis://[::1]").unwrap();
         assert_eq!((&*uri.host, uri.port, uri.tls), ("::1", 6379, false));
         assert_eq!(Uri::parse("redis://:pw@h").unwrap().password, "pw");
-        for wrong in ["h:1", "redis://", "redis://h:port", "redis://a:%4@h"] {
+        assert!(!format!("{:?}", Uri::parse("redis://:pw@h")).contains("pw"));
+        let misread = ["redis://pass/word@h", "redis://user:password:h:1"];
+        let malformed = ["h:1", "redis://", "redis://h:port", "redis://a:%4@h"];
+        for wrong in malformed.into_iter().chain(misread) {
             assert!(Uri::parse(wrong).is_err(), "{wrong}");
         }
     }

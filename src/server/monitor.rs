@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::base::limits::MONITORS_MAX;
 use crate::command::args::is;
+use crate::command::table;
 
 use super::clients::Client;
 
@@ -113,6 +114,10 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
                     "masterauth",
                     "requirepass",
                     "tls-key-file-pass",
+                    "tls-client-key-file-pass",
+                    // Valkey's names: they are refused here, but the attempt is logged.
+                    "primaryuser",
+                    "primaryauth",
                 ];
                 if pair.len() == 2 && secret.iter().any(|s| is(pair[0], s)) {
                     pair[1] = REDACTED;
@@ -120,6 +125,16 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
             }
         }
         "acl|setuser" => args[2..].fill(REDACTED),
+        // These take another command, with its secrets, as their arguments.
+        "acl|dryrun" | "command|getkeys" | "command|getkeysandflags" => {
+            let inner = args.split_off((2 + usize::from(name == "acl|dryrun")).min(args.len()));
+            let spec = inner.first().and_then(|_| table::resolve(&inner).ok())?;
+            let nests = spec.full_name == "acl|dryrun" || spec.full_name.starts_with("command|");
+            match nests {
+                true => args.push(REDACTED),
+                false => args.extend(redacted(spec.full_name, &inner)?),
+            }
+        }
         "migrate" => {
             for at in 0..args.len() {
                 let secrets = if is(args[at], "auth") {

@@ -101,6 +101,20 @@ pub enum Format {
     Json,
 }
 
+/// Masks the credentials of URIs in log lines, each of which arrives in one write.
+struct Redacted<W>(W);
+
+impl<W: Write> Write for Redacted<W> {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let masked = crate::base::secret::redact(&String::from_utf8_lossy(line));
+        self.0.write_all(masked.as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// Starts logging for this process: to `into`, or to standard error; at `level` where `PONTOON_LOG` is not set. Only
 /// the first call has an effect.
 ///
@@ -116,11 +130,11 @@ pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), Str
     })?;
     let colour = into.is_none() && std::io::stderr().is_terminal();
     let writer = match into {
-        None => BoxMakeWriter::new(std::io::stderr),
+        None => BoxMakeWriter::new(|| Redacted(std::io::stderr())),
         Some(path) => {
             let file = file::Rotating::open(path, limits::LOG_FILE_LEN_MAX)
                 .map_err(|e| format!("the log file {} cannot be opened: {e}", path.display()))?;
-            BoxMakeWriter::new(Mutex::new(file))
+            BoxMakeWriter::new(Mutex::new(Redacted(file)))
         }
     };
     let builder = tracing_subscriber::fmt()

@@ -29,7 +29,8 @@ pub struct Problem(StatusCode, Wrong);
 
 impl Problem {
     fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Problem {
-        let (code, message) = (code.to_string(), message.into());
+        let code = code.to_string();
+        let message = crate::base::secret::redact(&message.into());
         Problem(status, Wrong { code, message })
     }
 

@@ -286,7 +286,8 @@ impl Job {
             }
             match (line.strip_prefix('-'), item) {
                 (Some(error), _) => {
-                    let error = error.trim_end();
+                    // A target that does not know AUTH quotes the password.
+                    let error = crate::base::secret::without_arguments(error.trim_end());
                     let text = format!("ERR Target instance replied with error: {error}");
                     refused.get_or_insert_with(|| Fail::text(text));
                     is_entered &= item.is_some();
