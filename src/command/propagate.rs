@@ -3,7 +3,9 @@
 //!
 //! **Invariants.** A command that depends on time, chance or what waits is recorded by what came of it: with the
 //! times, members and ids that were chosen. What was executed as one (a transaction, a script) is one [`Unit`].
-//! Nothing here changes data; a command that is taken back takes its record back too.
+//! Nothing here changes data; a command that is taken back takes its record back too. The stream's
+//! offset counts a unit's bytes when it is executed, so it covers every write that can still be
+//! acknowledged.
 
 use bytes::Bytes;
 
@@ -33,6 +35,26 @@ pub struct Unit {
     pub together: bool,
 }
 
+impl Unit {
+    /// Passes each request of the unit to `send`, in the order of the stream.
+    pub(crate) fn requests(&self, mut send: impl FnMut(&[Bytes])) {
+        if self.together {
+            send(&[Bytes::from_static(b"MULTI")]);
+        }
+        self.ops.iter().for_each(|op| send(&op.args));
+        if self.together {
+            send(&[Bytes::from_static(b"EXEC")]);
+        }
+    }
+}
+
+/// The encoded length of a request.
+fn request_len(words: &[Bytes]) -> u64 {
+    let header = |n: usize| 4 + u64::from(n.checked_ilog10().unwrap_or(0));
+    let word = |word: &Bytes| header(word.len()) + word.len() as u64 + 2;
+    header(words.len()) + words.iter().map(word).sum::<u64>()
+}
+
 /// The record of the unit that is being executed.
 #[derive(Debug, Default)]
 pub struct Record {
@@ -44,6 +66,10 @@ pub struct Record {
     /// The command counts as one that changed something, though the data stayed as they were.
     touched: bool,
     number: u64,
+    /// The stream's offset after the last unit, in bytes.
+    pub(crate) offset: u64,
+    /// The database that the stream has selected; `None` makes the next unit select one.
+    pub(crate) db: Option<u32>,
 }
 
 impl Record {
@@ -115,12 +141,20 @@ impl Record {
             return None;
         }
         self.number += 1;
-        let ops = std::mem::take(&mut self.ops);
-        Some(Unit {
+        let mut unit = Unit {
             number: self.number,
-            together: together && ops.len() > 1,
-            ops,
-        })
+            together: together && self.ops.len() > 1,
+            ops: Vec::with_capacity(self.ops.len()),
+        };
+        for op in std::mem::take(&mut self.ops) {
+            if self.db.replace(op.db) != Some(op.db) {
+                let args = command(&[b"SELECT", &number(op.db)]);
+                unit.ops.push(Op { db: op.db, args });
+            }
+            unit.ops.push(op);
+        }
+        unit.requests(|words| self.offset += request_len(words));
+        Some(unit)
     }
 
     /// What was recorded will not be committed.

@@ -54,6 +54,19 @@ impl Default for Shell {
 }
 
 impl Shell {
+    /// Suspends key expiry for so many milliseconds, as an import's lease does.
+    pub(crate) fn suspend_expiry(&mut self, ms: u64) {
+        let until = (self.now + ms).to_string();
+        let lease = crate::mutation::Mutation::SystemPut {
+            table: crate::keyspace::system::Table::Source as u8,
+            name: crate::keyspace::IMPORT_LEASE,
+            value: until.as_bytes(),
+        };
+        for ks in [&mut self.ks, &mut self.follower] {
+            ks.apply(&lease, &mut Default::default()).expect("applies");
+        }
+    }
+
     /// 16 empty databases; the time is 1,000,000,000,000 ms.
     pub fn new() -> Shell {
         Shell {

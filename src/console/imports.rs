@@ -19,7 +19,7 @@ use super::model::{Connection, Service};
 use super::{Console, Error};
 use crate::base::limits::{IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX};
 use crate::base::program;
-use crate::psync::{Place, Uri};
+use crate::psync::{Checkpoint, Uri};
 
 /// The setting, of each service, that has the source of the import that runs.
 const ASKED: &str = "import";
@@ -36,6 +36,12 @@ pub struct Import {
     pub source: String,
     /// What it said last.
     pub said: String,
+}
+
+/// The event text of an import that ran to its end.
+enum Outcome {
+    Complete(String),
+    Incomplete(String),
 }
 
 struct Job {
@@ -62,6 +68,48 @@ impl Imports {
             .ok_or_else(|| Error::Conflict("it ends already".into()))?;
         // Not waited for while the lock is held: the pid is its own.
         kill_process(pid, signal).map_err(|e| Error::Failed(std::io::Error::from(e).into()))
+    }
+}
+
+/// Turns the counts of unapplied changes in a primary's INFO into events: one when a count leaves
+/// zero, however far it grows afterwards.
+#[derive(Default)]
+pub(super) struct UnappliedChanges {
+    /// Whether the last INFO showed any, of an import and of REPLICAOF.
+    import: bool,
+    replicaof: Option<bool>,
+    events: Vec<String>,
+}
+
+impl UnappliedChanges {
+    pub fn observe(&mut self, info: &str) {
+        let field = |name: &str| {
+            let mut fields = info.lines().filter_map(|line| line.split_once(':'));
+            fields.find(|field| field.0 == name).map_or("", |f| f.1)
+        };
+        let is_on = |mode: &str| field("modes").split(',').any(|on| on == mode);
+        let count = |name: &str| field(name).parse::<u64>().unwrap_or(0);
+
+        // An import that has already exited has an event of its own.
+        let skipped = count("import_unapplied_changes") * u64::from(is_on("import"));
+        if !std::mem::replace(&mut self.import, skipped > 0) && skipped > 0 {
+            self.events.push(format!(
+                "the import has skipped {skipped} keys or changes and will be incomplete"
+            ));
+        }
+        // The count outlives REPLICAOF NO ONE, so a console that has just started ignores it then.
+        let lost = count("source_unapplied_changes");
+        let was_known = self.replicaof.replace(lost > 0);
+        if lost > 0 && !was_known.unwrap_or(!is_on("replicaof")) {
+            let last = field("source_last_unapplied");
+            self.events.push(format!(
+                "REPLICAOF: {lost} of the source's changes were not applied; the last: {last}"
+            ));
+        }
+    }
+
+    pub fn take_events(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.events)
     }
 }
 
@@ -106,11 +154,12 @@ impl Console {
     }
 
     /// Says what came of an import, and forgets it then.
-    fn end_import(&self, id: &str, done: anyhow::Result<String>) {
+    fn end_import(&self, id: &str, done: anyhow::Result<Outcome>) {
         // Held to the end: another one is not to be forgotten with it.
         let mut all = self.imports.0.lock();
         match done {
-            Ok(text) => self.note(Some(id), "import", &text),
+            Ok(Outcome::Complete(text)) => self.note(Some(id), "import", &text),
+            Ok(Outcome::Incomplete(text)) => self.note(Some(id), "problem", &text),
             Err(error) => {
                 let text = format!("the import has ended: {error:#}");
                 self.note(Some(id), "problem", &text);
@@ -181,7 +230,7 @@ impl Console {
         self.imports.signal(id, Signal::TERM)
     }
 
-    async fn follow(&self, id: &str, mut child: Child) -> anyhow::Result<String> {
+    async fn follow(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
         let mut errors = BufReader::new(child.stderr.take().context("it has no output")?);
         let mut out = child.stdout.take().context("it has no output")?;
         let mut report = Vec::new();
@@ -209,35 +258,36 @@ impl Console {
             job.pid = None;
         }
         let status = child.wait().await?;
-        let Ok(report) = serde_json::from_slice::<serde_json::Value>(&report) else {
-            let without = "its report is too long to be shown";
-            return match status.code() {
-                Some(0) => Ok(format!(
-                    "the data were carried over and compared: all is there; {without}"
-                )),
-                Some(3) => Ok(format!(
-                    "the data were carried over, and not all is as at the source; {without}"
-                )),
-                _ => anyhow::bail!("{last}"),
-            };
-        };
-        let keys: u64 = report["keys"].as_object().map_or(0, |dbs| {
-            dbs.values().filter_map(serde_json::Value::as_u64).sum()
-        });
-        let changes = &report["changes"];
+        let report = serde_json::from_slice(&report).ok();
         match status.code() {
-            Some(0) => Ok(format!(
-                "{keys} keys and {changes} changes were carried over and compared: all is there"
-            )),
-            Some(3) => Ok(format!(
-                "{keys} keys and {changes} changes were carried over, and not all is as at the source: {} keys skipped, left out {}, differing {}",
-                report["skipped"]["count"].as_u64().unwrap_or(0),
-                report["left_out"],
-                report["compared"]["differing"],
-            )),
-            _ => anyhow::bail!("{last}"),
+            Some(0) => Ok(Outcome::Complete(summary(report.as_ref(), true))),
+            Some(3) => Ok(Outcome::Incomplete(summary(report.as_ref(), false))),
+            Some(_) => anyhow::bail!("{last}"),
+            None => anyhow::bail!("the process was killed ({status})"),
         }
     }
+}
+
+/// An import's JSON report as the text of an event.
+fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
+    let verdict = match is_complete {
+        true => "carried over and compared: all is there",
+        false => "carried over, but the import is INCOMPLETE",
+    };
+    let Some(report) = report else {
+        return format!("the data were {verdict}; the report is too long to be shown");
+    };
+    let counts = report["keys"].as_object().into_iter().flatten();
+    let keys: u64 = counts.filter_map(|(_, keys)| keys.as_u64()).sum();
+    let mut text = format!(
+        "{keys} keys and {} changes were {verdict}",
+        report["changes"]
+    );
+    let problems = report["problems"].as_array().into_iter().flatten();
+    for problem in problems.filter_map(serde_json::Value::as_str) {
+        text += &format!("; {problem}");
+    }
+    text
 }
 
 /// The process, and the file of the service's CA that it reads.
@@ -299,7 +349,7 @@ fn setting(id: &str) -> String {
 /// Whether an import can go on, by what the service keeps as its place; where not, why.
 fn goes_on(place: Option<&str>) -> Result<(), &'static str> {
     match place {
-        Some(place) if Place::parse(place.as_bytes()).is_ok() => Ok(()),
+        Some(place) if Checkpoint::parse(place.as_bytes()).is_some() => Ok(()),
         // To copy all anew takes an empty service, and somebody may have written to it since.
         Some(_) => Err(
             "only a part of the data is there; ask for it again, and have the service emptied first",

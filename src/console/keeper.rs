@@ -383,6 +383,9 @@ impl Keeper {
         if let Some(sample) = self.sampler.take(place, node, lag).await {
             self.console.board.sample(&self.service.id, sample);
         }
+        for text in self.sampler.unapplied.take_events() {
+            self.note("problem", text);
+        }
     }
 
     fn note_primary(&mut self, place: Option<&Place>, observed: &Observed, view: &View) {

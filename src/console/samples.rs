@@ -70,6 +70,8 @@ pub struct Sampler {
     talk: Option<(u64, Talk)>,
     asked: Option<Instant>,
     before: Option<Counts>,
+    /// Reads the same INFO for changes that an import or REPLICAOF could not apply.
+    pub(super) unapplied: super::imports::UnappliedChanges,
 }
 
 impl Sampler {
@@ -84,6 +86,7 @@ impl Sampler {
             self.talk = None;
             return None;
         };
+        self.unapplied.observe(&info);
         self.sample(&info, curve, lag)
     }
 

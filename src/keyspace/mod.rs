@@ -24,6 +24,7 @@ pub mod value;
 use std::collections::BTreeSet;
 
 use crate::base::limits::DATABASES_MAX;
+use crate::base::number::parse_u64;
 use crate::base::rows::Rows;
 use crate::data::{Keyed, Limits, Place, Seed, Small, Table};
 
@@ -34,8 +35,12 @@ pub use system::System;
 pub use undo::{Undo, Undos};
 pub use value::{Coll, Entry, Value};
 
-/// The key in which `pontoon import` keeps its place in the history of a running Redis, in database 0.
+/// The key in database 0 in which `pontoon import` saves its position. To the server it is a key
+/// like any other.
 pub const IMPORT: &[u8] = b"pontoon:import";
+/// The row of [`system::Table::Source`] that holds an import's lease. Its first word is the cluster
+/// time until which key expiry is suspended.
+pub(crate) const IMPORT_LEASE: &[u8] = b"import";
 
 /// What applying a mutation leaves for others to do.
 #[derive(Default)]
@@ -207,10 +212,11 @@ impl Keyspace {
             .map(|e| &**e)
     }
 
-    /// Whether a Redis is being imported that alone decides when keys go: the key of its place is there, and has a time to live, so
-    /// that an import nobody goes on with holds back nothing for long.
+    /// Whether a running import has suspended key expiry, so that its source decides when keys go.
     pub fn imports(&self, now_ms: u64) -> bool {
-        self.entry(0, IMPORT).is_some_and(|e| e.expire_at > now_ms)
+        let lease = self.system.get(system::Table::Source, IMPORT_LEASE);
+        let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
+        until.is_some_and(|until| until > now_ms)
     }
 
     /// Whether a key that expires then is gone for clients at a service time; 0: it never expires.

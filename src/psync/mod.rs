@@ -5,8 +5,10 @@
 //!
 //! **Invariant**: nothing is taken as applied that the caller did not say it has applied.
 
+mod checkpoint;
 mod conn;
 mod source;
 
+pub(crate) use checkpoint::Checkpoint;
 pub use conn::{Conn, PATIENCE, Uri};
 pub use source::{Begun, Change, Data, Place, Source, Told};

@@ -3,13 +3,15 @@
 //!
 //! **Invariants.** A client is told every unit that began after its copy was made, in order, and none before; or it is
 //! disconnected. Copy and stream leave one way: the copy is the reply, which waits for its commit, and the stream follows
-//! it. The stream does not outlive the leader that began it.
+//! it. The stream does not outlive the leader that began it. All readers get the same bytes, so one
+//! offset describes them all, and each new stream has a replication id of its own.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::base::limits::{REPLICA_BACKLOG_MAX, REPLICAS_MAX};
@@ -28,8 +30,6 @@ struct Replica {
     client: Arc<Client>,
     /// The last unit that is in its copy.
     from: u64,
-    /// The database that it is in.
-    db: Option<u32>,
     /// Where it listens, as it said.
     port: u16,
     /// Bytes of the stream that it says it has processed.
@@ -37,8 +37,8 @@ struct Replica {
 }
 
 impl Replica {
-    fn send(&self, bytes: Vec<u8>) {
-        self.client.send_within(bytes.into(), REPLICA_BACKLOG_MAX);
+    fn send(&self, bytes: &Bytes) {
+        self.client.send_within(bytes.clone(), REPLICA_BACKLOG_MAX);
     }
 }
 
@@ -49,6 +49,51 @@ pub type Shown = (String, u16, u64);
 #[derive(Default)]
 pub struct Replicas {
     all: Mutex<BTreeMap<u64, Replica>>,
+    /// The replication id of the current stream.
+    id: Mutex<String>,
+}
+
+/// The replication id and offset that INFO, ROLE and PSYNC report.
+pub(crate) struct Position {
+    pub id: String,
+    pub offset: u64,
+    /// The offset counts bytes of a replication stream, not log entries.
+    pub in_bytes: bool,
+    applied: u64,
+}
+
+impl Position {
+    /// The position in the stream that this node sends, or else in the one that it receives. With
+    /// neither, it is the `applied` log index.
+    pub fn of(server: &Server, core: &Core, applied: u64) -> Position {
+        let link = server.follow.link();
+        let stream = match core.record.on {
+            true => Some((server.replicas.id.lock().clone(), core.record.offset)),
+            false => link.offset.map(|offset| (link.replication_id, offset)),
+        };
+        let stream = stream.filter(|_| core.leading_role());
+        let in_bytes = stream.is_some();
+        let (id, offset) = stream.unwrap_or_else(|| {
+            let id = commands::info::replication_id(&server.view.borrow().cluster_id);
+            (id, applied)
+        });
+        Position {
+            id,
+            offset,
+            in_bytes,
+            applied,
+        }
+    }
+
+    /// The offset shown for a standby: behind this one by the log entries that the standby lacks.
+    pub fn of_standby(&self, matched: u64) -> u64 {
+        match self.in_bytes {
+            true => self
+                .offset
+                .saturating_sub(self.applied.saturating_sub(matched)),
+            false => matched,
+        }
+    }
 }
 
 impl Replicas {
@@ -58,10 +103,14 @@ impl Replicas {
         if all.len() >= REPLICAS_MAX && !all.contains_key(&client.id) {
             return false;
         }
+        if all.values().all(|replica| replica.client.killed()) {
+            *self.id.lock() = hex::encode(rand::random::<[u8; 20]>());
+            core.record.offset = core.applied.0;
+        }
+        core.record.db = None;
         let replica = Replica {
             client: client.clone(),
             from: core.record.number(),
-            db: None,
             port,
             acknowledged: 0,
         };
@@ -94,26 +143,12 @@ impl Replicas {
 
     /// Tells of what is committed.
     pub fn release(&self, unit: &Unit) {
-        for replica in self.all.lock().values_mut() {
-            if unit.number <= replica.from {
-                continue;
-            }
-            let mut out = Vec::new();
-            if unit.together {
-                put_request(&mut out, &["MULTI"]);
-            }
-            for op in &unit.ops {
-                if replica.db != Some(op.db) {
-                    replica.db = Some(op.db);
-                    put_request(&mut out, &["SELECT", &op.db.to_string()]);
-                }
-                put_request(&mut out, &op.args);
-            }
-            if unit.together {
-                put_request(&mut out, &["EXEC"]);
-            }
-            replica.send(out);
-        }
+        let mut out = Vec::new();
+        unit.requests(|words| put_request(&mut out, words));
+        let out = Bytes::from(out);
+        let all = self.all.lock();
+        let readers = all.values().filter(|replica| replica.from < unit.number);
+        readers.for_each(|replica| replica.send(&out));
     }
 
     /// This node leads no more: what they would be told next is not known.
@@ -121,12 +156,10 @@ impl Replicas {
         self.all.lock().values().for_each(|r| r.client.kill());
     }
 
-    fn ping(&self) {
-        for replica in self.all.lock().values() {
-            let mut out = Vec::new();
-            put_request(&mut out, &["PING"]);
-            replica.send(out);
-        }
+    fn ping(&self, core: &mut Core) {
+        let ping = Bytes::from_static(b"*1\r\n$4\r\nPING\r\n");
+        core.record.offset += ping.len() as u64;
+        self.all.lock().values().for_each(|r| r.send(&ping));
     }
 }
 
@@ -143,14 +176,13 @@ pub async fn ping(server: Weak<Server>) {
             waited = 0;
             continue;
         }
-        let period = {
-            let core = server.engine.locked().await;
-            let set = core.settings.shown.get("repl-ping-replica-period");
-            set.and_then(|text| text.parse().ok()).unwrap_or(10)
-        };
-        if waited >= period {
+        let mut core = server.engine.locked().await;
+        let period = core.settings.shown.get("repl-ping-replica-period");
+        let period = period.and_then(|text| text.parse().ok()).unwrap_or(10);
+        // A PING must not overtake units that the offset counts already.
+        if waited >= period && core.unsettled().is_none() {
             waited = 0;
-            server.replicas.ping();
+            server.replicas.ping(&mut core);
         }
     }
 }

@@ -151,7 +151,7 @@ fn what_takes_the_place_of_another_type_serves() {
 #[test]
 fn what_is_past_its_time_serves_while_a_redis_is_imported() {
     let (mut giver, [mut a]) = shells();
-    giver.run("set pontoon:import place ex 1000");
+    assert_eq!(giver.run("replconf import begin 1 1"), "OK");
     assert_eq!(a.run("blpop k 0"), "(blocked)");
     for line in ["multi", "rpush k 1", "pexpireat k 1"] {
         giver.run(line);

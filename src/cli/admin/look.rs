@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::modes::Modes;
 use super::target::{Cluster, Node};
 use crate::base::together::sharing;
 use crate::cli::{Answer, Output, print};
@@ -114,6 +115,10 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<Answer>
     // What lags behind says what was in force before.
     let vocabulary = answers.nodes.values().map(|n| n.status.vocabulary);
     let vocabulary = vocabulary.fold(1, u32::max);
+    let modes = Modes::of_primary(cluster, &answers).await;
+    let notices = modes
+        .as_ref()
+        .map_or_else(|e| vec![format!("{e:#}")], Modes::notices);
     print(
         output,
         || {
@@ -173,6 +178,9 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<Answer>
             for (addr, why) in &answers.silent {
                 text.push_str(&format!("\n{addr} does not answer: {why}"));
             }
+            for notice in &notices {
+                text.push_str(&format!("\n{notice}"));
+            }
             if !serves {
                 text.push_str("\nno primary serves");
             }
@@ -181,6 +189,8 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<Answer>
         || {
             json!({
                 "serving": serves,
+                "modes": modes.as_ref().ok().map(Modes::names),
+                "notices": notices,
                 "vocabulary": vocabulary,
                 "nodes": answers.nodes.values().map(|n| status_json(&n.status, &n.addr)).collect::<Vec<_>>(),
                 "silent": answers.silent.iter().map(|(a, why)| json!({ "addr": a, "reason": why })).collect::<Vec<_>>(),

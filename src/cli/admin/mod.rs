@@ -8,6 +8,7 @@
 
 mod change;
 mod look;
+mod modes;
 mod recover;
 mod talk;
 mod target;

@@ -3,6 +3,7 @@
 use anyhow::bail;
 use serde_json::{Value as Json, json};
 
+use super::modes::Modes;
 use super::target::Cluster;
 use crate::cli::{Answer, Output, print};
 use crate::resp::Value;
@@ -29,11 +30,24 @@ pub async fn command(
         None => cluster.leader().await?,
     };
     let mut talk = cluster.talk(&node).await?;
+    // The source's changes that were lost on the way are lost for good at this cut-over.
+    let is_cut_over = matches!(
+        &command.words.join(" ").to_ascii_lowercase()[..],
+        "replicaof no one" | "slaveof no one"
+    );
+    let before = match is_cut_over {
+        true => Modes::ask(&mut talk).await?,
+        false => Modes::default(),
+    };
     let reply = talk.ask(&command.words).await?;
     if let Value::Error(text) = &reply {
         bail!("{text}");
     }
     print(output, || text(&reply, 0), || json_of(&reply));
+    if let Some(loss) = before.replication_loss() {
+        eprintln!("pontoon: the service no longer follows its source, but {loss}");
+        return Ok(Answer::No);
+    }
     Ok(Answer::Yes)
 }
 

@@ -1,14 +1,17 @@
 //! From a file, or whatever else holds one: all its keys into the service.
+//!
+//! **Invariant**: --flush empties the service only after the whole file has been read once.
 
+use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::{self, BufReader, Read, Seek};
 
 use anyhow::Context;
 
 use super::loader::Loader;
 use super::report::Report;
 use super::verify::{self, Samples};
-use super::{Args, make_room};
+use super::{Args, make_room, select};
 use crate::cli::progress::{Progress, grouped};
 use crate::cli::redis::Conn;
 use crate::data::Limits;
@@ -17,10 +20,39 @@ use crate::rdb::{Reader, Record};
 /// Bytes between disk and reader.
 const BUFFER: usize = 1024 * 1024;
 
-fn open(path: &str) -> anyhow::Result<Reader<BufReader<File>>> {
-    let file = File::open(path).with_context(|| path.to_string())?;
+pub const UNREADABLE: &str = "cannot read the source's snapshot";
+pub const SPOOL_FAILED: &str =
+    "cannot write a temporary copy of the source; set TMPDIR to a directory with enough space";
+
+/// An unnamed temporary file, for a source that --flush must read twice.
+pub fn spool() -> anyhow::Result<File> {
+    tempfile::tempfile().context(SPOOL_FAILED)
+}
+
+/// Reads to the end without loading anything, and returns the databases that have keys.
+pub fn read_through<R: Read>(reader: &mut Reader<R>) -> anyhow::Result<BTreeSet<u32>> {
+    let mut databases = BTreeSet::new();
+    while let Some(record) = next(reader)? {
+        if let Record::Key(key) = record {
+            databases.insert(key.db);
+        }
+    }
+    Ok(databases)
+}
+
+/// Makes sure that the service has these databases.
+pub fn check_databases(service: &mut Conn, databases: &BTreeSet<u32>) -> anyhow::Result<()> {
+    databases.last().map_or(Ok(()), |db| select(service, *db))
+}
+
+fn reader_of(file: &File) -> anyhow::Result<Reader<BufReader<&File>>> {
     let file = BufReader::with_capacity(BUFFER, file);
-    Reader::new(file, Limits::default()).with_context(|| path.to_string())
+    Ok(Reader::new(file, Limits::default())?)
+}
+
+fn evicted_keys(service: &mut Conn) -> anyhow::Result<u64> {
+    let count = service.info("stats", "evicted_keys")?;
+    Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
 }
 
 /// The next part. An error says how much of the whole was read before it.
@@ -31,15 +63,28 @@ fn next<R: Read>(reader: &mut Reader<R>) -> anyhow::Result<Option<Record>> {
 
 /// Carries a file over.
 pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
-    let mut reader = open(&args.source)?;
-    let about = std::fs::metadata(&args.source)?;
-    let len = about.len();
-    if args.flush && about.is_file() {
-        // What the service holds goes only for a file that can be read to its end.
-        let mut whole = open(&args.source)?;
-        while next(&mut whole)?.is_some() {}
+    let path = &args.source;
+    // What is not a file may be a mistyped URI.
+    let shown = || {
+        path.rsplit_once('@')
+            .map_or(path.clone(), |(_, end)| format!("***@{end}"))
+    };
+    let mut file = File::open(path).with_context(shown)?;
+    if args.flush {
+        if file.rewind().is_err() {
+            let mut copy = spool()?;
+            io::copy(&mut file, &mut copy).context(SPOOL_FAILED)?;
+            file = copy;
+            file.rewind()?;
+        }
+        let databases = reader_of(&file).and_then(|mut reader| read_through(&mut reader));
+        check_databases(&mut service, &databases.with_context(|| path.clone())?)?;
+        file.rewind()?;
     }
+    let len = file.metadata()?.len();
+    let mut reader = reader_of(&file).with_context(|| path.clone())?;
     make_room(args, &mut service)?;
+    let evicted_before = evicted_keys(&mut service)?;
     let mut report = Report::new(args.source.clone());
     let mut samples = Samples::new(args.samples);
     let mut loader = Loader::new(service);
@@ -52,12 +97,19 @@ pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
         len,
         now,
     )?;
-    let rest = len.saturating_sub(reader.taken());
+    let rest = io::copy(&mut reader.into_inner(), &mut io::sink())?;
     if rest > 0 {
         // An append-only file of Redis 4 to 6 begins as an RDB file does.
         report.leave_out(&format!(
             "{} bytes behind the data, as an append-only file has them: have Redis write an RDB file (SAVE)",
             grouped(rest)
+        ));
+    }
+    let evicted = evicted_keys(&mut loader.service)?.saturating_sub(evicted_before);
+    if evicted > 0 {
+        let keys = grouped(evicted);
+        report.leave_out(&format!(
+            "{keys} keys that the service evicted; raise maxmemory"
         ));
     }
     let merged = args.merge;

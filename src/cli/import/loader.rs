@@ -74,12 +74,7 @@ impl Loader {
     /// # Errors
     /// When the service is lost or takes nothing any more.
     pub fn put(&mut self, key: &Key, report: &mut Report) -> anyhow::Result<()> {
-        if self.db != Some(key.db) {
-            self.db = Some(key.db);
-            self.made.push_back(About::Select(key.db));
-            self.service
-                .queue(&[b"SELECT", key.db.to_string().as_bytes()]);
-        }
+        self.select(key.db);
         if is_large(&key.value) {
             return self.put_pieces(key, report);
         }
@@ -97,6 +92,24 @@ impl Loader {
             words.extend([b"FREQ", freq.as_bytes()]);
         }
         self.request(key, &words, report)
+    }
+
+    /// Deletes a key.
+    ///
+    /// # Errors
+    /// As with [`Loader::put`].
+    pub fn delete(&mut self, db: u32, key: &[u8], report: &mut Report) -> anyhow::Result<()> {
+        self.select(db);
+        self.service.queue(&[b"DEL", key]);
+        self.made.push_back(About::Key(db, key.to_vec()));
+        self.advance(report)
+    }
+
+    fn select(&mut self, db: u32) {
+        if self.db.replace(db) != Some(db) {
+            self.made.push_back(About::Select(db));
+            self.service.queue(&[b"SELECT", db.to_string().as_bytes()]);
+        }
     }
 
     /// Loads a library of functions.

@@ -1,33 +1,46 @@
 //! `pontoon import`: data of a Redis into a service, from an RDB file or from a running server.
 //!
-//! `loader` writes keys into the service, `file` reads a file, `live` follows a running server as a replica does,
-//! `verify` compares, `report` says what came of it.
+//! `file` reads a file and `live` starts following a server; `loader` writes their keys into the
+//! service. A live import holds a `lease`, applies the stream in `follower`, repairs the time of an
+//! interruption in `resync`, and ends in `cutover`. `verify` and `compare` check the result.
 //!
-//! **Invariants.** Nothing that was not carried over is passed over in silence: it is in the report, and the exit
-//! code is 3. A service that holds data is left alone unless told otherwise.
+//! **Invariants.** The exit code is 0 only if the result is complete; otherwise the `report` says
+//! what is missing. A service that holds data is left alone unless told otherwise.
 
+mod compare;
+mod control;
+mod cutover;
 mod file;
+mod follower;
+mod heartbeat;
+mod lease;
 mod live;
 mod loader;
 mod report;
+mod requests;
+mod resync;
+mod signals;
 mod verify;
 
 use std::path::PathBuf;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 
 use super::redis::{Conn, Service, Uri};
 use super::{Answer, Output};
 
-/// Carries the data of a Redis into a service: an RDB file, or a running Redis 4 or later.
+/// Imports an RDB file, or a running Redis 4 or later, into a service.
 ///
-/// A running Redis is followed as by a replica: first all of its data, then every change. With --follow it is
-/// followed until you ask for the cut-over (Enter, or SIGUSR1): then the source's writers are paused, the rest is
-/// carried over and both sides are compared; point the clients to the service now. Without --follow the import ends
-/// when it has caught up once. If it is interrupted while it follows, run the same line again within a day, without --flush:
-/// it goes on where it stopped, if the source still has what happened since. The service keeps that place in the key
-/// `pontoon:import` of database 0, which is deleted at the end. While it is there the source decides when keys expire,
-/// as for its replicas; with --merge the service goes on doing so, and may lose a key whose life is prolonged at the last moment.
+/// A running Redis is read as by a replica: first all data, then every change. Without --follow the
+/// import ends when it has caught up. With --follow it continues until you request the cut-over
+/// (Enter, or SIGUSR1). It then pauses the source's writers, applies the remaining changes and
+/// compares both sides. If it exits with 0, point your clients to the service.
+///
+/// To resume an interrupted import, run the same command again within a day, without --flush. The
+/// position is saved in the key `pontoon:import` of database 0, which is deleted at the end.
+///
+/// While a live import runs, keys expire only when the source deletes them. With --merge the
+/// service keeps expiring keys, and may lose one whose life is extended at the last moment.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -36,14 +49,14 @@ Examples:
       --ca ca.pem --output json
   pontoon import redis://:PASSWORD@old:6379 --follow --dir ./cluster
 
-Exit codes: 0 done and compared; 1 failed; 3 done, but something was skipped or differs (see the report).")]
+Exit codes: 0 complete; 1 failed; 3 finished but incomplete (see the report).")]
 pub struct Args {
     /// An RDB file, or redis://[user:password@]host:port (rediss:// for TLS)
     #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
     source: String,
     #[command(flatten)]
     service: Service,
-    /// Empty the service first
+    /// Empty the service, once the whole source has been read
     #[arg(long, conflicts_with = "merge")]
     flush: bool,
     /// Keep what the service holds; keys of the same name are replaced
@@ -61,7 +74,7 @@ pub struct Args {
     /// The CA of a source that speaks TLS, PEM
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
-    /// Values compared one by one at the end
+    /// Values to compare at the end, at least
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     samples: usize,
     /// How to print the report
@@ -71,16 +84,15 @@ pub struct Args {
 
 /// Carries it out.
 pub fn run(args: &Args) -> anyhow::Result<Answer> {
-    let service = args.service.open()?;
-    let is_uri = args.source.starts_with("redis://") || args.source.starts_with("rediss://");
-    let report = if is_uri {
-        live::run(args, &Uri::parse(&args.source)?, service)?
+    let report = if args.source.contains("://") {
+        let uri = Uri::parse(&args.source).context("the source")?;
+        live::run(args, &uri, args.service.open()?)?
     } else {
         ensure!(
             !args.follow,
             "--follow needs a running Redis: redis://host:port"
         );
-        file::run(args, service)?
+        file::run(args, args.service.open()?)?
     };
     report.print(args.output);
     Ok(if report.is_clean() {
@@ -88,6 +100,13 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
     } else {
         Answer::No
     })
+}
+
+/// Selects a database that the source uses.
+fn select(service: &mut Conn, db: u32) -> anyhow::Result<()> {
+    let selected = service.ask(&[b"SELECT", db.to_string().as_bytes()]);
+    selected.with_context(|| format!("the service has no database {db}; raise `databases`"))?;
+    Ok(())
 }
 
 /// Makes sure that the service holds nothing, unless the options say otherwise.

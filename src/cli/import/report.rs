@@ -1,4 +1,6 @@
 //! What came of an import.
+//!
+//! **Invariant**: a report is clean, and says "complete", only if it lists no problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -32,6 +34,8 @@ pub struct Report {
     /// What else was left out, with why.
     pub left_out: BTreeMap<String, u64>,
     pub compared: Option<Compared>,
+    /// Seconds for which the source's writers were left paused.
+    pub paused_s: u32,
 }
 
 /// How the two sides compared.
@@ -42,7 +46,7 @@ pub struct Compared {
     pub samples: usize,
     /// Keys of the samples that differ: database, key, how.
     pub differing: Vec<(u32, Vec<u8>, String)>,
-    /// The source was written to meanwhile, so counts may differ.
+    /// The source was written to meanwhile, so the service lacks whatever it receives next.
     pub moving: bool,
 }
 
@@ -64,6 +68,7 @@ impl Report {
             skipped_keys: BTreeSet::new(),
             left_out: BTreeMap::new(),
             compared: None,
+            paused_s: 0,
         }
     }
 
@@ -99,12 +104,59 @@ impl Report {
         self.skipped_count
     }
 
-    /// Everything was carried over and compared equal.
+    /// Notes that this import resumes one that had left out `unapplied` keys or changes.
+    pub fn resume(&mut self, offset: u64, unapplied: u64) {
+        self.resumed_at = Some(offset);
+        if unapplied > 0 {
+            let what = "keys or changes skipped before the import was interrupted";
+            self.left_out.insert(what.into(), unapplied);
+        }
+    }
+
+    /// Keys, changes and other things that were not imported.
+    pub fn unapplied(&self) -> u64 {
+        self.skipped_count + self.left_out.values().sum::<u64>()
+    }
+
+    /// Every reason for which the result is not complete.
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        if let Some(first) = self.skipped.first() {
+            let part = |name: &str| first[name].as_str().unwrap_or_default();
+            let (count, key, why) = (self.skipped_count, part("key"), part("why"));
+            problems.push(format!(
+                "{count} keys or changes were skipped, such as {key:.100} ({why:.200})"
+            ));
+        }
+        problems.extend(
+            self.left_out
+                .keys()
+                .map(|what| format!("not imported: {what}")),
+        );
+        let Some(compared) = &self.compared else {
+            problems.push("the data was not compared".into());
+            return problems;
+        };
+        if compared.moving {
+            problems.push(
+                "clients are still writing to the source; stop them, or cut over with --follow \
+                 and a pause"
+                    .into(),
+            );
+        }
+        if compared.databases.iter().any(|(.., right)| !right) {
+            problems.push("the key counts differ".into());
+        }
+        if let Some((_, key, how)) = compared.differing.first() {
+            let (count, key) = (compared.differing.len(), key.escape_ascii().to_string());
+            problems.push(format!("{count} keys differ, such as {key:.100} ({how})"));
+        }
+        problems
+    }
+
+    /// Everything was imported, and both sides compared equal while the source stood still.
     pub fn is_clean(&self) -> bool {
-        let equal = self.compared.as_ref().is_some_and(|c| {
-            c.differing.is_empty() && (c.moving || c.databases.iter().all(|(.., right)| *right))
-        });
-        self.skipped_count == 0 && self.left_out.is_empty() && equal
+        self.problems().is_empty()
     }
 
     /// Prints it.
@@ -149,6 +201,15 @@ impl Report {
             None => text += "not compared",
             Some(compared) => text += &compared.text(),
         }
+        match &self.problems()[..] {
+            [] => text += "\nresult: complete",
+            problems => text += &format!("\nresult: INCOMPLETE\n  {}", problems.join("\n  ")),
+        }
+        if self.paused_s > 0 {
+            let seconds = self.paused_s;
+            text +=
+                &format!("\nthe source's writers are paused for {seconds} s: switch them over now");
+        }
         text
     }
 
@@ -179,12 +240,18 @@ impl Report {
             "left_out": self.left_out,
             "compared": compared,
             "clean": self.is_clean(),
+            "problems": self.problems(),
+            "source_paused_seconds": self.paused_s,
             "seconds": self.began.elapsed().as_secs_f64(),
         })
     }
 }
 
 impl Compared {
+    pub fn is_equal(&self) -> bool {
+        self.differing.is_empty() && self.databases.iter().all(|(.., right)| *right)
+    }
+
     fn text(&self) -> String {
         let mut text = String::from("compared:");
         for (db, expected, found, right) in &self.databases {

@@ -1,21 +1,42 @@
 //! Comparing what the service holds with what was carried over: counts of all, values of some.
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use super::report::{Compared, Report};
 use crate::cli::redis::Conn;
 use crate::data::Limits;
-use crate::rdb::{Error, file::Key, payload};
+use crate::rdb::{Error, Value, file::Key, payload};
+
+/// Keys that are read from a server in one round trip.
+pub const BATCH_KEYS: usize = 100;
+/// How far the clocks of two machines may differ, in milliseconds.
+const CLOCK_SLACK_MS: u64 = 5_000;
+
+/// A key's value and expiry time.
+#[derive(Debug, Clone)]
+pub struct Found {
+    /// `None`: the encoding is a module's or a newer server's.
+    pub fingerprint: Option<[u8; 32]>,
+    /// The earliest and the latest that the expiry time can be.
+    expiry: Option<(u64, u64)>,
+}
+
+impl Found {
+    /// Whether the key may have expired by now.
+    fn is_due(&self) -> bool {
+        self.expiry
+            .is_some_and(|(at, _)| at < now_ms() + CLOCK_SLACK_MS)
+    }
+}
 
 /// A key that will be looked at again.
 #[derive(Debug, Clone)]
 pub struct Sample {
     pub db: u32,
     pub key: Vec<u8>,
-    fingerprint: [u8; 32],
-    expire_at: u64,
+    expected: Found,
 }
 
 /// A choice of keys, all equally likely, made while they pass by.
@@ -48,8 +69,10 @@ impl Samples {
         let sample = Sample {
             db: key.db,
             key: key.key.clone(),
-            fingerprint: key.value.view().replicated_fingerprint(),
-            expire_at: key.expire_at,
+            expected: Found {
+                fingerprint: Some(key.value.view().replicated_fingerprint()),
+                expiry: (key.expire_at != 0).then_some((key.expire_at, key.expire_at)),
+            },
         };
         if full {
             self.chosen[place as usize] = sample;
@@ -64,52 +87,71 @@ impl Samples {
     }
 }
 
-/// A key's value and expiry at a server; `None` where it has none that can be compared.
+/// The value in a DUMP payload, or why it cannot be imported.
+///
+/// # Errors
+/// When the payload is corrupt.
+pub fn decode(dump: &[u8]) -> anyhow::Result<Result<Value, String>> {
+    let (_, body) = payload::open_any(dump).context("wrong checksum in a DUMP payload")?;
+    match payload::decode(body, &Limits::default()) {
+        Err(why @ (Error::Module(_) | Error::Unknown(_))) => Ok(Err(why.to_string())),
+        decoded => Ok(Ok(decoded?)),
+    }
+}
+
+/// Reads keys from a server; `None` for each that does not exist.
 ///
 /// # Errors
 /// When the server does not answer, or its answer cannot be understood.
-pub fn read(server: &mut Conn, db: u32, key: &[u8]) -> anyhow::Result<Option<Sample>> {
+pub fn read(server: &mut Conn, db: u32, keys: &[&[u8]]) -> anyhow::Result<Vec<Option<Found>>> {
     server.ask(&[b"SELECT", db.to_string().as_bytes()])?;
-    let dump = server.ask(&[b"DUMP", key])?;
-    let Some(dump) = dump.as_bytes() else {
-        return Ok(None);
-    };
-    let left = server.ask(&[b"PTTL", key])?.as_int().unwrap_or(-1);
-    if left == -2 {
-        // Its time came between the two questions.
-        return Ok(None);
+    for key in keys {
+        server.queue(&[b"DUMP", key]);
+        server.queue(&[b"PTTL", key]);
     }
-    let (_, opened) = payload::open_any(dump).context("a payload's checksum")?;
-    let value = match payload::decode(opened, &Limits::default()) {
-        // Of a module, or of a newer Redis's: the report says already that it was not carried over.
-        Err(Error::Module(_) | Error::Unknown(_)) => return Ok(None),
-        decoded => decoded?,
-    };
-    Ok(Some(Sample {
-        db,
-        key: key.to_vec(),
-        fingerprint: value.view().replicated_fingerprint(),
-        expire_at: u64::try_from(left).map_or(0, |left| now_ms() + left),
-    }))
+    let sent = now_ms();
+    server.send()?;
+    let mut all = Vec::new();
+    for key in keys {
+        let (dump, ttl) = (server.reply()?, server.reply()?);
+        if let Some(error) = dump.as_error().or(ttl.as_error()) {
+            bail!("cannot compare the key {}: {error}", key.escape_ascii());
+        }
+        let ttl = ttl.as_int().unwrap_or(-1);
+        let expiry = u64::try_from(ttl)
+            .ok()
+            .map(|ttl| (sent + ttl, now_ms() + ttl));
+        // -2: it expired between the two requests.
+        let value = dump
+            .as_bytes()
+            .filter(|_| ttl != -2)
+            .map(decode)
+            .transpose()?;
+        all.push(value.map(|value| Found {
+            fingerprint: value.ok().map(|v| v.view().replicated_fingerprint()),
+            expiry,
+        }));
+    }
+    Ok(all)
 }
 
 /// How a key at the service differs from what it should be; `None`: it does not.
-///
-/// # Errors
-/// When the service does not answer.
-pub fn difference(service: &mut Conn, expected: &Sample) -> anyhow::Result<Option<String>> {
-    // Clocks of two machines, and the time between question and answer.
-    const CLOCK_SLACK_MS: u64 = 5_000;
-    let Some(found) = read(service, expected.db, &expected.key)? else {
-        let expired = expected.expire_at != 0 && expected.expire_at < now_ms() + CLOCK_SLACK_MS;
-        return Ok((!expired).then(|| "absent".to_string()));
+pub fn difference(expected: Option<&Found>, found: Option<&Found>) -> Option<String> {
+    let (expected, found) = match (expected, found) {
+        (Some(expected), Some(found)) => (expected, found),
+        (Some(expected), None) => return (!expected.is_due()).then(|| "absent".into()),
+        (None, found) => return (!found?.is_due()).then(|| "absent at the source".into()),
     };
-    let (at, should) = (found.expire_at, expected.expire_at);
-    if (at == 0) != (should == 0) || at.abs_diff(should) > CLOCK_SLACK_MS {
-        return Ok(Some(format!("expires at {at} instead of {should} ms")));
+    let same_expiry = match (expected.expiry, found.expiry) {
+        (Some(a), Some(b)) => a.0.max(b.0) <= a.1.min(b.1) + CLOCK_SLACK_MS,
+        (a, b) => a == b,
+    };
+    if !same_expiry {
+        let [at, should] = [found, expected].map(|key| key.expiry.map_or(0, |e| e.0));
+        return Some(format!("expires at {at} instead of {should} ms"));
     }
-    let equal = found.fingerprint == expected.fingerprint;
-    Ok((!equal).then(|| "another value".to_string()))
+    let differs = expected.fingerprint.is_some() && expected.fingerprint != found.fingerprint;
+    differs.then(|| "another value".into())
 }
 
 /// Milliseconds since 1970.
@@ -125,7 +167,7 @@ pub fn now_ms() -> u64 {
 /// When the service does not answer.
 pub fn written(
     service: &mut Conn,
-    samples: Vec<Sample>,
+    mut samples: Vec<Sample>,
     merged: bool,
     report: &mut Report,
 ) -> anyhow::Result<()> {
@@ -145,9 +187,16 @@ pub fn written(
         let right = stay >= least && (merged || stay <= should);
         compared.databases.push((db, expected, found, right));
     }
-    for sample in samples {
-        if let Some(how) = difference(service, &sample)? {
-            compared.differing.push((sample.db, sample.key, how));
+    samples.sort_by_key(|sample| sample.db);
+    let by_database = samples.chunk_by(|a, b| a.db == b.db);
+    for batch in by_database.flat_map(|samples| samples.chunks(BATCH_KEYS)) {
+        let keys: Vec<&[u8]> = batch.iter().map(|sample| &sample.key[..]).collect();
+        for (sample, found) in batch.iter().zip(read(service, batch[0].db, &keys)?) {
+            if let Some(how) = difference(Some(&sample.expected), found.as_ref()) {
+                compared
+                    .differing
+                    .push((sample.db, sample.key.clone(), how));
+            }
         }
     }
     report.compared = Some(compared);

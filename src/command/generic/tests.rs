@@ -17,8 +17,8 @@ fn replies_and_events_are_those_of_redis() {
 #[test]
 fn while_a_redis_is_imported_keys_go_when_it_deletes_them() {
     let mut s = Shell::new();
+    s.suspend_expiry(1000);
     for (wait, line, reply) in [
-        (0, "set pontoon:import place px 1000", "OK"),
         (0, "set k 5 px 10", "OK"),
         // It was prolonged in time at the source, more than once.
         (20, "incr k", "6"),
@@ -27,16 +27,12 @@ fn while_a_redis_is_imported_keys_go_when_it_deletes_them() {
         (0, "pexpireat k 1000000000015", "1"),
         (0, "get k", "\"6\""),
         (0, "pexpireat k 1000000000030", "1"),
-        (10, "get k", "\"6\""),
-        (0, "del pontoon:import", "1"),
-        (0, "get k", "nil"),
-        // Nobody went on with it.
-        (0, "set pontoon:import place px 10", "OK"),
-        (0, "set k 5 px 5", "OK"),
-        (9, "get k", "\"5\""),
+        (979, "get k", "\"6\""),
+        (0, "pttl k", "0"),
+        // The lease has run out.
         (1, "get k", "nil"),
-        // It is merged into what the service has.
-        (0, "set pontoon:import place", "OK"),
+        // No key suspends expiry.
+        (0, "set pontoon:import place px 1000", "OK"),
         (0, "set k 5 px 5", "OK"),
         (5, "get k", "nil"),
     ] {

@@ -12,8 +12,6 @@ use crate::resp::Out;
 use crate::server::dispatch::{Exec, Handler};
 use crate::server::{follow, replicas};
 
-use super::info::replication_id;
-
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("sync", |x, args, out| attach(x, args, out, false)),
     ("psync", |x, args, out| attach(x, args, out, true)),
@@ -69,8 +67,8 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
     // What is copied is not all committed yet.
     x.wait = x.wait.max(x.core.unsettled().unwrap_or(0));
     if partial {
-        let id = replication_id(&x.server.view.borrow().cluster_id);
-        out.simple(&format!("FULLRESYNC {id} {}", x.core.applied.0));
+        let at = replicas::Position::of(x.server, x.core, x.core.applied.0);
+        out.simple(&format!("FULLRESYNC {} {}", at.id, at.offset));
     }
     out.raw(format!("${}\r\n", data.len()).as_bytes());
     out.raw(&data);
@@ -78,6 +76,11 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
 }
 
 fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+    if args.get(1).is_some_and(|word| args::is(word, "import")) {
+        follow::lease::command(x, &args[2..])?;
+        out.ok();
+        return Ok(());
+    }
     if args.len().is_multiple_of(2) {
         return Err(Fail::SYNTAX);
     }

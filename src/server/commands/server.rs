@@ -6,6 +6,7 @@ use crate::command::{Args, Fail, args};
 use crate::resp::Out;
 use crate::server::acks::{Target, Wanted};
 use crate::server::dispatch::{Exec, Handler, wall_us};
+use crate::server::replicas::Position;
 
 use super::cluster::split;
 use super::help;
@@ -113,16 +114,17 @@ fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     if x.leading() {
         let online: Vec<_> = facts.followers.iter().filter(|f| f.2).collect();
         let replicas = x.server.replicas.list();
+        let position = Position::of(x.server, x.core, facts.applied);
         out.array(3);
         out.bulk(b"master");
-        out.int(facts.applied as i64);
+        out.int(position.offset as i64);
         out.array(online.len() + replicas.len());
         for (announced, matched, _) in online {
             let (host, port) = split(announced);
             out.array(3);
             out.bulk(host.as_bytes());
             out.bulk(port.to_string().as_bytes());
-            out.bulk_uint(*matched);
+            out.bulk_uint(position.of_standby(*matched));
         }
         for (addr, port, offset) in &replicas {
             out.array(3);

@@ -23,10 +23,12 @@ use crate::resp::{Out, Proto};
 use crate::server::{Session, dispatch};
 
 use super::hold::{Hold, TICK, failed};
-use super::{COPYING, PLACE, State};
+use super::{COPYING, PLACE, State, UNAPPLIED, Unapplied, rewrite};
 
 /// Bytes of the source's history without a change after which the place in it is kept anew.
 const KEEP_EVERY: u64 = 4096;
+/// Characters of an unapplied change's name, key and error that are recorded, each.
+const SHOWN_LEN_MAX: usize = 120;
 
 /// What the source told, and the place behind it: offset and database.
 type Step = (Told, (u64, u32));
@@ -109,6 +111,7 @@ impl Follower {
             link.state = State::Connected;
             link.heard = Some(Instant::now());
             link.offset = Some(source.place().offset);
+            link.replication_id.clone_from(&source.place().id);
             link.error.clear();
         });
         self.stream(&mut source)
@@ -157,9 +160,10 @@ impl Follower {
             }
             ensure!(heard.elapsed() < self.patience, "it fell silent");
             loop {
-                let next = source.next_told()?;
+                let mut next = source.next_told()?;
                 let over = next.is_none();
-                if let Some(Told::Change(change)) = &next {
+                if let Some(Told::Change(change)) = &mut next {
+                    rewrite(&mut change.words);
                     len += change.words.iter().map(|w| w.len() + 32).sum::<usize>();
                 }
                 let behind = (source.place().offset, source.place().db);
@@ -295,21 +299,12 @@ impl Follower {
                 let error = out.as_slice().strip_prefix(b"-");
                 error.map(|error| String::from_utf8_lossy(error).trim().to_string())
             }
-            None => Some("a Redis 7.2 does not replicate such a command".into()),
+            None => Some("not a command that Redis 7.2 replicates".into()),
         };
         self.session.show();
         if let Some(fault) = fault {
-            let refused = 1 + self.hold.server.follow.refused.fetch_add(1, Relaxed);
-            // The first, and then ever fewer of them.
-            if refused.is_power_of_two() {
-                let name = args
-                    .first()
-                    .map_or_else(String::new, |n| n.escape_ascii().to_string());
-                tracing::warn!(
-                    refused,
-                    "a change of the Redis that the service follows could not be made: {name}: {fault}"
-                );
-            }
+            self.hold.server.follow.refused.fetch_add(1, Relaxed);
+            record_unapplied(core, &args, &fault);
         }
     }
 }
@@ -317,6 +312,22 @@ impl Follower {
 impl Drop for Follower {
     fn drop(&mut self) {
         self.hold.server.clients.remove(self.session.client.id);
+    }
+}
+
+/// Counts a change that could not be applied, in the batch that moves the position past it.
+fn record_unapplied(core: &mut Core, args: &[&[u8]], fault: &str) {
+    let shown = |bytes: &[u8]| -> String {
+        let escaped = bytes.escape_ascii().take(SHOWN_LEN_MAX);
+        escaped.map(char::from).collect()
+    };
+    let words: Vec<String> = args.iter().take(2).map(|word| shown(word)).collect();
+    let last = format!("{}: {}", words.join(" "), shown(fault.as_bytes()));
+    let count = Unapplied::read(core).count + 1;
+    // This fails only if the batch is too large, and then the change is rolled back as well.
+    let _ = put(core, UNAPPLIED, format!("{count} {last}").as_bytes());
+    if count.is_power_of_two() {
+        tracing::warn!(count, "a change from the source was not applied: {last}");
     }
 }
 

@@ -11,6 +11,8 @@
 mod copy;
 mod follower;
 mod hold;
+pub(crate) mod lease;
+mod rewrite;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +35,7 @@ use crate::mutation::Mutation;
 
 use follower::Follower;
 use hold::Hold;
+pub(crate) use rewrite::rewrite;
 
 /// The setting that says whom the service follows: host and port.
 pub const SETTING: &str = "replicaof";
@@ -40,6 +43,8 @@ pub const SETTING: &str = "replicaof";
 const PLACE: &[u8] = b"place";
 /// Likewise, while the data are a part of its copy.
 const COPYING: &[u8] = b"copying";
+/// Likewise, the changes that could not be applied since the last full copy: see [`Unapplied`].
+const UNAPPLIED: &[u8] = b"unapplied";
 
 const MASTER_DOWN: Fail =
     Fail::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
@@ -89,6 +94,8 @@ pub struct Link {
     pub copy: (u64, u64),
     /// Bytes of its history that are applied.
     pub offset: Option<u64>,
+    /// The replication id that the offset belongs to.
+    pub(crate) replication_id: String,
     /// Why the last attempt ended.
     pub error: String,
     /// Which thread it is of.
@@ -104,6 +111,29 @@ pub struct Follow {
     threads: AtomicU64,
     /// Changes of the source that could not be made here.
     pub refused: AtomicU64,
+    /// The client that last renewed an import's lease at this node.
+    importer: watch::Sender<Option<u64>>,
+}
+
+/// The source's changes that could not be applied since the last full copy. The record is
+/// replicated, and neither a failover nor CONFIG RESETSTAT clears it.
+#[derive(Default)]
+pub(crate) struct Unapplied {
+    pub count: u64,
+    /// The most recent one, with the reason.
+    pub last: String,
+}
+
+impl Unapplied {
+    pub fn read(core: &Core) -> Unapplied {
+        let parse = |row: &[u8]| {
+            let (count, last) = std::str::from_utf8(row).ok()?.split_once(' ')?;
+            let (count, last) = (count.parse().ok()?, last.into());
+            Some(Unapplied { count, last })
+        };
+        let row = core.ks.system.get(Table::Source, UNAPPLIED);
+        row.and_then(|row| parse(row)).unwrap_or_default()
+    }
 }
 
 impl Follow {
@@ -226,18 +256,22 @@ fn empty(ctx: &mut Ctx<'_>) -> Result<(), Fail> {
         let table = Table::Libraries as u8;
         ctx.apply(Mutation::SystemDel { table, name })?;
     }
+    remove_row(ctx, UNAPPLIED)?;
     forget(ctx)
 }
 
 /// Forgets where in the source's history the data are: they are the service's own from now on.
 fn forget(ctx: &mut Ctx<'_>) -> Result<(), Fail> {
-    for name in [PLACE, COPYING] {
-        if ctx.ks.system.get(Table::Source, name).is_some() {
-            let table = Table::Source as u8;
-            ctx.apply(Mutation::SystemDel { table, name })?;
-        }
+    remove_row(ctx, PLACE)?;
+    remove_row(ctx, COPYING)
+}
+
+fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), Fail> {
+    if ctx.ks.system.get(Table::Source, name).is_none() {
+        return Ok(());
     }
-    Ok(())
+    let table = Table::Source as u8;
+    ctx.apply(Mutation::SystemDel { table, name })
 }
 
 /// The service follows nobody any more: its data stay, unless they are a part of a copy.
@@ -268,6 +302,7 @@ impl Drop for Running {
 
 /// Has the source followed whenever this node leads. `folder`: where its copy may lie until it is whole.
 pub async fn run(server: Weak<Server>, folder: PathBuf) {
+    tokio::spawn(lease::release_on_disconnect(server.clone()));
     let Some((mut aims, mut leads)) = server
         .upgrade()
         .map(|s| (s.follow.aim.subscribe(), s.engine.follow_role()))

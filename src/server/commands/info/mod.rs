@@ -4,6 +4,7 @@
 //! (RDB, AOF, fork, scripts) are there with the value that is true here, which is as a rule zero.
 
 mod memory;
+mod modes;
 mod sections;
 
 use crate::command::{Args, Fail};

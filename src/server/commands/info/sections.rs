@@ -10,6 +10,7 @@ use crate::server::commands::cluster::split;
 use crate::server::commands::config;
 use crate::server::dispatch::{Exec, wall_us};
 use crate::server::follow::State;
+use crate::server::replicas::Position;
 
 use super::{REDIS_VERSION, field};
 
@@ -254,6 +255,7 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
 pub fn replication(x: &Exec<'_>, text: &mut String) {
     let facts = (x.server.facts)();
     let view = x.server.view.borrow().clone();
+    let position = Position::of(x.server, x.core, facts.applied);
     if x.leading() {
         match x.server.follow.source() {
             Some((host, port)) => source(x, text, &host, port),
@@ -268,7 +270,8 @@ pub fn replication(x: &Exec<'_>, text: &mut String) {
         }
         for (i, (announced, matched, _)) in standbys.iter().enumerate() {
             let (ip, port) = split(announced);
-            let line = format!("ip={ip},port={port},state=online,offset={matched},lag=0");
+            let offset = position.of_standby(*matched);
+            let line = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
             field(text, &format!("slave{i}"), line);
         }
         for (i, (addr, port, offset)) in replicas.iter().enumerate() {
@@ -298,9 +301,9 @@ pub fn replication(x: &Exec<'_>, text: &mut String) {
         field(text, "connected_slaves", 0);
     }
     field(text, "master_failover_state", "no-failover");
-    field(text, "master_replid", replication_id(&view.cluster_id));
+    field(text, "master_replid", position.id);
     field(text, "master_replid2", "0".repeat(40));
-    field(text, "master_repl_offset", facts.applied);
+    field(text, "master_repl_offset", position.offset);
     field(text, "second_repl_offset", -1);
     field(text, "repl_backlog_active", 1);
     field(text, "repl_backlog_size", facts.log_bytes);
@@ -475,6 +478,8 @@ pub fn pontoon(x: &Exec<'_>, text: &mut String) {
     field(text, "data_bytes", x.core.ks.bytes());
     field(text, "data_keys", x.core.ks.len());
     field(text, "staleness_ms", x.core.staleness_ms());
-    // Why the Redis that the service follows is not followed now.
-    field(text, "source_error", x.server.follow.link().error);
+    let in_bytes = Position::of(x.server, x.core, facts.applied).in_bytes;
+    let unit = if in_bytes { "bytes" } else { "log-entries" };
+    field(text, "repl_offset_unit", unit);
+    super::modes::fields(x, text);
 }

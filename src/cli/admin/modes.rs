@@ -1,0 +1,88 @@
+//! The service-wide modes that are on, and changes that were not applied, from `INFO pontoon`.
+//!
+//! **Invariant**: a primary that does not answer is reported as such, never as having no mode on.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+
+use super::target::{Answers, Cluster};
+use crate::gateway::talk::Talk;
+use crate::resp::Value;
+
+/// How long `status` waits for INFO, which CLIENT PAUSE and long scripts hold back.
+const INFO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The text of the primary's `INFO pontoon`.
+#[derive(Default)]
+pub struct Modes(String);
+
+impl Modes {
+    pub async fn ask(talk: &mut Talk) -> anyhow::Result<Modes> {
+        let reply = talk.ask(&["INFO", "pontoon"]).await?;
+        if let Value::Error(error) = reply {
+            bail!(error);
+        }
+        let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
+        Ok(Modes(text.into_owned()))
+    }
+
+    /// Asks the serving primary. Without one, no mode is in effect.
+    pub async fn of_primary(cluster: &Cluster, answers: &Answers) -> anyhow::Result<Modes> {
+        let mut nodes = answers.nodes.values();
+        let Some(primary) = nodes.find(|n| n.status.role == "primary" && n.status.serving) else {
+            return Ok(Modes::default());
+        };
+        let ask = async { Modes::ask(&mut cluster.talk(primary).await?).await };
+        let answer = tokio::time::timeout(INFO_TIMEOUT, ask).await.ok();
+        let answer = answer.context("INFO timed out; CLIENT PAUSE ALL may be in effect");
+        answer.and_then(|modes| modes).context("modes unknown")
+    }
+
+    fn field(&self, name: &str) -> &str {
+        let mut fields = self.0.lines().filter_map(|line| line.split_once(':'));
+        fields.find(|field| field.0 == name).map_or("", |f| f.1)
+    }
+
+    fn count(&self, name: &str) -> u64 {
+        self.field(name).parse().unwrap_or(0)
+    }
+
+    pub fn names(&self) -> Vec<&str> {
+        self.field("modes").split_terminator(',').collect()
+    }
+
+    /// What the service lacks of the source that it follows by REPLICAOF.
+    pub fn replication_loss(&self) -> Option<String> {
+        let count = self.count("source_unapplied_changes");
+        let last = self.field("source_last_unapplied");
+        (count > 0 && self.names().contains(&"replicaof"))
+            .then(|| format!("{count} of the source's changes were not applied; the last: {last}"))
+    }
+
+    /// One line for each mode that is on and for each problem.
+    pub fn notices(&self) -> Vec<String> {
+        let names = self.names();
+        let explain = |name: &&str| {
+            let effect = match *name {
+                "import" => "a live import is running".into(),
+                "expiry-suspended" => "no key expires until the import stops".into(),
+                "replicaof" => "the service is read-only until REPLICAOF NO ONE".into(),
+                "client-pause" => format!(
+                    "writes wait for another {} ms, or until CLIENT UNPAUSE",
+                    self.count("client_pause_remaining_ms")
+                ),
+                "active-expire-off" => "expired keys stay until DEBUG SET-ACTIVE-EXPIRE 1".into(),
+                _ => "on".to_string(),
+            };
+            format!("mode {name}: {effect}")
+        };
+        let mut notices: Vec<String> = names.iter().map(explain).collect();
+        notices.extend(self.replication_loss());
+        let skipped = self.count("import_unapplied_changes");
+        if skipped > 0 && names.contains(&"import") {
+            notices.push(format!("the import has skipped {skipped} keys or changes"));
+        }
+        notices
+    }
+}

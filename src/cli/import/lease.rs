@@ -1,0 +1,95 @@
+//! The importer's side of the lease that suspends key expiry at the service.
+//!
+//! **Invariant**: the lease is released when this is dropped. If the process dies or hangs instead,
+//! the service releases it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{bail, ensure};
+
+use super::heartbeat::Heartbeat;
+use super::loader::is_hopeless;
+use crate::cli::redis::Conn;
+use crate::resp::Value;
+use crate::server::follow::lease::{BUSY, LEASE_TTL};
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Between attempts while an earlier import's lease runs out.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A lease, or its absence at a service that grants none.
+pub struct Lease {
+    id: String,
+    heartbeat: Option<Heartbeat>,
+    suspends_expiry: bool,
+    unapplied: u64,
+}
+
+impl Lease {
+    /// Acquires the lease over a connection that is used for nothing else.
+    pub fn acquire(mut conn: Conn, suspend_expiry: bool) -> anyhow::Result<Lease> {
+        let mut lease = Lease {
+            id: rand::random::<u32>().to_string(),
+            heartbeat: None,
+            suspends_expiry: false,
+            unapplied: 0,
+        };
+        let deadline = Instant::now() + LEASE_TTL + RENEW_INTERVAL;
+        let (id, suspend) = (lease.id.as_bytes(), [b'0' + u8::from(suspend_expiry)]);
+        loop {
+            conn.queue(&[b"REPLCONF", b"IMPORT", b"BEGIN", id, &suspend]);
+            conn.send()?;
+            let Value::Error(error) = conn.reply()? else {
+                break;
+            };
+            if is_hopeless(&error) {
+                bail!("the service refuses the import: {error}");
+            }
+            if !error.starts_with(BUSY) {
+                if suspend_expiry {
+                    eprintln!(
+                        "warning: the service cannot suspend key expiry ({error}); a key whose \
+                         life is extended at the last moment may be lost"
+                    );
+                }
+                return Ok(lease);
+            }
+            ensure!(
+                Instant::now() < deadline,
+                "another import into this service is running; stop it first"
+            );
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+        let renew = ["REPLCONF", "IMPORT", "RENEW", &lease.id, "0"].map(String::from);
+        lease.heartbeat = Some(Heartbeat::start(conn, renew.into(), RENEW_INTERVAL));
+        lease.suspends_expiry = suspend_expiry;
+        Ok(lease)
+    }
+
+    pub fn is_granted(&self) -> bool {
+        self.heartbeat.is_some()
+    }
+
+    pub fn suspends_expiry(&self) -> bool {
+        self.suspends_expiry
+    }
+
+    /// Proves that the lease has been held without a gap, and reports the count that INFO shows.
+    pub fn confirm(&mut self, service: &mut Conn, unapplied: u64) -> anyhow::Result<()> {
+        self.unapplied = unapplied;
+        if self.is_granted() {
+            let (id, count) = (self.id.as_bytes(), unapplied.to_string());
+            service.ask(&[b"REPLCONF", b"IMPORT", b"RENEW", id, count.as_bytes()])?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        if let Some(heartbeat) = self.heartbeat.take() {
+            let (id, count) = (self.id.as_bytes(), self.unapplied.to_string());
+            heartbeat.finish(&[b"REPLCONF", b"IMPORT", b"END", id, count.as_bytes()]);
+        }
+    }
+}

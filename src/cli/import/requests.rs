@@ -1,0 +1,177 @@
+//! Turns a source's changes into requests for the service, and finds the keys that they name.
+//!
+//! **Invariant**: the requests of a change, run in order, have the same effect as the change.
+
+use super::resync::Name;
+use crate::base::limits::ARGS_MAX;
+use crate::base::number::parse_u64;
+use crate::command::args::is;
+use crate::command::table;
+use crate::keyspace::IMPORT;
+use crate::psync::Change;
+
+/// Passes each request for a batch to `send`, with the index of its change if it belongs to one.
+pub fn for_batch(batch: &[Change], mut send: impl FnMut(&[&[u8]], Option<usize>)) {
+    let mut db = None;
+    for (i, change) in batch.iter().enumerate() {
+        if is(&change.words[0], "swapdb") {
+            // The checkpoint must not move to another database. The next one replaces it.
+            db = Some(0);
+            send(&[b"SELECT", b"0"], None);
+            send(&[b"DEL", IMPORT], None);
+        }
+        if db.replace(change.db) != Some(change.db) {
+            send(&[b"SELECT", change.db.to_string().as_bytes()], None);
+        }
+        let trim = trim_for_pop(&change.words);
+        let words = trim.as_ref().unwrap_or(&change.words).iter();
+        for piece in pieces(words.map(Vec::as_slice).collect(), ARGS_MAX) {
+            send(&piece, Some(i));
+        }
+    }
+}
+
+/// Whether a change has more arguments than the service accepts and cannot be split.
+pub fn is_too_long(change: &Change) -> bool {
+    change.words.len() > ARGS_MAX && split_of(&change.words).is_none()
+}
+
+/// The keys that a change reads or writes; none for a command that Redis 7.2 does not have.
+pub fn keys_of(change: &Change) -> Vec<Name> {
+    let args: Vec<&[u8]> = change.words.iter().map(Vec::as_slice).collect();
+    let Ok(spec) = table::resolve(&args) else {
+        return Vec::new();
+    };
+    let keys = table::keys(spec, &args);
+    let mut names: Vec<Name> = keys
+        .iter()
+        .map(|k| (change.db, args[k.at].to_vec()))
+        .collect();
+    let elsewhere = match (spec.full_name, &args[..]) {
+        ("move", [_, key, db]) => Some((*db, *key)),
+        ("copy", [_, _, key, options @ ..]) => {
+            let db = options.windows(2).rfind(|pair| is(pair[0], "db"));
+            db.map(|pair| (pair[1], *key))
+        }
+        _ => None,
+    };
+    if let Some((db, key)) = elsewhere
+        && let Some(db) = parse_u64(db).and_then(|db| u32::try_from(db).ok())
+    {
+        names.push((db, key.to_vec()));
+    }
+    names
+}
+
+/// The requests that together do what `words` do, none of more than `max` words where the command can be split.
+fn pieces(words: Vec<&[u8]>, max: usize) -> Vec<Vec<&[u8]>> {
+    let split = split_of(&words).filter(|_| words.len() > max);
+    let Some((head, step)) = split else {
+        return vec![words];
+    };
+    let (head, rest) = words.split_at(head);
+    let count = (max - head.len()) / step * step;
+    let pieces = rest.chunks(count).map(|rest| [head, rest].concat());
+    pieces.collect()
+}
+
+/// How many words of a command each of its pieces begins with, and how many of the others belong together. None: it cannot be split.
+fn split_of(words: &[impl AsRef<[u8]>]) -> Option<(usize, usize)> {
+    match &words.first()?.as_ref().to_ascii_lowercase()[..] {
+        b"del" | b"unlink" => Some((1, 1)),
+        b"mset" => Some((1, 2)),
+        b"sadd" | b"srem" | b"lpush" | b"lpushx" | b"rpush" | b"rpushx" | b"hdel" | b"zrem"
+        | b"xdel" | b"pfadd" => Some((2, 1)),
+        b"hset" | b"hmset" => Some((2, 2)),
+        b"xack" => Some((3, 1)),
+        b"zadd" => {
+            let is_option = |word: &[u8]| {
+                let mut options = ["nx", "xx", "gt", "lt", "ch"].iter();
+                options.any(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+            };
+            let rest = words.iter().skip(2);
+            let options = rest.take_while(|word| is_option(word.as_ref())).count();
+            Some((2 + options, 2))
+        }
+        _ => None,
+    }
+}
+
+/// What does the same as LPOP or RPOP and is answered by a word: a batch of large elements is more than one reply holds.
+fn trim_for_pop(words: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+    let (name, key) = (words.first()?, words.get(1)?);
+    let count = match words.get(2) {
+        Some(count) => std::str::from_utf8(count).ok()?.parse::<i64>().ok()?,
+        None => 1,
+    };
+    let (from, to) = match &name.to_ascii_lowercase()[..] {
+        b"lpop" => (count, -1),
+        b"rpop" => (0, -1 - count),
+        _ => return None,
+    };
+    let [from, to] = [from, to].map(|place: i64| place.to_string().into_bytes());
+    Some(vec![b"LTRIM".to_vec(), key.clone(), from, to])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_are_selected_and_the_checkpoint_is_not_swapped_away() {
+        let changes = [(1, "SET a 1"), (1, "PERSIST a"), (1, "SWAPDB 0 1")];
+        let batch = changes.map(|(db, line)| Change {
+            db,
+            words: line.split(' ').map(Into::into).collect(),
+            within: false,
+        });
+        let mut sent = Vec::new();
+        for_batch(&batch, |words, of| {
+            sent.push((String::from_utf8(words.join(&b' ')).expect("text"), of));
+        });
+        let sent: Vec<_> = sent.iter().map(|(line, of)| (&line[..], *of)).collect();
+        let wanted = [
+            ("SELECT 1", None),
+            ("SET a 1", Some(0)),
+            ("PERSIST a", Some(1)),
+            ("SELECT 0", None),
+            ("DEL pontoon:import", None),
+            ("SELECT 1", None),
+            ("SWAPDB 0 1", Some(2)),
+        ];
+        assert_eq!(sent, wanted);
+    }
+
+    #[test]
+    fn a_change_of_more_arguments_than_the_service_takes_is_made_in_pieces() {
+        for (told, done) in [
+            ("DEL a b c d", vec!["DEL a b c d"]),
+            ("DEL a b c d e", vec!["DEL a b c d", "DEL e"]),
+            ("MSET a 1 b 2 c 3", vec!["MSET a 1 b 2", "MSET c 3"]),
+            ("rpush k a b c d", vec!["rpush k a b c", "rpush k d"]),
+            ("HSET k a 1 b 2", vec!["HSET k a 1", "HSET k b 2"]),
+            ("XACK k g 1 2 3", vec!["XACK k g 1 2", "XACK k g 3"]),
+            ("ZADD k GT 1 a 2 b", vec!["ZADD k GT 1 a", "ZADD k GT 2 b"]),
+        ] {
+            let words = told.split(' ').map(str::as_bytes).collect();
+            let pieces = pieces(words, 5).into_iter();
+            let lines = pieces.map(|piece| String::from_utf8(piece.join(&b' ')).expect("text"));
+            assert_eq!(lines.collect::<Vec<_>>(), done, "{told}");
+        }
+        assert_eq!(split_of(&["XADD", "k", "1-1", "a", "1"]), None);
+    }
+
+    #[test]
+    fn pops_are_done_without_their_elements_in_the_reply() {
+        let words = |line: &str| -> Vec<Vec<u8>> { line.split(' ').map(Into::into).collect() };
+        for (told, done) in [
+            ("LPOP k", Some("LTRIM k 1 -1")),
+            ("lpop k 3", Some("LTRIM k 3 -1")),
+            ("RPOP k", Some("LTRIM k 0 -2")),
+            ("rpop k 3", Some("LTRIM k 0 -4")),
+            ("LPUSH k v", None),
+        ] {
+            assert_eq!(trim_for_pop(&words(told)), done.map(words), "{told}");
+        }
+    }
+}

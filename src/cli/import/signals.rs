@@ -1,0 +1,59 @@
+//! What the operator asks of a running import: to cut over, or to stop.
+//!
+//! **Invariant**: the signal handlers are installed before the prompt that invites a signal.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// What the person at the terminal, or a signal, asked for.
+#[derive(Clone)]
+pub struct Asked {
+    pub stop: Arc<AtomicBool>,
+    pub cut_over: Arc<AtomicBool>,
+}
+
+impl Asked {
+    pub fn listen(follow: bool) -> anyhow::Result<Asked> {
+        use tokio::signal::unix::{SignalKind, signal};
+        let asked = Asked {
+            stop: Arc::default(),
+            cut_over: Arc::default(),
+        };
+        let (flags, runtime) = (asked.clone(), crate::cli::runtime(1)?);
+        // Before a word is said: whoever hears it may send the signal, which would end this.
+        let mut usr1 = {
+            let _within = runtime.enter();
+            signal(SignalKind::user_defined1())?
+        };
+        std::thread::spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = crate::cli::told_to_stop() => flags.stop.store(true, Relaxed),
+                    _ = usr1.recv() => flags.cut_over.store(true, Relaxed),
+                }
+                // After the cut-over was asked for, a stop is still heard.
+                if crate::cli::told_to_stop().await.is_ok() {
+                    flags.stop.store(true, Relaxed);
+                }
+            });
+        });
+        if follow && io::IsTerminal::is_terminal(&io::stdin()) {
+            let cut_over = asked.cut_over.clone();
+            std::thread::spawn(move || {
+                if io::stdin()
+                    .read_line(&mut String::new())
+                    .is_ok_and(|n| n > 0)
+                {
+                    cut_over.store(true, Relaxed);
+                }
+            });
+            eprintln!(
+                "following; Enter begins the cut-over, Ctrl-C stops (and can be gone on from)"
+            );
+        } else if follow {
+            eprintln!("following; SIGUSR1 begins the cut-over, SIGTERM stops");
+        }
+        Ok(asked)
+    }
+}

@@ -1,0 +1,34 @@
+//! The fields of `INFO pontoon` about service-wide modes and about changes that were not applied.
+//!
+//! **Invariant**: every mode that suspends expiry or holds back writes is listed while it is on.
+
+use crate::server::dispatch::Exec;
+use crate::server::follow::{Unapplied, lease::Lease};
+
+use super::field;
+
+pub fn fields(x: &Exec<'_>, text: &mut String) {
+    let (core, settings) = (&*x.core, &x.core.settings);
+    let lease = Lease::read(core);
+    let pause_ms = settings.paused_until.saturating_sub(core.now_ms());
+    let modes = [
+        ("import", lease.is_active(core)),
+        ("expiry-suspended", core.ks.imports(core.now_ms())),
+        ("replicaof", settings.follows),
+        ("client-pause", pause_ms > 0),
+        ("active-expire-off", !settings.active_expire),
+    ];
+    let on: Vec<&str> = modes.iter().filter(|m| m.1).map(|m| m.0).collect();
+    field(text, "modes", on.join(","));
+    field(text, "client_pause_remaining_ms", pause_ms);
+    field(text, "import_unapplied_changes", lease.unapplied);
+
+    let unapplied = Unapplied::read(core);
+    field(text, "source_unapplied_changes", unapplied.count);
+    field(text, "source_last_unapplied", &unapplied.last);
+    let mut error = x.server.follow.link().error;
+    if error.is_empty() && settings.follows && unapplied.count > 0 {
+        error = format!("a change was not applied: {}", unapplied.last);
+    }
+    field(text, "source_error", error);
+}
