@@ -166,7 +166,10 @@ def test_offsets_match_those_of_a_redis_replica(service, new_peer):
     def offsets():
         info = primary.info("replication")
         seen = {info["master_repl_offset"], info["slave0"]["offset"], info["slave1"]["offset"]}
-        seen |= {primary.execute_command("ROLE")[1], *(r.info()["slave_repl_offset"] for r in replicas)}
+        seen |= {
+            primary.execute_command("ROLE")[1],
+            *(r.info()["slave_repl_offset"] for r in replicas),
+        }
         assert len(seen) == 1, seen
         return replicas[0].info()["master_replid"] == info["master_replid"]
 
