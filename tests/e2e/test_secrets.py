@@ -97,7 +97,9 @@ def test_a_server_that_quotes_auth(failure, new_cluster, new_peer):
     shown.append(cluster.command("SLOWLOG", "GET", "128"))
 
     def logs():
-        text = "".join(log.read_text() for log in [cluster.log, *cluster.dir.rglob("*.log")])
+        # Segments of the Raft log have the same suffix.
+        files = [log for log in cluster.dir.rglob("*.log") if log.parent.name != "log"]
+        text = "".join(log.read_text() for log in [cluster.log, *files])
         return [line for line in text.splitlines() if "unknown command" in line]
 
     shown.append(wait_for("the log line", logs))
