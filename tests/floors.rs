@@ -19,7 +19,7 @@ enum Floor {
     Roof,
 }
 
-/// Every module of `src/lib.rs`, as ARCHITECTURE.md places it.
+/// Every module of `src/lib.rs`, as docs/internals/architecture.md places it.
 fn floors() -> BTreeMap<&'static str, Floor> {
     use Floor::*;
     BTreeMap::from([

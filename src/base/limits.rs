@@ -25,7 +25,7 @@ pub const TURN_LEN_MAX: usize = 64 * 1024 * 1024;
 /// Databases of a service, at most: `databases`, by configuration or as a setting.
 pub const DATABASES_MAX: u32 = 16384;
 /// Batches that a leader has proposed and not seen committed. Beyond: the next batch grows. One: the sync is the
-/// batching clock (docs/decisions).
+/// batching clock (docs/internals/design.md).
 pub const IN_FLIGHT_ENTRIES_MAX: usize = 1;
 /// Parts of one batch that are proposed and not committed: each has up to `ENTRY_LEN_MAX` bytes.
 pub const PARTS_IN_FLIGHT_MAX: usize = 2;

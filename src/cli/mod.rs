@@ -288,18 +288,18 @@ mod tests {
         root.build();
         // Not a part of the program: they change more often than it is to be built.
         let top = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-        let docs = std::fs::read_dir(top.join("docs")).unwrap();
-        let docs = docs.map(|entry| entry.unwrap().path());
+        let mut paths = vec![top.join("docs"), top.join("README.md")];
         let mut seen = 0;
-        for path in docs.chain([top.join("README.md"), top.join("ARCHITECTURE.md")]) {
-            if !path.is_file() {
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
                 continue;
             }
             let text = std::fs::read_to_string(&path).unwrap();
             // Every second part stands between backticks.
             let quoted = text.split('`').skip(1).step_by(2);
             let lines = text.lines().filter_map(|l| l.strip_prefix("    "));
-            for line in quoted.chain(lines) {
+            for line in quoted.chain(lines.map(str::trim_start)) {
                 let Some(said) = line.strip_prefix("pontoon ") else {
                     continue;
                 };

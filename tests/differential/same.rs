@@ -105,7 +105,7 @@ fn number(reply: &Reply) -> Option<i64> {
 }
 
 /// Redis's reply with each negative lag replaced by Pontoon's, provided that one is not negative.
-/// See XINFO in docs/redis-differences.md.
+/// See XINFO in docs/compatibility.md.
 fn without_negative_lag(pontoon: &Reply, redis: &Reply) -> Reply {
     let mut reply = redis.clone();
     let mut is_lag = false;
@@ -181,7 +181,7 @@ fn apart(command: &str, reply: &Reply) -> Reply {
     reply
 }
 
-/// Whether Pontoon says what its row in docs/redis-differences.md says, and Redis what that row stands in for.
+/// Whether Pontoon says what its entry in docs/compatibility.md says, and Redis what that row stands in for.
 fn by_design(command: &str, pontoon: &Reply, redis: &Reply) -> bool {
     let ours = |text: &str| pontoon.text.starts_with(text.as_bytes());
     let theirs = |text: &str| String::from_utf8_lossy(&redis.text).contains(text);
@@ -244,7 +244,7 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
         "xinfo|consumers" => blurred(pontoon) == blurred(redis),
         "xinfo|groups" => *pontoon == without_negative_lag(pontoon, redis),
         "xinfo|stream" => blurred(pontoon) == blurred(&without_negative_lag(pontoon, redis)),
-        // Of a string it follows from the text and from what changed it; see docs/redis-differences.md.
+        // Of a string it follows from the text and from what changed it; see docs/compatibility.md.
         "object|encoding" if is_string_encoding(pontoon) => is_string_encoding(redis),
         // SORT, even SORT_RO, leaves a sorted set a skiplist in Redis.
         "object|encoding" if pontoon.text == b"listpack" && redis.text == b"skiplist" => true,

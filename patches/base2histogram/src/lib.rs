@@ -1,6 +1,6 @@
 //! Stands in for the crate of this name that openraft counts the sizes of its batches in: the same names, one bucket for each power
 //! of two, and no tables. The original computes the tables of all its sixteen precisions at the first sample, of which
-//! openraft uses one: 26 MB of every node's memory (docs/decisions, 2026-11-25). Nothing but openraft's statistics reads it.
+//! openraft uses one: 26 MB of every node's memory (docs/internals/design.md). Nothing but openraft's statistics reads it.
 
 use std::fmt;
 use std::marker::PhantomData;
