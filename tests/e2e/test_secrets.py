@@ -97,9 +97,7 @@ def test_a_server_that_quotes_auth(failure, new_cluster, new_peer):
     shown.append(cluster.command("SLOWLOG", "GET", "128"))
 
     def logs():
-        # Segments of the Raft log have the same suffix.
-        files = [log for log in cluster.dir.rglob("*.log") if log.parent.name != "log"]
-        text = "".join(log.read_text() for log in [cluster.log, *files])
+        text = (cluster.dir / "node-1/log/node.log").read_text()
         return [line for line in text.splitlines() if "unknown command" in line]
 
     shown.append(wait_for("the log line", logs))
