@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 import pytest
 import rq
 
-from harness import stop_process, wait_for
+from harness import wait_for
 from resp import CLOSED, Connections, encode, listed
 
 MIB = 1 << 20
@@ -189,4 +189,5 @@ def test_rq_worker_survives_three_switchovers_each_followed_by_a_kill(new_cluste
             cluster.wait_healthy()
             run_job(number)
     finally:
-        stop_process(worker)
+        worker.kill()
+        worker.wait()
