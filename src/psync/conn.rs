@@ -4,7 +4,7 @@
 //! longer than [`PATIENCE`], nor once the connection is halted.
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv6Addr, TcpStream, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -161,22 +161,7 @@ impl Conn {
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
-        let mut failure = None;
-        let tcp = (uri.host.as_str(), uri.port)
-            .to_socket_addrs()?
-            .find_map(|addr| {
-                // Whoever names a source is not to have this machine ask for its own credentials.
-                let connected = match is_clouds_own(addr.ip()) {
-                    true => Err(io::Error::other("that is an address of the cloud's own")),
-                    false => TcpStream::connect_timeout(&addr, PATIENCE),
-                };
-                connected.map_err(|e| failure = Some(e)).ok()
-            });
-        let tcp = match (tcp, failure) {
-            (Some(tcp), _) => tcp,
-            (None, Some(e)) => return Err(e.into()),
-            (None, None) => bail!("the host has no address"),
-        };
+        let tcp = connect(uri, |addr| TcpStream::connect_timeout(&addr, PATIENCE))?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(tick))?;
         tcp.set_write_timeout(Some(PATIENCE))?;
@@ -376,6 +361,23 @@ fn is_tick(error: &io::Error) -> bool {
     matches!(error.kind(), WouldBlock | TimedOut | Interrupted)
 }
 
+/// Connects with `dial` to the first address of the host that accepts.
+fn connect<T>(uri: &Uri, dial: impl Fn(SocketAddr) -> io::Result<T>) -> anyhow::Result<T> {
+    let mut failure = None;
+    for addr in (uri.host.as_str(), uri.port).to_socket_addrs()? {
+        // Whoever names a source must not make this machine request its own cloud credentials.
+        if is_clouds_own(addr.ip()) {
+            failure = Some(io::Error::other("that is an address of the cloud's own"));
+            continue;
+        }
+        match dial(addr) {
+            Ok(connection) => return Ok(connection),
+            Err(error) => failure = Some(error),
+        }
+    }
+    Err(failure.context("the host has no address")?.into())
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
@@ -392,8 +394,8 @@ mod tests {
             "[fd00:ec2::254]",
         ] {
             let uri = Uri::parse(&format!("redis://{host}:80")).unwrap();
-            let error = Conn::open(&uri, None, TICK).err().unwrap();
-            let error = format!("{error:#}");
+            // A stand-in for the network: even a broken check sends nothing to these addresses.
+            let error = format!("{:#}", connect(&uri, Ok).unwrap_err());
             assert!(error.contains("an address of the cloud's own"), "{error}");
         }
     }
