@@ -52,6 +52,8 @@ static PLAN: OnceLock<Plan> = OnceLock::new();
 static LIFTED: AtomicBool = AtomicBool::new(false);
 /// The sum of all reservations.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
+/// The part of that sum which is the store's.
+static STORE_RESERVED: AtomicUsize = AtomicUsize::new(0);
 /// The result of the last [`relieve`].
 static LAST_FREE: AtomicUsize = AtomicUsize::new(usize::MAX);
 
@@ -238,6 +240,30 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.resize(0);
     }
+}
+
+/// The store's reservation for large rows that it is about to write or merge.
+#[derive(Debug, Default)]
+pub(crate) struct StoreReservation(Reservation);
+
+impl StoreReservation {
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        if bytes != self.0.0 {
+            STORE_RESERVED.fetch_add(bytes.wrapping_sub(self.0.0), Relaxed);
+            self.0.resize(bytes);
+        }
+    }
+}
+
+impl Drop for StoreReservation {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// Whether the store holds much memory that it will release without any client's help.
+pub(crate) fn store_is_busy() -> bool {
+    STORE_RESERVED.load(Relaxed) >= MARGIN / 2
 }
 
 /// See [`Reservation::credit`].

@@ -6,10 +6,38 @@
 //! Invariant: the largest rows of the unmerged runs add up to less than the limit plus one row.
 
 use super::base::Directory;
-use crate::base::memory::{self, Reservation};
+use super::{RowOp, Rows};
+use crate::base::memory::{self, StoreReservation};
 
 /// How often a row is in memory while RocksDB writes it: as read, in a block, and compressed.
 const WRITE_COPIES: usize = 3;
+
+/// Rows below this size, in bytes, need no special care.
+const LARGE_ROW: usize = memory::STEP;
+
+/// The large rows that wait to be written. From the moment they are queued they hold a reservation,
+/// so that no request is admitted to the memory that RocksDB is about to need.
+#[derive(Debug, Default)]
+pub(super) struct Queued {
+    largest_row: usize,
+    reservation: StoreReservation,
+}
+
+impl Queued {
+    pub(super) fn add(&mut self, rows: &Rows) {
+        if rows.len() < LARGE_ROW {
+            return;
+        }
+        let sizes = rows.iter().map(|op| match op {
+            RowOp::Put { key, value } => key.len() + value.len(),
+            RowOp::Delete { key } => key.len(),
+            RowOp::DeleteRange { .. } => 0,
+        });
+        let large = sizes.filter(|size| *size >= LARGE_ROW);
+        self.largest_row = large.fold(self.largest_row, usize::max);
+        self.reservation.resize(WRITE_COPIES * self.largest_row);
+    }
+}
 
 /// The large rows that were written since the last merge.
 #[derive(Default)]
@@ -25,9 +53,10 @@ impl LargeRows {
     pub(super) fn wrote(
         &mut self,
         db: &dyn Directory,
-        largest_row: usize,
+        mut written: Queued,
         can_merge: impl FnOnce() -> bool,
     ) {
+        let largest_row = written.largest_row;
         if memory::quarter_of_plan().is_none() || largest_row == 0 && self.bytes == 0 {
             return;
         }
@@ -37,8 +66,9 @@ impl LargeRows {
         }
         (self.bytes, self.runs) = (self.bytes + largest_row, runs);
         if self.bytes > 2 * memory::turn_len_max() && can_merge() {
-            let mut reservation = Reservation::default();
-            reservation.resize(self.bytes + WRITE_COPIES * largest_row);
+            written
+                .reservation
+                .resize(self.bytes + WRITE_COPIES * largest_row);
             let _ = memory::purge();
             db.merge_all();
             *self = LargeRows::default();

@@ -6,6 +6,7 @@
 
 use std::collections::BinaryHeap;
 
+use super::large_rows::Queued;
 use crate::base::rows::{RowOp, Rows};
 use crate::base::work;
 
@@ -24,6 +25,7 @@ pub struct Window {
     /// Whether the last buffer may be appended to.
     open: bool,
     bytes: usize,
+    large_rows: Queued,
 }
 
 /// How often rows whose keys begin alike are told apart by what follows in them. Then their whole keys are compared.
@@ -95,6 +97,7 @@ impl Window {
             return;
         }
         self.bytes += rows.weight();
+        self.large_rows.add(&rows);
         if rows.weight() > SMALL {
             self.buffers.push(rows);
             self.open = false;
@@ -114,15 +117,9 @@ impl Window {
         self.bytes
     }
 
-    /// The size of the largest row, or 0 if none has a megabyte.
-    pub(super) fn largest_row(&self) -> usize {
-        let large = self.buffers.iter().filter(|rows| rows.len() >= BUFFER);
-        let sizes = large.flat_map(Rows::iter).map(|op| match op {
-            RowOp::Put { key, value } => key.len() + value.len(),
-            RowOp::Delete { key } => key.len(),
-            RowOp::DeleteRange { .. } => 0,
-        });
-        sizes.filter(|size| *size >= BUFFER).max().unwrap_or(0)
+    /// Takes the reservation for the large rows among the batches.
+    pub(super) fn take_large_rows(&mut self) -> Queued {
+        std::mem::take(&mut self.large_rows)
     }
 
     /// Gives the effect of all batches to `each`: first the removed ranges, then each changed row once

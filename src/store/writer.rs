@@ -245,7 +245,7 @@ impl Shared {
 
     /// Does what waits; false: it is closed.
     pub fn turn(&self) -> Result<bool, Error> {
-        let (window, last, requests) = self.next();
+        let (mut window, last, requests) = self.next();
         let dropped = matches!(
             requests.first(),
             Some(Request::Install(..) | Request::Close)
@@ -254,12 +254,12 @@ impl Shared {
             Some(last) if !dropped => self.write(&window, last, !requests.is_empty()),
             _ => Ok(()),
         };
-        let (bytes, largest_row) = (window.bytes(), window.largest_row());
+        let (bytes, large) = (window.bytes(), window.take_large_rows());
         drop(window);
         // Before the backlog shrinks, so that less is queued while a merge needs the memory.
         if let (Ok(()), false, Ok(db)) = (&written, dropped || bytes == 0, self.db()) {
             let has_room = || !self.lacks_room(&*db) && !self.closing.load(Ordering::Relaxed);
-            self.large_rows.lock().wrote(&*db, largest_row, has_room);
+            self.large_rows.lock().wrote(&*db, large, has_room);
         }
         self.backlog.fetch_sub(bytes, Ordering::Relaxed);
         self.room.notify_waiters();

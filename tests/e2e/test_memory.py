@@ -108,10 +108,12 @@ def test_concurrent_large_values_wait_for_each_other(full):
     assert stored.count(True) >= 4, stored
 
 
-def test_a_large_hash_field_is_overwritten_until_the_store_merges(full):
+def test_a_large_hash_field_is_overwritten_while_the_store_merges(full):
     with full.client() as client:
-        for n in range(14):
-            client.hset("large", "field", LARGE[n : n + 20 * MIB])
+        assert client.hset("large", "field", LARGE[: 20 * MIB]) == 1
+        # These wait for the store's merges, and are refused if that takes too long.
+        for _ in range(4):
+            outcome(lambda: client.hset("large", "field", LARGE[-20 * MIB :]))
         assert client.hstrlen("large", "field") == 20 * MIB
 
 

@@ -108,6 +108,8 @@ impl Running {
         let mut command = tokio::process::Command::new(&program);
         command
             .args(&plan.args)
+            // RocksDB allocates through glibc, which would keep freed blocks of up to 32 MiB.
+            .env("MALLOC_MMAP_THRESHOLD_", "1048576")
             .stdin(Stdio::null())
             .stdout(printed.try_clone()?)
             .stderr(printed)

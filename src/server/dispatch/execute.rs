@@ -11,12 +11,16 @@ use smallvec::SmallVec;
 
 use super::{Blocked, Exec, Step, out_of_reach};
 use crate::base::limits::BATCH_LEN_MAX;
+use crate::base::memory;
 use crate::command::blocking::{self, Block, Delivery, Parcel, Waiter};
 use crate::command::table::{CommandId, Flags, Spec};
 use crate::command::{self, Args, Fail};
 use crate::engine::Core;
 use crate::resp::Out;
 use crate::server::{Server, Session, access, acks, commands, monitor};
+
+/// How often a read is tried again while the store has the memory that its reply needs.
+const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a command that passed all gates.
 pub fn execute(
@@ -66,6 +70,20 @@ pub fn execute(
         core.stats = stats;
         out.truncate(from);
         return Step::Long;
+    }
+    if overflow == Some(Fail::NO_MEMORY_FOR_REPLY)
+        && !nested
+        && spec.has(Flags::READONLY)
+        && memory::store_is_busy()
+    {
+        // A rollback also invalidates every client's cache, so only where a key has expired.
+        if core.bytes_since(&mark) > 0 {
+            core.rollback(mark);
+        }
+        core.stats = stats;
+        out.truncate(from);
+        let until = Instant::now() + REPLY_RETRY_INTERVAL;
+        return Step::Held { until };
     }
     let counts = session.counts();
     let too_much = if core.bytes_since(&mark) > BATCH_LEN_MAX {
