@@ -157,7 +157,9 @@ fn a_second_reader_is_told_only_what_its_copy_does_not_hold() {
     second.run("replconf listening-port 7000");
     second.run("psync ? -1");
     writer.run("set b 2");
-    assert_eq!(told(&mut first), ["SELECT 0", "set a 1", "set b 2"]);
+    // As in Redis, all readers get the same bytes, so the first sees the second one's SELECT too.
+    let stream = ["SELECT 0", "set a 1", "SELECT 0", "set b 2"];
+    assert_eq!(told(&mut first), stream);
     assert_eq!(told(&mut second), ["SELECT 0", "set b 2"]);
     assert_eq!(second.run("replconf ack 77"), "(none)");
     let slaves = writer.text("info replication");
