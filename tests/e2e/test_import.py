@@ -436,6 +436,8 @@ def test_an_import_survives_a_switchover(new_cluster, new_peer, follow):
     cluster.switch_over(cluster.standby())
     synchronize(peer.client(), cluster.client())
     assert not expires(cluster.client())
+    # The new primary learns which connection holds the lease at its next renewal.
+    wait_for("a renewal", lambda: "cmdstat_replconf" in cluster.client().info("commandstats"))
     running.kill()
     wait_for("keys to expire", lambda: expires(cluster.client()), 5)
 
