@@ -209,9 +209,11 @@ def test_comparison_sees_one_loss_among_many_keys(service, new_peer, follow, los
 def test_a_source_that_is_still_written_to_is_not_complete(service, new_peer):
     peer = new_peer()
     source = peer.client()
+    # With one key, a whole comparison can fit between two writes, and is then rightly complete.
+    source.eval("for i = 1, 5000 do redis.call('SET', i, i) end", 0)
     source.set("counter", 0)
     with writing(lambda: source.incr("counter")):
-        done = import_once(peer.uri, service)
+        done = import_once(peer.uri, service, "--samples", 5000)
     report = json.loads(done.stdout)
     assert (done.returncode, report["clean"]) == (3, False)
     assert report["compared"]["source_moving"]
