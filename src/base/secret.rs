@@ -44,7 +44,7 @@ pub fn write(path: &Path, text: &str) -> io::Result<()> {
     replace(path, format!("{text}\n").as_bytes(), 0o600)
 }
 
-/// What stands in the place of a secret.
+/// The text that replaces a secret.
 const MASK: &str = "***";
 
 /// Masks the credentials in a value that may be a URI, however malformed: the user information, the

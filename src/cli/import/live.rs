@@ -25,7 +25,7 @@ use crate::keyspace::IMPORT;
 use crate::psync::{Begun, Checkpoint, Source};
 use crate::rdb::Reader;
 
-/// Stands in the place of the checkpoint during the full copy, which cannot be resumed.
+/// Replaces the checkpoint during the full copy, which cannot be resumed.
 const COPYING: &[u8] = b"copying";
 /// How long a read of the source waits.
 const TICK: Duration = Duration::from_millis(200);
@@ -202,7 +202,7 @@ impl Read for Tee<'_> {
     }
 }
 
-/// Reads the spooled snapshot while the source is told that its replica is alive.
+/// Reads the spooled snapshot and sends keepalives to the source meanwhile.
 struct KeepAlive<'a>(&'a mut Source, File);
 
 impl Read for KeepAlive<'_> {
