@@ -60,6 +60,10 @@ pub enum Error {
     /// A node failed.
     #[error("the node: {0}")]
     Node(String),
+    /// The nodes have purged the log entries that the archive needs next, so only a new full
+    /// backup can continue it.
+    #[error("{0}")]
+    LogPurged(String),
     /// Reading or writing failed.
     #[error("{0}: {1}")]
     Io(String, #[source] std::io::Error),

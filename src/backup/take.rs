@@ -38,6 +38,21 @@ fn node(status: tonic::Status) -> Error {
     Error::Node(status.message().to_string())
 }
 
+/// The error for a node's refusal to send its log.
+fn entries_refused(status: tonic::Status) -> Error {
+    let is_purged = match status.code() {
+        tonic::Code::OutOfRange => true,
+        // Nodes of 382cf59 have no code of their own for this.
+        tonic::Code::FailedPrecondition => status.message().ends_with("take a new base"),
+        _ => false,
+    };
+    if is_purged {
+        Error::LogPurged(status.message().to_string())
+    } else {
+        node(status)
+    }
+}
+
 /// What is sealed while it arrives.
 struct Pipe {
     pieces: Receiver<Vec<u8>>,
@@ -327,9 +342,7 @@ pub async fn archive(vault: &Vault, nodes: &[Client]) -> Result<Option<Manifest>
                 continue;
             }
             match part_from(vault, &mut client, &chain, from, newest).await {
-                Err(Error::Node(why)) if why.contains("take a new base") => {
-                    (purged, gone) = (Error::Node(why), true);
-                }
+                Err(error @ Error::LogPurged(_)) => (purged, gone) = (error, true),
                 // Another may have what this one cannot give.
                 Err(error @ Error::Node(_)) => failed = Some(error),
                 Err(error) => return Err(error),
@@ -370,7 +383,8 @@ async fn part_from(
     let request = EntriesRequest {
         from: last.index + 1,
     };
-    let mut parts = client.entries(request).await.map_err(node)?.into_inner();
+    let answer = client.entries(request).await;
+    let mut parts = answer.map_err(entries_refused)?.into_inner();
     let mut sealing: Option<Sealing> = None;
     let (mut first, mut end, mut time) = (None, last, 0);
     while let Some(entries) = parts.message().await.map_err(node)? {
@@ -424,4 +438,24 @@ async fn part_from(
         sha256,
     };
     sealing.finish(vault, describe).await.map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_purged_log_is_recognized_from_current_and_older_nodes() {
+        let older = "the log begins at 9 and 2 was asked for: take a new base";
+        for status in [
+            Status::out_of_range("any text"),
+            Status::failed_precondition(older),
+        ] {
+            assert!(matches!(entries_refused(status), Error::LogPurged(_)));
+        }
+        let other = Status::failed_precondition("this node is a witness");
+        assert!(matches!(entries_refused(other), Error::Node(_)));
+    }
 }

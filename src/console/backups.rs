@@ -524,7 +524,7 @@ impl Console {
             match backup::archive(&vault, &self.sources(id, &place).await?).await {
                 Ok(log) => made.extend(log),
                 // The nodes have purged what would come next.
-                Err(backup::Error::Node(why)) if may && why.contains("take a new base") => {
+                Err(backup::Error::LogPurged(why)) if may => {
                     let text = format!(
                         "the archive fell behind, and begins anew with a base; no moment between its last log and that can be \
                          restored: {why}"
@@ -727,7 +727,9 @@ fn failed(error: backup::Error) -> Error {
     match error {
         backup::Error::Reach(why) => Error::Conflict(why),
         // It stopped or was restarted meanwhile: that is no fault of this console.
-        error @ backup::Error::Node(_) => Error::Conflict(error.to_string()),
+        error @ (backup::Error::Node(_) | backup::Error::LogPurged(_)) => {
+            Error::Conflict(error.to_string())
+        }
         error => Error::Failed(error.into()),
     }
 }

@@ -113,8 +113,9 @@ pub async fn entries(group: &Arc<Group>, from: u64) -> Result<Parts<LogEntries>,
     let log = group.log.clone();
     let first = log.first_index().unwrap_or(0);
     if from < first || from == 0 {
-        return Err(Status::failed_precondition(format!(
-            "the log begins at {first} and {from} was asked for: take a new base"
+        // The code identifies this case. Consoles of 382cf59 look for "take a new base" instead.
+        return Err(Status::out_of_range(format!(
+            "log entry {from} was purged (the log starts at {first}); take a new base backup"
         )));
     }
     let last = applied.min(log.last().map_or(0, |id| id.index));
