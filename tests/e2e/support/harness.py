@@ -1,0 +1,297 @@
+"""Real processes for the end-to-end tests: clusters, a console, and Redis and Valkey as peers.
+
+Everything listens on loopback, keeps its files in the test's directory, and is stopped by the
+fixture in conftest.py that started it.
+"""
+
+import fcntl
+import http.client
+import json
+import os
+import shutil
+import signal
+import socket
+import ssl
+import subprocess
+import time
+import urllib.request
+from pathlib import Path
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from ports import STEADY, free_port
+
+BIN = os.environ["PONTOON_BIN"]
+CACHE = Path(os.environ["PONTOON_CACHE"])
+REPOSITORY = Path(__file__).resolve().parents[3]
+
+# Peer servers by the name that tests use: the conda-forge package, which is also the binary's name,
+# and its version.
+PEERS = {
+    "redis-7.2": ("redis-server", "7.2.11"),
+    "redis-7.4": ("redis-server", "7.4.7"),
+    "redis-8.8": ("redis-server", "8.8.0"),
+    "valkey-9.1": ("valkey-server", "9.1.0"),
+}
+
+TRANSIENT = (AssertionError, OSError, LookupError, ValueError, redis.RedisError)
+
+
+def wait_for(what, probe, seconds=60):
+    """Polls `probe` until it returns a true value, and returns that value."""
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            last = probe()
+            if last:
+                return last
+        except TRANSIENT as error:
+            last = error
+        if time.monotonic() > deadline:
+            raise AssertionError(f"timed out after {seconds} s waiting for {what}; last: {last!r}")
+        time.sleep(0.05)
+
+
+def skip_or_fail(reason):
+    """Skips a test that cannot run on this machine. In CI, every test must run."""
+    if os.environ.get("CI") == "true":
+        pytest.fail(reason)
+    pytest.skip(reason)
+
+
+def pontoon(*args, check=True, timeout=120, **options):
+    """Runs the binary to completion and returns the CompletedProcess, with text output."""
+    done = subprocess.run(
+        [BIN, *map(str, args)], capture_output=True, text=True, timeout=timeout, **options
+    )
+    assert not check or done.returncode == 0, f"{args} exited {done.returncode}: {done.stderr}"
+    return done
+
+
+def connect(port, **options):
+    """A redis-py client that never retries, so that tests see every error and disconnect."""
+    defaults = {"host": "localhost", "socket_timeout": 60, "protocol": 2}
+    return redis.Redis(port=port, retry=Retry(NoBackoff(), 0), **{**defaults, **options})
+
+
+def metrics(node):
+    """A node's Prometheus metrics, as text."""
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{node['metrics']}/metrics", timeout=60) as response:
+        return response.read().decode()
+
+
+def stop_process(process):
+    process.terminate()
+    try:
+        process.wait(60)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+
+
+class Service:
+    """A cluster directory, whether `pontoon dev` or a console supervises it."""
+
+    def __init__(self, directory):
+        self.dir = Path(directory)
+
+    def status(self):
+        """The contents of service.json: uri, port, password, ca, nodes and so on."""
+        return json.loads((self.dir / "service.json").read_text())
+
+    def nodes(self, role):
+        return [node for node in self.status()["nodes"] if node["role"] == role]
+
+    def primary(self):
+        return wait_for("a primary", lambda: self.nodes("primary")[0])
+
+    def standby(self):
+        return wait_for("a standby", lambda: self.nodes("standby")[0])
+
+    def wait_healthy(self):
+        def healthy():
+            roles = [node["role"] for node in self.status()["nodes"]]
+            settled = set(roles) <= {"primary", "standby", "witness"}
+            return settled and roles.count("primary") == 1 and self.client().ping()
+
+        wait_for("a primary and every other node", healthy)
+
+    def port(self, node=None):
+        """The port of the service endpoint, or of one node."""
+        return int(node["client_addr"].rsplit(":", 1)[1]) if node else self.status()["port"]
+
+    def client(self, node=None, **options):
+        """A redis-py client of the service endpoint, or of one node."""
+        status = self.status()
+        tls = {"ssl": True, "ssl_ca_certs": status["ca"], "password": status["password"]}
+        return connect(self.port(node), **{**tls, **options})
+
+    def socket(self, node=None):
+        """A TLS socket that has not authenticated yet."""
+        context = ssl.create_default_context(cafile=self.status()["ca"])
+        plain = socket.create_connection(("127.0.0.1", self.port(node)), 60)
+        return context.wrap_socket(plain, server_hostname="localhost")
+
+    def admin(self, verb, *args):
+        """Runs `pontoon admin VERB` and returns its JSON output."""
+        done = pontoon("admin", verb, "--dir", self.dir, "--output", "json", *args)
+        return json.loads(done.stdout)
+
+    def command(self, *words):
+        """Runs a Redis command as the operator, for whom no command is restricted."""
+        return self.admin("command", *words)
+
+    def switch_over(self, node):
+        def is_primary():
+            pontoon("admin", "transfer", "--dir", self.dir, "--to", node["id"], check=False)
+            return [n["id"] for n in self.nodes("primary")] == [node["id"]]
+
+        wait_for(f"node {node['id']} to be the primary", is_primary)
+
+    def kill_primary(self):
+        """Kills the primary, which the supervisor restarts, and waits for a new one."""
+        old = self.primary()
+        os.kill(old["pid"], signal.SIGKILL)
+        wait_for("a new primary", lambda: self.nodes("primary")[0]["pid"] not in (None, old["pid"]))
+        return old
+
+    def stop_nodes(self):
+        pontoon("dev", "stop", "--dir", self.dir, check=False)
+
+
+class Cluster(Service):
+    """A `pontoon dev` process with its nodes and gateway. `flags` go to `pontoon dev`."""
+
+    def __init__(self, directory, plan, flags):
+        super().__init__(directory)
+        # Long election timeouts keep the primary in its role on a busy machine.
+        steady = [f"--set={setting}" for setting in STEADY]
+        port = [] if (self.dir / "cluster.json").exists() else ["--port", free_port()]
+        self.args = ["--plan", plan, "--dir", self.dir, *port, *steady, *flags]
+        self.log = self.dir.with_suffix(".log")
+        self.process = None
+
+    def start(self):
+        with self.log.open("ab") as log:
+            command = [BIN, "dev", *map(str, self.args)]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+        self.wait_healthy()
+
+    def stop(self):
+        if self.process:
+            stop_process(self.process)
+        self.stop_nodes()
+
+
+class Console:
+    """A `pontoon console` process and its REST API."""
+
+    def __init__(self, directory, flags):
+        self.dir, self.flags, self.port = Path(directory), flags, free_port()
+        self.log = self.dir.with_suffix(".log")
+        self.process = None
+
+    def start(self):
+        args = ["--dir", self.dir, "--listen", f"127.0.0.1:{self.port}", *self.flags]
+        with self.log.open("ab") as log:
+            command = [BIN, "console", *map(str, args)]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+        wait_for("the console", lambda: self.api("GET", "/services")[0] == 200)
+
+    def request(self, method, path, body=None):
+        """Sends a request with the operator's token and returns the status and the body's text."""
+        context = ssl.create_default_context(cafile=self.dir / "ca.pem")
+        token = (self.dir / "token").read_text().strip()
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        connection = http.client.HTTPSConnection(
+            "localhost", self.port, timeout=120, context=context
+        )
+        try:
+            connection.request(method, path, None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+        finally:
+            connection.close()
+
+    def api(self, method, path, body=None):
+        """Calls a route below /api/v1 and returns the status and the parsed body."""
+        status, text = self.request(method, "/api/v1" + path, body)
+        return status, json.loads(text) if text else None
+
+    def create(self, plan="startup", name="test"):
+        """Creates a service, waits until it is running, and returns its id."""
+        spec = {"name": name, "cloud": "aws", "region": "eu-central-1", "plan": plan}
+        status, created = self.api("POST", "/services", spec)
+        assert status == 201, created
+        self.wait_running(created["id"])
+        return created["id"]
+
+    def wait_running(self, service_id):
+        def running():
+            return self.api("GET", f"/services/{service_id}")[1]["health"] == "running"
+
+        wait_for(f"service {service_id} to be running", running, 120)
+
+    def service(self, service_id):
+        return Service(self.dir / "services" / service_id)
+
+    def events(self, service_id):
+        return self.api("GET", f"/events?service={service_id}&count=100")[1]
+
+    def stop(self):
+        """Stops the console first, so that it restarts nothing, and then its services."""
+        if self.process:
+            stop_process(self.process)
+        for directory in self.dir.glob("services/*"):
+            Service(directory).stop_nodes()
+
+
+def peer_binary(name):
+    """The server binary of one of PEERS, installed from conda-forge on first use."""
+    package, version = PEERS[name]
+    prefix = CACHE / "peers" / f"{package}-{version}"
+    prefix.parent.mkdir(parents=True, exist_ok=True)
+    with (prefix.parent / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (prefix / "bin" / package).exists():
+            if not shutil.which("micromamba"):
+                skip_or_fail(f"install micromamba, which fetches {package} {version}")
+            create = ["micromamba", "create", "--quiet", "--yes", "--prefix", prefix]
+            subprocess.run([*create, "-c", "conda-forge", f"{package}={version}"], check=True)
+    return prefix / "bin" / package
+
+
+class Peer:
+    """A Redis or Valkey server without TLS. `flags` are its command-line options."""
+
+    def __init__(self, directory, name, flags):
+        self.dir, self.port, self.binary = Path(directory), free_port(), peer_binary(name)
+        self.flags = flags
+        self.uri = f"redis://127.0.0.1:{self.port}"
+        self.log = self.dir.with_suffix(".log")
+        self.process = None
+
+    def start(self):
+        self.dir.mkdir(exist_ok=True)
+        args = ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.dir, "--save", ""]
+        args += ["--repl-diskless-sync-delay", 0, *self.flags]
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen([self.binary, *map(str, args)], stdout=log, stderr=log)
+
+        def listens():
+            socket.create_connection(("127.0.0.1", self.port), 5).close()
+            return True
+
+        wait_for(f"{self.binary.name} to listen", listens)
+
+    def client(self, **options):
+        return connect(self.port, host="127.0.0.1", **options)
+
+    def stop(self):
+        if self.process:
+            self.process.kill()
+            self.process.wait()

@@ -1,0 +1,118 @@
+"""The data in a release's fixtures, and how a service's contents are read back for comparison."""
+
+import hashlib
+import json
+import tarfile
+from pathlib import Path
+
+RELEASES = Path(__file__).parents[1] / "releases"
+# These protect nothing but the fixtures.
+MASTER_KEY = "0f" * 32
+API_TOKEN = "token-of-the-release-fixtures"
+YEAR_2100_MS = 4_102_444_800_000
+CONSOLE_ROUTES = ["/organizations", "/members", "/tokens"]
+
+
+def write_data(service, tag):
+    """Writes every type, small and large, and changes it in every way that the log records."""
+    for db in 0, 3:
+        run = service.client(db=db).execute_command
+        large = [f"member-{n}" for n in range(300)]
+        pairs = [word for n, member in enumerate(large) for word in (n, member)]
+        for command in (
+            f"""
+            SET {tag}:string value | SET {tag}:expiring value PXAT {YEAR_2100_MS}
+            INCRBY {tag}:counter 41 | INCR {tag}:counter | INCRBYFLOAT {tag}:float 1.5
+            APPEND {tag}:string -appended | SETRANGE {tag}:chunked 200000 end
+            SETBIT {tag}:bitmap 77 1 | PFADD {tag}:hll a b c | GEOADD {tag}:geo 13.4 52.5 berlin
+            HSET {tag}:hash a 1 b 2 c 3 | HDEL {tag}:hash b | PEXPIREAT {tag}:hash {YEAR_2100_MS}
+            SADD {tag}:intset 1 2 3 | SADD {tag}:set a b c | SREM {tag}:set b
+            ZADD {tag}:zset 1 a 2.5 b inf c | ZREM {tag}:zset a | ZINCRBY {tag}:zset 1 b
+            RPUSH {tag}:list a b c d e | LPUSH {tag}:list z | LSET {tag}:list 1 A | RPOP {tag}:list
+            LINSERT {tag}:list BEFORE c x | LREM {tag}:list 1 b | LTRIM {tag}:list 1 -1
+            XADD {tag}:stream 1-1 f a | XADD {tag}:stream 2-1 f b | XADD {tag}:stream 3-1 f c
+            XADD {tag}:stream 4-1 f d | XGROUP CREATE {tag}:stream group 0
+            XREADGROUP GROUP group consumer COUNT 3 STREAMS {tag}:stream >
+            XACK {tag}:stream group 1-1 | XDEL {tag}:stream 4-1 | XTRIM {tag}:stream MINID 2
+            XCLAIM {tag}:stream group other 0 3-1 | COPY {tag}:hash {tag}:copy | PERSIST {tag}:copy
+            SET {tag}:old 1 | RENAME {tag}:old {tag}:renamed | SET {tag}:deleted 1
+            DEL {tag}:deleted | INCR shared:counter | RPUSH shared:list {tag}
+            """.strip()
+            .replace("\n", "|")
+            .split("|")
+        ):
+            run(*command.split())
+        run("SET", tag.encode() + b":\x00\xff", b"\r\n\x00")
+        run("HSET", f"{tag}:large-hash", *pairs)
+        run("ZADD", f"{tag}:large-zset", *pairs)
+        run("SADD", f"{tag}:large-set", *large)
+        run("RPUSH", f"{tag}:large-list", *large)
+    service.client(db=5).set("flushed", 1)
+    service.client(db=5).flushdb()
+    service.client(db=6).set(f"{tag}:swapped", 1)
+    service.client().swapdb(6, 7)
+    library = f"#!lua name={tag}\nredis.register_function('{tag}', function() return 1 end)"
+    service.command("FUNCTION", "LOAD", library)
+    service.command("ACL", "SETUSER", tag, "on", ">password", f"~{tag}:*", "+get")
+    service.command("CONFIG", "SET", "slowlog-max-len", 100 + len(tag))
+
+
+def read_stream(client, key):
+    info = client.xinfo_stream(key)
+    groups = [
+        (
+            [group[field] for field in ("name", "last-delivered-id", "entries-read")],
+            [
+                [entry[field] for field in ("message_id", "consumer", "times_delivered")]
+                for entry in client.xpending_range(key, group["name"], "-", "+", 100)
+            ],
+        )
+        for group in client.xinfo_groups(key)
+    ]
+    header = [info[name] for name in ("last-generated-id", "entries-added", "max-deleted-entry-id")]
+    return header, client.xrange(key), groups
+
+
+READERS = {
+    b"string": lambda client, key: client.get(key),
+    b"hash": lambda client, key: sorted(client.hgetall(key).items()),
+    b"list": lambda client, key: client.lrange(key, 0, -1),
+    b"set": lambda client, key: sorted(client.smembers(key)),
+    b"zset": lambda client, key: client.zrange(key, 0, -1, withscores=True),
+    b"stream": read_stream,
+}
+
+
+def read_data(service):
+    """Every key's value and expiry, with a long value shortened to its hash, and the functions."""
+    found = {}
+    for db in range(16):
+        client = service.client(db=db)
+        for key in client.keys():
+            value = repr(READERS[client.type(key)](client, key))
+            if len(value) > 300:
+                value = hashlib.sha256(value.encode()).hexdigest()
+            found[f"{db} {key!r}"] = f"{value}, expires {client.pexpiretime(key)}"
+    found["functions"] = sorted(library[1] for library in service.command("FUNCTION", "LIST"))
+    return found
+
+
+def read_rules(service):
+    """The users and the setting that write_data changes."""
+    users = [rule for rule in service.command("ACL", "LIST") if not rule.startswith("user default")]
+    return [*sorted(users), service.command("CONFIG", "GET", "slowlog-max-len")]
+
+
+def read_console(console):
+    found = {route: console.api("GET", route)[1] for route in CONSOLE_ROUTES}
+    found["services"] = [overview["service"] for overview in console.api("GET", "/services")[1]]
+    found["events"] = console.api("GET", "/events?count=100")[1]
+    return found
+
+
+def unpack(release, name, directory):
+    """Extracts one fixture of a release, and returns what that release read from it."""
+    with tarfile.open(release / f"{name}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(directory)
+    return json.loads((release / f"{name}.json").read_text())
