@@ -1,11 +1,60 @@
-"""Fixtures that start processes for a test and stop them afterwards, whatever the outcome."""
+"""Selection rules, and fixtures that start processes and stop them whatever the outcome."""
 
 import contextlib
 import itertools
+import os
 
 import pytest
 
 from harness import Cluster, Console, Peer
+from leftovers import no_leftovers
+
+pytest_plugins = ["lanes"]
+
+AREAS = {"backup", "console", "docker", "node", "upgrade"}
+
+
+def pytest_addoption(parser):
+    parser.addoption("--long", action="store_true", help="also run the tests marked `long`")
+
+
+def pytest_itemcollected(item):
+    """Marks each test with the name of its directory."""
+    if item.path.parent.name in AREAS:
+        item.add_marker(item.path.parent.name)
+
+
+def pytest_collection_modifyitems(config, items):
+    if not config.getoption("--long"):
+        config.hook.pytest_deselected(items=[i for i in items if i.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("root") and os.geteuid() != 0:
+        pytest.skip("needs root")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport():
+    """In CI every test must run, so a skip is a failure."""
+    report = yield
+    if report.skipped and os.environ.get("CI") == "true":
+        report.outcome, report.longrepr = "failed", f"CI allows no skips: {report.longrepr}"
+    return report
+
+
+def pytest_terminal_summary(terminalreporter):
+    reports = terminalreporter.stats.get("passed", [])
+    if checks := sum(dict(report.user_properties).get("checks", 0) for report in reports):
+        terminalreporter.write_line(f"inside the scripts, {checks} checks passed")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def processes_end_with_the_module():
+    """Tests in a module may share a cluster, but nothing outlives the last of them."""
+    with no_leftovers():
+        yield
 
 
 @pytest.fixture

@@ -55,6 +55,7 @@ BLOCKING = [
 ]
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "hung"])
 def test_requests_in_flight_when_the_primary_is_lost(cluster, connections, fault):
     first = cluster.primary()
@@ -105,6 +106,7 @@ def is_stopped(pid):
     return all(state(thread) == "T" for thread in os.listdir(f"/proc/{pid}/task"))
 
 
+@pytest.mark.alone
 def test_forwarded_session_is_closed_when_no_primary_is_elected(cluster, connections):
     node, other = cluster.nodes("standby")
     client, direct = connections.open(node), connections.open(cluster.primary())

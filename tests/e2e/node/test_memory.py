@@ -1,7 +1,7 @@
 """A full 256 MiB plan stays within its container's 384 MiB, whatever clients send or ask for.
 
 The three nodes run under real memory limits. After every test they are the same processes, with
-the same primary. Run with -s to see each test's peak resident memory.
+the same primary. Run with --long -s to see each test's peak resident memory.
 """
 
 import contextlib
@@ -16,6 +16,8 @@ from redis.exceptions import OutOfMemoryError
 
 from cgroups import memory_limit
 from harness import Cluster, wait_for
+
+pytestmark = pytest.mark.heavy
 
 MIB = 1 << 20
 PLAN_MIB = 256
@@ -91,6 +93,7 @@ def test_a_30_mib_value_is_stored(full):
         assert client.get("large") == LARGE
 
 
+@pytest.mark.long
 def test_consecutive_large_values_evict_enough(full):
     with full.client() as client:
         for n in range(8):
@@ -98,6 +101,7 @@ def test_consecutive_large_values_evict_enough(full):
         assert client.get("large:7") == LARGE
 
 
+@pytest.mark.long
 def test_concurrent_large_values_wait_for_each_other(full):
     def write(n):
         with full.client() as client:
@@ -108,6 +112,7 @@ def test_concurrent_large_values_wait_for_each_other(full):
     assert stored.count(True) >= 4, stored
 
 
+@pytest.mark.long
 def test_a_large_hash_field_is_overwritten_while_the_store_merges(full):
     with full.client() as client:
         assert client.hset("large", "field", LARGE[: 20 * MIB]) == 1
@@ -117,6 +122,7 @@ def test_a_large_hash_field_is_overwritten_while_the_store_merges(full):
         assert client.hstrlen("large", "field") == 20 * MIB
 
 
+@pytest.mark.long
 def test_many_writers_of_medium_values(full):
     def write(n):
         with full.client() as client:

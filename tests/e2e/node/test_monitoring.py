@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import redis
 
-from harness import BIN, REPOSITORY, metrics, skip_or_fail, wait_for
+from harness import BIN, REPOSITORY, metrics, wait_for
 
 
 def test_metrics_are_served_during_a_long_script(new_cluster):
@@ -53,7 +53,7 @@ def test_the_problem_counter_starts_at_zero(new_console):
 )
 def test_the_alert_fires_for_the_first_problem(tmp_path, samples, minute, fires):
     if not shutil.which("promtool"):
-        skip_or_fail("install prometheus, which has promtool")
+        pytest.skip("install prometheus, which has promtool")
     firing = 'count(ALERTS{alertname="PontoonProofFailed", alertstate="firing"})'
     case = {
         "interval": "1m",

@@ -7,7 +7,9 @@ import contextlib
 import os
 from pathlib import Path
 
-from harness import skip_or_fail, wait_for
+import pytest
+
+from harness import wait_for
 
 ROOT = Path("/sys/fs/cgroup")
 
@@ -46,7 +48,7 @@ def memory_limit(name, limit):
                 if file in required or (directory / file).exists():
                     (directory / file).write_text(str(value))
         except OSError as error:
-            skip_or_fail(f"cannot create a memory cgroup in {parent}: {error}")
+            pytest.skip(f"cannot create a memory cgroup in {parent}: {error}")
         yield lambda pid: (directory / "cgroup.procs").write_text(str(pid))
     finally:
         wait_for(f"{directory} to be empty", remove)

@@ -1,0 +1,176 @@
+"""Runs the stand-alone test scripts, one pytest test for each script or named case.
+
+A script passes if it exits with status 0, skips nothing and leaves no process behind.
+"""
+
+import contextlib
+import os
+import re
+import resource
+import shlex
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+from harness import REPOSITORY
+from leftovers import no_leftovers
+
+TESTS = REPOSITORY / "tests"
+TAIL_LINES = 60
+CLEANUP_TIMEOUT = 60
+
+
+def script(step, command, markers="", minutes=15):
+    """A command line below tests/. Its directory is its area; `step` is for `tests/run --only`."""
+    path, *args = shlex.split(command)
+    area, name = path.removeprefix("e2e/").split("/")[0], path.removesuffix("/run")
+    marks = [getattr(pytest.mark, marker) for marker in [area, *markers.split()]]
+    marks += [pytest.mark.step(name=step), pytest.mark.timeout(60 * minutes)]
+    words = [os.path.basename(word).lstrip("-") for word in [name, *args]]
+    return pytest.param([TESTS / path, *args], marks=marks, id="-".join(words))
+
+
+# A fixed seed, so that a difference found by chance does not fail an unrelated change.
+DIFFERENTIAL = "differential/run --seed 11 --commands"
+
+SCRIPTS = [
+    script("walk", "e2e/node/walk"),
+    script("walk", "e2e/node/lost"),
+    script("witness", "e2e/node/witness", "alone"),
+    script("witness", "e2e/node/witness-log", "long"),
+    script("admin", "e2e/node/admin cluster"),
+    script("admin", "e2e/node/admin disk", "heavy root"),
+    script("admin", "e2e/node/admin share", "heavy"),
+    script("admin", "e2e/node/admin leader", "alone root"),
+    script("admin", "e2e/node/admin standbys", "alone long root"),
+    script("settings", "e2e/node/settings"),
+    script("bounds", "e2e/node/bounds", "heavy"),
+    script("sessions", "e2e/node/sessions", "alone"),
+    script("transfers", "e2e/node/transfers", "alone"),
+    script("rot", "e2e/node/rot"),
+    script("hostile", "e2e/node/hostile", "alone"),
+    script("connections", "e2e/node/connections 1000", "heavy"),
+    script("connections", "e2e/node/connections 10000", "heavy long"),
+    script("console", "e2e/console/console"),
+    script("dns", "e2e/console/dns", "alone downloads"),
+    script("losses", "e2e/console/losses", "long"),
+    script("acme", "e2e/console/acme"),
+    script("api", "e2e/console/api", "heavy downloads"),
+    script("browser", "e2e/console/browser", "heavy downloads"),
+    script("plans", "e2e/console/plans", "alone long"),
+    script("caps", "e2e/console/log-caps", "alone long"),
+    *(
+        script("managed", f"e2e/console/managed {case}", "alone long", minutes=60)
+        for case in ("hobbyist", "premium", "forks", "killed")
+    ),
+    script("backup", "e2e/backup/backup"),
+    script("stores", "e2e/backup/stores", "heavy downloads long"),
+    script("carry", "e2e/backup/carry"),
+    script("compose", "e2e/docker/compose_test", "downloads", minutes=25),
+    script("engines", "e2e/docker/engines", "alone downloads long root", minutes=25),
+    script("managed", "e2e/docker/engines killed", "alone downloads long root", minutes=90),
+    script("drivers", "compat/drivers/run", "alone downloads"),
+    script("apps", "compat/apps/run", "alone downloads long"),
+    script("simulation", "simulation/run --short", "heavy"),
+    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90", "alone"),
+    script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "alone"),
+    script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "alone"),
+    script("storm", "chaos/run short", "alone root"),
+    script("storm", "chaos/run storm --minutes 1", "alone long root"),
+    script("storm", "chaos/run storm --minutes 1 --business", "alone long root"),
+]
+
+# Redis's suite is not part of this repository.
+if checkout := os.environ.get("REDIS_CHECKOUT"):
+    suite = f"compat/redis-suite {shlex.quote(checkout)} --profile"
+    SCRIPTS += [script("suite", f"{suite} {p}", "alone long", 90) for p in ("full", "managed")]
+
+
+@pytest.fixture
+def run(tmp_path, request):
+    """run(*command) runs a program to its end, and prints the end of its output."""
+    log = tmp_path / "output.log"
+
+    def run_program(*command):
+        with no_leftovers(), log.open("wb") as output:
+            process = subprocess.Popen(
+                command,
+                cwd=REPOSITORY,
+                env={**os.environ, "PYTHONUNBUFFERED": "1"},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+            try:
+                process.wait()
+            finally:
+                interrupt(process)
+                text = log.read_text(errors="replace")
+                tail = [line[:2000] for line in text.splitlines()[-TAIL_LINES:]]
+                print(f"--- the end of {log}", *tail, sep="\n")
+        if process.returncode != 0:
+            # The first line goes into pytest's summary.
+            reason = next((line for line in reversed(tail) if "FAILED" in line), "see its output")
+            pytest.fail(f"exit status {process.returncode}: {reason}", pytrace=False)
+        if skipped := re.search(r"^SKIPPED: (.*)", text, re.MULTILINE):
+            pytest.skip(skipped[1])
+        checks = sum(map(int, re.findall(r"(\d+) (?:checks )?passed", text)))
+        request.node.user_properties.append(("checks", checks))
+
+    return run_program
+
+
+def interrupt(process):
+    """After a timeout or Ctrl-C, lets a script unmount its disks and stop its servers."""
+    if process.poll() is None:
+        os.killpg(process.pid, signal.SIGINT)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(CLEANUP_TIMEOUT)
+
+
+def check_requirements(name, args):
+    """Skips a script that cannot run on this machine."""
+    if name == "connections":
+        needed, allowed = int(args[0]) + 200, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+        if allowed != resource.RLIM_INFINITY and allowed < needed:
+            pytest.skip(f"needs {needed} open files, but `ulimit -Hn` is {allowed}")
+    elif name == "engines" and not (shutil.which("dockerd") and shutil.which("debootstrap")):
+        pytest.skip("needs dockerd and debootstrap")
+    elif name == "compose_test" and not (os.environ.get("CI") == "true" and os.geteuid() == 0):
+        if subprocess.run("docker info", shell=True, capture_output=True).returncode != 0:
+            pytest.skip("no Docker engine is running; as root with CI=true, the test starts one")
+
+
+@pytest.mark.parametrize("command", SCRIPTS)
+def test(command, run):
+    check_requirements(command[0].name, command[1:])
+    run(*command)
+
+
+@pytest.mark.chaos
+@pytest.mark.step(name="chaos")
+@pytest.mark.alone
+@pytest.mark.long
+@pytest.mark.timeout(2 * 3600)
+class TestInjectedBugs:
+    """These build their own binaries, because no other build contains the injected bugs."""
+
+    def test_chaos_catches_them(self, run):
+        run("env", "-u", "PONTOON_BIN", "tests/chaos/run", "planted")
+
+    def test_simulation_catches_them(self, run):
+        run("tests/simulation/run", "planted")
+
+    def test_vocabulary(self, run):
+        build = "cargo build --locked --features planted-bugs --bin pontoon"
+        script = 'PONTOON_BIN="$CARGO_TARGET_DIR/debug/pontoon" tests/e2e/node/vocabulary'
+        run("bash", "-c", f". cluster/build-env && {build} && {script}")
+
+
+def test_every_script_is_listed():
+    found = {path for path in TESTS.glob("e2e/*/*") if path.is_file() and os.access(path, os.X_OK)}
+    listed = {param.values[0][0] for param in SCRIPTS} | {TESTS / "e2e/node/vocabulary"}
+    assert found - listed == set()
