@@ -1,13 +1,13 @@
-# The image of a node, of the gateway and of the tools: one binary, one user without rights.
+# The image for nodes, the gateway and the tools: one binary, run by an unprivileged user.
 #
-# Two ways to fill it:
-#   docker build -t pontoon:local .                                   compiles Pontoon, then packs it
-#   docker build -t pontoon:local --target runtime-prebuilt DIR \
-#       -f Dockerfile                                                 packs DIR/pontoon, built before
-# Always: what runs is the binary on BASE with root certificates; it never runs as root; all that it writes is
-# below /etc/pontoon (certificates and password, made once) and /var/lib/pontoon (data).
+#   docker build -t pontoon:local .                        compiles Pontoon, without `pontoon bench`
+#   docker build -t pontoon:local -f Dockerfile \
+#       --target runtime-prebuilt DIR                      packs DIR/pontoon, which was built before
 #
-# BASE is any Debian 12; without a registry, cluster/base-image makes it from Debian's packages.
+# Always: the binary never runs as root, and writes only under /etc/pontoon (certificates and
+# password) and /var/lib/pontoon (data).
+#
+# BASE is any Debian 12 image. Without a registry, cluster/base-image builds one from packages.
 ARG BASE=debian:bookworm-slim
 # RUST is any image with cargo on Debian 12.
 ARG RUST=rust:1-bookworm
@@ -33,24 +33,30 @@ ENV MALLOC_MMAP_THRESHOLD_=1048576
 ENTRYPOINT ["pontoon"]
 CMD ["--help"]
 
-# Docker's older builder builds every stage above its target, so this one stands above the long one. From a checkout,
-# where there is no such file, it gets something that nobody looks at instead of failing.
+# Docker's older builder builds every stage above its target, so this stage comes before the slow
+# ones. A checkout has no file `pontoon`; the second pattern keeps the unused stage from failing.
 FROM base AS runtime-prebuilt
 COPY pontoo[n] prot[o] /usr/local/bin/
+
+# The workspace with every crate's source emptied. It changes only when a manifest does.
+FROM ${RUST} AS manifests
+COPY . /manifests
+RUN cd /manifests \
+    && find . -type f ! -name Cargo.toml ! -name Cargo.lock ! -path './src/third-party/*' \
+        ! -name lib.rs ! -name main.rs ! -name build.rs ! -path './tests/*' -delete \
+    && find . -name '*.rs' ! -path './src/third-party/*' -exec truncate -s 0 {} + \
+    && find . -name main.rs -o -name build.rs | while read -r f; do echo 'fn main() {}' >"$f"; done
 
 FROM ${RUST} AS compile
 RUN command -v clang >/dev/null && command -v protoc >/dev/null \
     || { apt-get update && apt-get install -y --no-install-recommends clang libclang-dev protobuf-compiler; }
 WORKDIR /src
-COPY Cargo.toml Cargo.lock build.rs ./
-COPY proto proto
-COPY patches patches
-# The dependencies first, on an empty program: RocksDB takes a quarter of an hour, and only a change of
-# Cargo.lock needs it again.
-RUN mkdir src && echo 'fn main() {}' > src/main.rs && touch src/lib.rs \
-    && cargo build --release --locked && rm -r src
-COPY src src
-RUN touch src/main.rs src/lib.rs && cargo build --release --locked --bin pontoon \
+# The dependencies come first, so that a change to the source does not compile RocksDB again.
+COPY --from=manifests /manifests .
+RUN cargo build --release --locked --no-default-features
+COPY . .
+RUN find proto src -name '*.rs' -exec touch {} + \
+    && cargo build --release --locked --no-default-features \
     && install -D target/release/pontoon /out/pontoon
 
 FROM base AS runtime

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use pontoon::command::table::{
+use serde_json::{Value, json};
+
+use pontoon_engine::command::table::{
     Argument, Begin, COUNT, Find, Flags, KeySpec, SPECS, Spec, by_full_name, key,
 };
-use serde_json::{Value, json};
 
 /// What Redis 7.2.6 replied to COMMAND and COMMAND DOCS.
 const REFERENCE: &str = include_str!("redis-7.2-commands.json");

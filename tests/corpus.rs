@@ -1,8 +1,8 @@
 //! The fuzzing corpus through the fuzz targets, then seeds changed at random for a bounded time.
 //!
-//! No input may panic, or take memory by what it merely declares. How to fuzz further: `fuzz/README.md`.
+//! No input may panic, or take memory by what it merely declares. How to fuzz further: `tests/fuzz/README.md`.
 
-#[path = "../fuzz/targets.rs"]
+#[path = "fuzz/targets.rs"]
 mod targets;
 
 use std::time::{Duration, Instant};
@@ -48,7 +48,7 @@ fn unescape(text: &str) -> Vec<u8> {
 }
 
 fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-    let folder = format!("{}/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
+    let folder = format!("{}/tests/fuzz/corpus/{target}", env!("CARGO_MANIFEST_DIR"));
     let mut seeds: Vec<_> = std::fs::read_dir(&folder)
         .unwrap_or_else(|e| panic!("{folder}: {e}"))
         .map(|file| {

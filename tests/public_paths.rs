@@ -1,7 +1,7 @@
 //! Every public item of every release still resolves under `pontoon::`. The compiler is the check:
 //! this test does not build if a path, variant, field or method has gone.
 //!
-//! `tests/e2e/record_rust_api.py` writes the lists.
+//! `tests/e2e/upgrade/record_rust_api.py` writes the lists.
 
 #[test]
 #[allow(unused, clippy::all)]

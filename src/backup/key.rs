@@ -62,7 +62,7 @@ impl DataKey {
     }
 
     /// The key of one object with `salt`, so that no two objects share a key and nonces may count from zero.
-    pub(super) fn derive(&self, salt: &[u8; 32]) -> [u8; KEY_LEN] {
+    pub(crate) fn derive(&self, salt: &[u8; 32]) -> [u8; KEY_LEN] {
         // Inputs of one fixed length and a secret output: a plain hash serves as the function here.
         Sha256::new()
             .chain_update(self.0)

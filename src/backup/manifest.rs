@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::key::DataKey;
-use super::{Error, part};
+use super::{Error, object};
 
 /// A place in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -76,7 +76,7 @@ impl Manifest {
         let name = Self::name_of(self.number);
         let text = serde_json::to_vec(self).map_err(|e| Error::Io(name.clone(), e.into()))?;
         let mut out = Vec::new();
-        part::seal(key, &name, &text[..], &mut out).map_err(|e| Error::Io(name, e))?;
+        object::seal(key, &name, &text[..], &mut out).map_err(|e| Error::Io(name, e))?;
         Ok(out)
     }
 
@@ -84,7 +84,7 @@ impl Manifest {
     fn open(key: &DataKey, number: u64, sealed: &[u8]) -> Result<Self, Error> {
         let name = Self::name_of(number);
         let mut text = Vec::new();
-        part::open(key, &name, sealed, &mut text)?;
+        object::open(key, &name, sealed, &mut text)?;
         serde_json::from_slice(&text).map_err(|e| Error::Io(name, e.into()))
     }
 }

@@ -10,19 +10,19 @@ use std::path::Path;
 use anyhow::{Context, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::base::durable;
-use crate::log;
-pub(crate) use crate::raft::recovery::rules::{Entries, Installed, Replacement, Rules};
+use pontoon_common::fs;
+pub use pontoon_keyspace::rules::{Entries, Installed, Replacement, Rules};
+use pontoon_wal as wal;
 
 /// The file's name.
-pub(crate) const FILE: &str = "rules.json";
+pub const FILE: &str = "rules.json";
 const VERSION: u32 = 1;
 /// A report lists at most this many names of users, and of settings.
 const NAMES_LISTED_MAX: usize = 20;
 
 /// The rules of a cluster as of one log entry.
 #[derive(Clone)]
-pub(crate) struct SavedRules {
+pub struct SavedRules {
     pub cluster: String,
     pub term: u64,
     pub index: u64,
@@ -33,7 +33,7 @@ pub(crate) struct SavedRules {
 
 /// Which rules a restored or recovered service starts with. Holds no secret.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Report {
+pub struct Report {
     /// False if the rules came with the restored data.
     pub current: bool,
     pub users: Vec<String>,
@@ -133,7 +133,7 @@ impl SavedRules {
             report: self.report.clone(),
         })?;
         let context = || format!("cannot write {}", path.display());
-        durable::replace(path, &text, 0o600).with_context(context)
+        fs::replace(path, &text, 0o600).with_context(context)
     }
 
     /// Orders the copies of one cluster.
@@ -145,7 +145,7 @@ impl SavedRules {
     pub fn replacement(self, cluster: &str) -> Replacement {
         let (term, index) = self.position();
         Replacement {
-            read_at: (self.cluster == cluster).then_some(log::Id { term, index }),
+            read_at: (self.cluster == cluster).then_some(wal::Id { term, index }),
             current: Some(self.rules),
             new_password: false,
         }

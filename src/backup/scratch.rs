@@ -90,9 +90,9 @@ mod tests {
     fn a_file_that_does_not_fit_is_refused_before_it_is_written() {
         let dir = tempfile::tempdir().unwrap();
         let mut backup = Vec::new();
-        crate::backup::plain::file_head("000001.sst", 1 << 60, &mut backup).unwrap();
+        crate::format::file_head("000001.sst", 1 << 60, &mut backup).unwrap();
         let to = dir.path().join("base");
-        let error = crate::backup::plain::unpack(&mut &backup[..], &to).unwrap_err();
+        let error = crate::format::unpack(&mut &backup[..], &to).unwrap_err();
         assert!(error.to_string().contains("not enough space in"), "{error}");
         assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
     }

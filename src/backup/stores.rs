@@ -27,7 +27,8 @@ pub(super) fn store_of(url: &str) -> Result<(Arc<dyn ObjectStore>, Path), Error>
         return Ok((Arc::new(store), Path::default()));
     }
     // The HTTP client uses the process's default provider, which may be installed already.
-    let _ = rustls::crypto::CryptoProvider::install_default((*crate::tls::provider()).clone());
+    let _ =
+        rustls::crypto::CryptoProvider::install_default((*pontoon_net::tls::provider()).clone());
     let parsed = url::Url::parse(url).map_err(|e| Error::Reach(format!("{url}: {e}")))?;
     let (scheme, _) = ObjectStoreScheme::parse(&parsed).map_err(object_store::Error::from)?;
     let options = provider_options(&scheme, std::env::vars_os());

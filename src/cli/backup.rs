@@ -11,20 +11,23 @@ use clap::Subcommand;
 use object_store::ObjectStoreScheme;
 use serde_json::json;
 
-use super::admin::table;
-use super::dev::{self, Plan};
-use super::{Answer, Output, print};
-use crate::backup::key::MasterKey;
-use crate::backup::manifest::{Kind, Manifest};
-use crate::backup::rules::{Installed, Replacement, Report, SavedRules};
-use crate::backup::scratch::MEMORY;
-use crate::backup::{self, Restored, Target, Vault, stamp};
-use crate::base::secret;
-use crate::gateway::operator::{self, Client};
-use crate::gateway::stand_in::PROGRESS;
-use crate::proto::Empty;
-use crate::raft::types::Member;
-use crate::tls::peer::Credentials;
+use pontoon_admin_client::grpc::{self, Client};
+use pontoon_backup::key::MasterKey;
+use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
+use pontoon_backup::scratch::MEMORY;
+use pontoon_backup::{self as backup, Vault};
+use pontoon_common::secret;
+use pontoon_common::time::stamp;
+use pontoon_control::plan::Plan;
+use pontoon_gateway::loading_responder::PROGRESS;
+use pontoon_net::tls::peer::Credentials;
+use pontoon_node::restore::{Restored, Target};
+use pontoon_proto::Empty;
+use pontoon_raft::types::Member;
+use pontoon_supervisor as supervisor;
+use pontoon_term::table;
+use pontoon_term::{Answer, Output, print};
 
 /// Backs a cluster up into an encrypted archive, and makes a new cluster from it as it was at a time or log index.
 ///
@@ -161,7 +164,7 @@ enum Action {
         #[arg(long, value_name = "ADDR")]
         bind: Option<IpAddr>,
         /// The host in its URI, for clients of other machines [default: localhost, or the address of --bind]
-        #[arg(long, value_name = "HOST", value_parser = dev::parse_host)]
+        #[arg(long, value_name = "HOST", value_parser = supervisor::parse_host)]
         service_host: Option<String>,
         /// The file of Docker engines on which its nodes run as containers [default: none, they are processes of this machine]
         #[arg(long, value_name = "FILE")]
@@ -244,7 +247,7 @@ const LOOK: Duration = Duration::from_secs(1);
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<Answer> {
-    super::runtime(2)?.block_on(act(args.action))?;
+    pontoon_term::runtime(2)?.block_on(act(args.action))?;
     Ok(Answer::Yes)
 }
 
@@ -312,7 +315,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
         } => {
             let vault = place.vault(of.service, false).await?;
             eprintln!("backup: the base is being brought back and loaded");
-            let (base, keys) = backup::prove(&vault, of.seen, number, &scratch).await?;
+            let (base, keys) =
+                pontoon_node::verify::prove(&vault, of.seen, number, &scratch).await?;
             let (number, index) = (base.number, base.part.last.index);
             print(
                 place.output,
@@ -346,7 +350,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
             );
         }
         Action::Prune { place, of, before } => {
-            let before = backup::millis(&before).map_err(|e| anyhow!(e))?;
+            let before = pontoon_common::time::millis(&before).map_err(|e| anyhow!(e))?;
             let vault = place.vault(of.service, false).await?;
             let gone = vault.prune(of.seen, before).await?;
             print(
@@ -381,7 +385,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
             let target = match (index, time) {
                 (Some(index), _) => Target::Index(index),
                 (_, Some(time)) => {
-                    let ms = backup::millis(&time).and_then(backup::check_restore_time);
+                    let ms =
+                        pontoon_common::time::millis(&time).and_then(backup::check_restore_time);
                     Target::Time(ms.map_err(|e| anyhow!(e))?)
                 }
                 _ => Target::Newest,
@@ -392,7 +397,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
             vault.chain(of.seen).await?;
             let ((done, installed), to) = match (to, in_place, port) {
                 (Some(to), None, Some(port)) => {
-                    let wanted = dev::Wanted {
+                    let wanted = supervisor::Wanted {
                         plan: Some(plan),
                         port: Some(port),
                         memory_mib: memory,
@@ -400,7 +405,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                         service_host,
                         engines,
                         name: name.unwrap_or_default(),
-                        ..dev::Wanted::default()
+                        ..supervisor::Wanted::default()
                     };
                     let rules = Replacement {
                         new_password,
@@ -444,7 +449,7 @@ async fn into_folder(
     vault: &Vault,
     target: (Target, bool),
     to: &Path,
-    wanted: &dev::Wanted,
+    wanted: &supervisor::Wanted,
     rules: &Replacement,
 ) -> anyhow::Result<(Restored, Installed)> {
     ensure!(
@@ -453,7 +458,7 @@ async fn into_folder(
         "{} is not empty: give a new folder",
         to.display()
     );
-    let mut folder = dev::Folder::open(to, wanted)?;
+    let mut folder = supervisor::Folder::open(to, wanted)?;
     let node = folder
         .spec
         .nodes
@@ -472,7 +477,8 @@ async fn into_folder(
     // Before it is: what is left of one that was broken off is a node whose disk is gone, and no new cluster that begins empty.
     folder.set_formed(&[id])?;
     eprintln!("backup: the archive is being read");
-    let restore = backup::restore_with(vault, target, &data, (id, own), &cluster, rules);
+    let restore =
+        pontoon_node::restore::restore_with(vault, target, &data, (id, own), &cluster, rules);
     match noted(vault, to, restore).await {
         Ok((done, installed)) => {
             rules::save(
@@ -520,7 +526,7 @@ async fn in_the_place(
     dir: &Path,
     given: Option<SavedRules>,
 ) -> anyhow::Result<(Restored, Installed)> {
-    let mut folder = dev::hold(dir)?;
+    let mut folder = supervisor::hold(dir)?;
     let current = match given {
         None => rules::current(&folder).await,
         given => given,
@@ -541,9 +547,10 @@ async fn in_the_place(
         }
         _ => {}
     }
-    let cluster = dev::new_cluster_id();
+    let cluster = supervisor::new_cluster_id();
     eprintln!("backup: the archive is being read");
-    let restore = backup::restore_with(vault, target, &data, (node.id, own), &cluster, &rules);
+    let restore =
+        pontoon_node::restore::restore_with(vault, target, &data, (node.id, own), &cluster, &rules);
     let done = noted(vault, dir, restore).await;
     match done {
         Ok((done, installed)) => {
@@ -647,16 +654,15 @@ impl Place {
 impl Cluster {
     /// The archive, and the nodes to fill it from, at least one: standbys that answer first.
     async fn open(&self) -> anyhow::Result<(Vault, Vec<Client>)> {
-        let spec = dev::read_spec(&self.dir)?
+        let spec = supervisor::read_spec(&self.dir)?
             .with_context(|| format!("{} holds no cluster", self.dir.display()))?;
-        let credentials = Credentials::open(&spec.cluster_id, dev::credentials(&self.dir))?;
+        let credentials = Credentials::open(&spec.cluster_id, supervisor::credentials(&self.dir))?;
         let mut found: Vec<Client> = Vec::new();
         let mut reasons = Vec::new();
         for node in &spec.nodes {
             let addr = spec.peer_addr(node);
             let asked = async {
-                let mut client =
-                    operator::connect(&credentials, &addr, Some(node.id), CONNECT).await?;
+                let mut client = grpc::connect(&credentials, &addr, Some(node.id), CONNECT).await?;
                 let status = client
                     .status(Empty {})
                     .await
@@ -737,10 +743,10 @@ mod tests {
         // What reads the archive waits behind this, so that the restore is under way when it ends.
         let (end, held) = std::sync::mpsc::channel::<()>();
         drop(runtime.spawn_blocking(move || held.recv()));
-        let wanted = dev::Wanted {
+        let wanted = supervisor::Wanted {
             plan: Some(Plan::Hobbyist),
-            port: dev::free_ports(1).unwrap().pop(),
-            ..dev::Wanted::default()
+            port: supervisor::free_ports(1).unwrap().pop(),
+            ..supervisor::Wanted::default()
         };
         runtime.block_on(async {
             let target = (Target::Newest, false);
@@ -750,7 +756,7 @@ mod tests {
             assert!(polled.is_pending());
         });
         drop(end);
-        let folder = dev::Folder::open(&to, &dev::Wanted::default()).unwrap();
+        let folder = supervisor::Folder::open(&to, &supervisor::Wanted::default()).unwrap();
         assert_eq!(folder.lost("node 1")(), Some("its disk is gone"));
     }
 }

@@ -2,7 +2,9 @@
 
 use clap::CommandFactory;
 
-use super::{Answer, Line};
+use pontoon_term::Answer;
+
+use super::Line;
 
 /// Prints a script that completes this program's command line in a shell.
 #[derive(Debug, clap::Args)]

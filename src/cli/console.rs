@@ -9,19 +9,21 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
+use pontoon_backup::scratch::{self, MEMORY};
+use pontoon_common::telemetry;
+use pontoon_common::{lock_file, secret};
+use pontoon_console::backups::{Archives, MASTER_KEY};
+use pontoon_console::dns::{self, Dns};
+use pontoon_console::webhooks::Hooks;
+use pontoon_console::{Console, Ground, acme, auth, web};
+use pontoon_net::tls::ca::{Authority, CA_CERT};
+use pontoon_net::tls::client::Certificate;
+use pontoon_net::tls::files::{self, Pair};
+use pontoon_supervisor::GivenArgs;
+use pontoon_supervisor::certs;
+use pontoon_term::{Answer, LogFormat, told_to_stop};
+
 use super::backup::parse_store;
-use super::dev::GivenArgs;
-use super::{Answer, LogFormat, certs, told_to_stop};
-use crate::backup::scratch::{self, MEMORY};
-use crate::base::{lock, secret};
-use crate::console::backups::{Archives, MASTER_KEY};
-use crate::console::dns::{self, Dns};
-use crate::console::hooks::Hooks;
-use crate::console::{Console, Ground, acme, auth, web};
-use crate::telemetry;
-use crate::tls::ca::{Authority, CA_CERT};
-use crate::tls::client::Certificate;
-use crate::tls::files::{self, Pair};
 
 /// Creates services, watches them, and replaces nodes that are lost: web pages and a REST API.
 ///
@@ -217,7 +219,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         .map_err(|e| anyhow!(e))?;
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");
-    let Some(_lock) = lock::take(&path).with_context(|| path.display().to_string())? else {
+    let Some(_lock) = lock_file::take(&path).with_context(|| path.display().to_string())? else {
         bail!("a console runs on {} already", dir.display());
     };
     let authority = match dir.join(CA_CERT).exists() {
@@ -259,7 +261,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
     // Where bases were unpacked before, on this disk: a console that was killed may have left some.
     let _ = std::fs::remove_dir_all(dir.join("scratch"));
     let archives = Archives::open(archive, key, scratch.clone())?;
-    let ended = super::runtime(2)?.block_on(async {
+    let ended = pontoon_term::runtime(2)?.block_on(async {
         let _renewal = files::watch(&certificate, RENEWAL);
         let own = dir.clone();
         tokio::spawn(async move {
@@ -339,8 +341,9 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_net::tls::ca::LEAF_VALID;
+
     use super::*;
-    use crate::tls::ca::LEAF_VALID;
 
     #[test]
     fn services_take_clients_from_everywhere_unless_names_lead_to_their_nodes() {

@@ -13,9 +13,9 @@ use anyhow::Context;
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Answer, Output, print};
-use crate::base::limits;
-use crate::config;
+use pontoon_common::limits;
+use pontoon_config as config;
+use pontoon_term::{Answer, Output, print};
 
 /// Finds what is wrong with this host for a node, and says what mends it; exit code 3 where something has to be mended.
 #[derive(Debug, clap::Args)]
@@ -149,7 +149,7 @@ fn look(dir: &Path, listens: &[SocketAddr]) -> Facts {
         Some((ends.next()?, ends.next()?))
     };
     Facts {
-        files: config::open_files_limit(),
+        files: pontoon_common::rlimit::open_files_limit(),
         syncs: measure(dir).map_err(|e| e.to_string()),
         in_memory: [0x0102_1994, 0x8584_58f6].contains(&kind),
         disk_free: disk.map(|d| d.f_bavail * d.f_frsize),

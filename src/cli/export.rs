@@ -13,12 +13,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
-use super::progress::{Progress, grouped};
+use pontoon_keyspace::rdb::{Reader, Record, Writer, payload};
+use pontoon_keyspace::types::Limits;
+use pontoon_resp::Value;
+use pontoon_term::progress::{Progress, grouped};
+use pontoon_term::{Answer, Output, print};
+
 use super::redis::{Conn, Service};
-use super::{Answer, Output, print};
-use crate::data::Limits;
-use crate::rdb::{Reader, Record, Writer, payload};
-use crate::resp::Value;
 
 /// Keys asked for at once.
 const KEYS_PER_SCAN: &[u8] = b"256";
@@ -84,11 +85,11 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
 
 /// Raises `told` where this process is told to stop, which does not end it by itself any more.
 fn raise_when_told(told: Arc<AtomicBool>) -> anyhow::Result<()> {
-    let runtime = super::runtime(1)?;
+    let runtime = pontoon_term::runtime(1)?;
     // Before this returns: what is begun then is removed.
     let stop = {
         let _within = runtime.enter();
-        super::told_to_stop()
+        pontoon_term::told_to_stop()
     };
     std::thread::spawn(move || {
         if runtime.block_on(stop).is_ok() {

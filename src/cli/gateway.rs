@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 
-use super::{Answer, LogFormat, told_to_stop};
-use crate::base::limits;
-use crate::gateway::{Address, Gateway, Options, Watch};
-use crate::tls::files::Pair;
-use crate::tls::peer::{Credentials, Files};
-use crate::tls::proxy::Key;
-use crate::{config, telemetry};
+use pontoon_admin_client::{Address, Watch};
+use pontoon_common::telemetry;
+use pontoon_config as config;
+use pontoon_gateway::{Gateway, Options};
+use pontoon_net::tls::files::Pair;
+use pontoon_net::tls::peer::{Credentials, Files};
+use pontoon_net::tls::proxy::Key;
+use pontoon_term::{Answer, LogFormat, told_to_stop};
 
 /// Serves a cluster's stable address: takes connections and forwards them, encrypted as they are, to the primary.
 ///
@@ -88,14 +89,6 @@ fn parse_node(text: &str) -> Result<(u64, Address), String> {
     ))
 }
 
-/// The connections that one gateway process can hold with the files it may open: two each, where it moves the bytes.
-pub fn capacity() -> usize {
-    let files = config::open_files_limit().saturating_sub(limits::GATEWAY_FILES_RESERVED);
-    usize::try_from(files / 2)
-        .unwrap_or(usize::MAX)
-        .min(limits::GATEWAY_CONNECTIONS_MAX)
-}
-
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<Answer> {
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
@@ -111,7 +104,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
     let options = Options {
         listen: args.listen,
         wait: Duration::from_millis(args.wait_ms),
-        connections_max: capacity(),
+        connections_max: pontoon_common::rlimit::gateway_capacity(),
         threads: args.threads,
         shared: args.shared,
         proxy_key: args.proxy_key.as_deref().map(Key::read).transpose()?,

@@ -9,8 +9,8 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{Answer, Output, print};
-use crate::tls;
+use pontoon_net::tls;
+use pontoon_term::{Answer, Output, print};
 
 /// Asks a listener for clients, over TLS, whether it answers.
 ///
@@ -44,7 +44,7 @@ pub struct Args {
 /// Carries it out.
 pub fn run(args: &Args) -> anyhow::Result<Answer> {
     let timeout = Duration::from_millis(args.timeout_ms);
-    let line = super::runtime(1)?
+    let line = pontoon_term::runtime(1)?
         .block_on(async { tokio::time::timeout(timeout, ask(args)).await })
         .map_err(|_| anyhow!("no answer within {} ms", args.timeout_ms))
         .and_then(|answer| answer)

@@ -8,25 +8,23 @@
 
 mod admin;
 mod backup;
-mod bench;
-mod certs;
 mod completion;
 mod console;
-mod dev;
 mod doctor;
 mod export;
 mod gateway;
 mod health;
 mod import;
 mod node;
-mod progress;
 mod redact;
 mod redis;
 mod service;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
+
+use pontoon_term::{Answer, Output, print};
 
 /// Redis 7.2 over TLS, on a Raft log: nodes, clusters on this machine, and their operation.
 #[derive(Debug, Parser)]
@@ -52,7 +50,7 @@ enum Command {
     /// Runs one node until it is told to stop
     Node(node::Args),
     /// Runs a whole cluster on this machine
-    Dev(dev::Args),
+    Dev(pontoon_supervisor::Args),
     /// Looks at a cluster and changes it, as its operator
     Admin(admin::Args),
     /// Serves a cluster's stable address: forwards connections to the primary
@@ -66,13 +64,14 @@ enum Command {
     /// Backs a cluster up into an encrypted archive, and makes a new one from it
     Backup(backup::Args),
     /// Measures Pontoon against Redis on this machine
-    Bench(bench::Args),
+    #[cfg(feature = "bench")]
+    Bench(pontoon_bench::Args),
     /// Carries an RDB file or a running Redis into a service
     Import(import::Args),
     /// Writes a service's data to an RDB file
     Export(export::Args),
     /// Makes a CA, certificates and a password for a cluster
-    Certs(certs::Args),
+    Certs(pontoon_supervisor::certs::Args),
     /// Asks a listener whether it answers: a health check
     Health(health::Args),
     /// Finds what is wrong with this host, and says what mends it
@@ -85,44 +84,6 @@ enum Command {
     },
 }
 
-/// How an answer is printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-enum Output {
-    /// For people
-    #[default]
-    Text,
-    /// One JSON document
-    Json,
-}
-
-/// How log lines are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
-enum LogFormat {
-    /// For people
-    #[default]
-    Text,
-    /// One JSON object a line
-    Json,
-}
-
-impl From<LogFormat> for crate::telemetry::Format {
-    fn from(format: LogFormat) -> Self {
-        match format {
-            LogFormat::Text => Self::Text,
-            LogFormat::Json => Self::Json,
-        }
-    }
-}
-
-/// What a command that was carried out says to its caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answer {
-    /// Exit code 0.
-    Yes,
-    /// Exit code 3.
-    No,
-}
-
 /// Reads the command line, does what it says, and answers the exit code.
 pub fn main() -> ExitCode {
     let line = match Line::try_parse() {
@@ -131,17 +92,18 @@ pub fn main() -> ExitCode {
     };
     let done = match line.command {
         Command::Node(args) => node::run(args),
-        Command::Dev(args) => dev::run(args),
+        Command::Dev(args) => pontoon_supervisor::run(args, pontoon_node::check),
         Command::Admin(args) => admin::run(args),
         Command::Gateway(args) => gateway::run(args),
         Command::Console(args) => console::run(args),
         Command::Backup(args) => backup::run(args),
         Command::Service(args) => service::run(args),
         Command::Completion(args) => Ok(completion::run(&args)),
-        Command::Bench(args) => bench::run(args),
+        #[cfg(feature = "bench")]
+        Command::Bench(args) => pontoon_bench::run(args),
         Command::Import(args) => import::run(&args),
         Command::Export(args) => export::run(&args),
-        Command::Certs(args) => certs::run(&args),
+        Command::Certs(args) => pontoon_supervisor::certs::run(&args),
         Command::Health(args) => health::run(&args),
         Command::Doctor(args) => doctor::run(&args),
         Command::Version { output } => {
@@ -164,59 +126,6 @@ pub fn main() -> ExitCode {
 }
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// Prints one answer. A reader that went away is no error.
-fn print(output: Output, text: impl FnOnce() -> String, json: impl FnOnce() -> serde_json::Value) {
-    use std::io::Write;
-    let answer = match output {
-        Output::Text => text(),
-        Output::Json => json().to_string(),
-    };
-    let _ = writeln!(std::io::stdout(), "{}", answer.trim_end());
-}
-
-/// A runtime with `threads` threads.
-fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .thread_stack_size(crate::base::limits::THREAD_STACK_LEN)
-        .enable_all()
-        .build()?)
-}
-
-/// Ready at SIGTERM, SIGINT (Ctrl-C), or SIGHUP (the terminal is gone) unless this process was told to ignore it. From the
-/// call on none of them ends the process by itself.
-fn told_to_stop() -> impl Future<Output = anyhow::Result<()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (term, int) = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-    );
-    let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
-    async move {
-        let (mut term, mut int) = (term?, int?);
-        let hangup = async {
-            match hangup {
-                Some(Ok(mut hangup)) => drop(hangup.recv().await),
-                _ => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            _ = term.recv() => tracing::info!("told to stop (SIGTERM)"),
-            _ = int.recv() => tracing::info!("told to stop (SIGINT)"),
-            () = hangup => tracing::info!("told to stop (SIGHUP)"),
-        }
-        Ok(())
-    }
-}
-
-/// Whether SIGHUP was set to be ignored before this process began, as nohup does.
-fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|l| l.strip_prefix("SigIgn:"));
-    mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok())
-        .is_some_and(|m| m & 1 != 0)
-}
 
 #[cfg(test)]
 mod tests {

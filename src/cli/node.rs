@@ -6,9 +6,11 @@ use std::sync::OnceLock;
 use anyhow::{Context, anyhow};
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
-use super::{Answer, LogFormat, told_to_stop};
-use crate::base::{limits, memory};
-use crate::{config, node, telemetry};
+use pontoon_common::telemetry;
+use pontoon_common::{limits, memory};
+use pontoon_config as config;
+use pontoon_node as node;
+use pontoon_term::{Answer, LogFormat, told_to_stop};
 
 /// Runs one node until SIGTERM, SIGINT or SIGHUP.
 ///
@@ -100,7 +102,7 @@ impl FromArgMatches for Overrides {
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<Answer> {
     if args.print_config {
-        super::print(super::Output::Text, config::documented, || {
+        pontoon_term::print(pontoon_term::Output::Text, config::documented, || {
             serde_json::Value::Null
         });
         return Ok(Answer::Yes);
@@ -121,12 +123,15 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         .map_err(|e| anyhow!(e))?;
     let clients = config.maxclients();
     let files = clients + limits::CLIENTS_RESERVED + limits::FILES_RESERVED;
-    config::ensure_open_files(files, &format!("{clients} clients and its own files"))
-        .map_err(|e| anyhow!(e))
-        .context("this node cannot keep what its plan promises")?;
+    pontoon_common::rlimit::ensure_open_files(
+        files,
+        &format!("{clients} clients and its own files"),
+    )
+    .map_err(|e| anyhow!(e))
+    .context("this node cannot keep what its plan promises")?;
     // It starts all the same: they seldom all come to one standby.
     let purpose = format!("{clients} clients at a standby, where each that it relays takes two");
-    if let Err(why) = config::ensure_open_files(files + clients, &purpose) {
+    if let Err(why) = pontoon_common::rlimit::ensure_open_files(files + clients, &purpose) {
         tracing::warn!("{why}");
     }
     if let Some(addr) = config.insecure_plaintext {
@@ -140,7 +145,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
     );
     memory::set_plan(config.memory_mib);
     let id = config.node_id;
-    let ended = super::runtime(config.raft_threads())?.block_on(node::run(config, async {
+    let ended = pontoon_term::runtime(config.raft_threads())?.block_on(node::run(config, async {
         if let Err(error) = told_to_stop().await {
             tracing::error!(%error, "signals cannot be received: this node stops");
         }

@@ -6,7 +6,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use crate::base::secret::{redact, redact_uri};
+use pontoon_common::secret::{redact, redact_uri};
 
 /// Masks the credentials in an error message.
 pub fn error(message: &str) -> String {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-pub use crate::psync::{Conn, Uri};
+pub use pontoon_psync::{Conn, Uri};
 
 /// The service that data are carried into or out of.
 #[derive(Debug, clap::Args)]

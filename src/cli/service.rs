@@ -11,9 +11,10 @@ use clap::Subcommand;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
-use super::progress::{SILENCE, waited};
-use super::{Answer, Output, print};
-use crate::tls;
+use pontoon_net::tls;
+use pontoon_term::progress::{SILENCE, waited};
+use pontoon_term::{Answer, Output, print};
+
 use text::{events_of, left_of, parts_of, rfc3339, rows_of, text_of, word};
 
 /// Creates, shows and changes services by a console's REST API.
@@ -321,7 +322,7 @@ const START: Duration = Duration::from_secs(120);
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<Answer> {
-    super::runtime(1)?.block_on(act(args.action))
+    pontoon_term::runtime(1)?.block_on(act(args.action))
 }
 
 async fn act(action: Action) -> anyhow::Result<Answer> {

@@ -6,10 +6,11 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 
+use pontoon_common::limits;
+
 use super::keys::Node;
 use super::load::Problem;
 use super::types::Role;
-use crate::base::limits;
 
 /// The longest cluster id: with `node-<id>.` before it and `.pontoon` behind, each label stays within DNS's 63.
 const CLUSTER_ID_LEN_MAX: usize = 40;
@@ -332,7 +333,7 @@ fn is_loopback(addr: &SocketAddr) -> bool {
 }
 
 /// Whether `text` is a host (a name, an IPv4 address, or an IPv6 address in brackets) and a port.
-pub(crate) fn is_host_port(text: &str) -> bool {
+pub fn is_host_port(text: &str) -> bool {
     if let Ok(addr) = text.parse::<SocketAddr>() {
         return addr.port() != 0;
     }

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+use pontoon_common::limits;
+
 use super::load::{Problem, take};
 use super::types::{Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
-use crate::base::limits;
 
 macro_rules! keys {
     ($( $(#[doc = $doc:literal])+ $name:ident: $type:ty, $kind:ident, $default:expr, $example:literal; )+) => {

@@ -7,9 +7,10 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 
+use pontoon_common::suggest::nearest;
+
 use super::keys::{KEYS, Node};
 use super::types::{Kind, Secret};
-use crate::base::near::nearest;
 
 /// One thing wrong with a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]

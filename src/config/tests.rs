@@ -343,7 +343,7 @@ fn memory_decides_how_many_clients_and_how_much_data() {
     assert_eq!(with(2500).maxclients(), 10_000);
     assert_eq!(with(4096).maxclients(), 16_384);
     // All of them may be relayed.
-    assert!(with(256 * 1024).maxclients() <= crate::base::limits::RELAYS_MAX as u64);
+    assert!(with(256 * 1024).maxclients() <= pontoon_common::limits::RELAYS_MAX as u64);
     assert_eq!(with(1000).maxmemory(), 700 * 1024 * 1024);
 }
 

@@ -23,11 +23,13 @@ use instant_acme::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use pontoon_common::secret;
+use pontoon_common::time::stamp;
+use pontoon_net::http;
+use pontoon_net::tls::ca::{Authority, Issued};
+use pontoon_net::tls::files;
+
 use super::{Console, now_ms};
-use crate::backup::stamp;
-use crate::base::{http, secret};
-use crate::tls::ca::{Authority, Issued};
-use crate::tls::files;
 
 /// The folder, within the console's.
 const FOLDER: &str = "acme";
@@ -371,7 +373,9 @@ struct Client(reqwest::Client);
 impl Client {
     fn new(options: &Options) -> anyhow::Result<Client> {
         // What speaks TLS here takes the process's default; that there is one already is fine.
-        let _ = rustls::crypto::CryptoProvider::install_default((*crate::tls::provider()).clone());
+        let _ = rustls::crypto::CryptoProvider::install_default(
+            (*pontoon_net::tls::provider()).clone(),
+        );
         let mut client = reqwest::Client::builder()
             .timeout(PATIENCE)
             .https_only(true);
@@ -454,7 +458,7 @@ mod tests {
         )
         .unwrap();
         let left = until_due(&acme, &wish);
-        let whole = crate::tls::ca::LEAF_VALID;
+        let whole = pontoon_net::tls::ca::LEAF_VALID;
         assert!(
             left < whole * 2 / 3 && left > whole * 2 / 3 - DAY * 2,
             "{left:?}"

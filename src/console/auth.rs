@@ -19,10 +19,12 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
-use super::model::{Member, Role, Token, Who};
-use super::store::Store;
+use pontoon_common::secret;
+use pontoon_control::model::{Member, Role, Token, Who};
+
+use super::db::Store;
 use super::{Console, now_ms};
-use crate::base::{limits, secret};
+use crate::limits;
 
 /// How long a browser's session lasts.
 const SESSION: Duration = Duration::from_secs(12 * 3600);

@@ -17,15 +17,17 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::model::{Left, Node, Service, Wanted};
+use pontoon_backup::key::MasterKey;
+use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::{self as backup, Known, Vault};
+use pontoon_common::time::stamp;
+use pontoon_control::model::{Left, Node, Service, Wanted};
+use pontoon_supervisor::self_exec::ours;
+
+use super::db::ARCHIVED;
 use super::provider::{Found, Place};
-use super::store::ARCHIVED;
-use super::{Console, Error, diagnosis, keeper, now_ms};
-use crate::backup::key::MasterKey;
-use crate::backup::manifest::{Kind, Manifest};
-use crate::backup::{self, Known, Vault, stamp};
-use crate::base::limits;
-use crate::base::program::ours;
+use super::{Console, Error, alerts, now_ms, reconciler};
+use crate::limits;
 
 pub use schedule::{Base, Turns, keep, schedule};
 
@@ -164,7 +166,7 @@ impl Moment {
             (None, None) => Ok(Moment::Newest),
             (Some(index), None) => Ok(Moment::Index(index)),
             (None, Some(time)) => {
-                let ms = backup::millis(time).and_then(backup::check_restore_time);
+                let ms = pontoon_common::time::millis(time).and_then(backup::check_restore_time);
                 Ok(Moment::Time(time.to_string(), ms.map_err(Error::Invalid)?))
             }
             _ => Err(Error::Invalid("give an index or a time, not both".into())),
@@ -693,7 +695,7 @@ impl Console {
         let mut clients = Vec::new();
         let mut failed = none();
         for node in placed.unwrap_or_else(|_| Err(none()))? {
-            match keeper::connect(place, &node.address.peer, node.id).await {
+            match reconciler::connect(place, &node.address.peer, node.id).await {
                 Ok(client) => clients.push(client),
                 Err(e) => failed = Error::Conflict(format!("{e:#}")),
             }
@@ -709,7 +711,7 @@ impl Console {
 fn ranked(nodes: &[Node]) -> Vec<u64> {
     let of = |role| nodes.iter().filter(move |n| n.role == role && n.answers);
     let nodes = of("standby").chain(of("primary"));
-    let (late, near): (Vec<_>, Vec<_>) = nodes.partition(|n| n.lag > diagnosis::LAG_MAX);
+    let (late, near): (Vec<_>, Vec<_>) = nodes.partition(|n| n.lag > alerts::LAG_MAX);
     near.into_iter().chain(late).map(|n| n.id).collect()
 }
 
@@ -774,7 +776,7 @@ pub async fn adopt(console: Arc<Console>, found: Found) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::console::forks::tests::console;
+    use crate::forks::tests::console;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_service_that_is_taken_over_is_of_the_region_whose_store_has_its_archive() {
@@ -836,7 +838,7 @@ mod tests {
         };
         let mut nodes = vec![
             node(1, "primary", true, 0),
-            node(2, "standby", true, diagnosis::LAG_MAX + 1),
+            node(2, "standby", true, alerts::LAG_MAX + 1),
             node(3, "standby", true, 7),
             node(4, "witness", true, 0),
             node(5, "standby", false, 0),

@@ -9,8 +9,9 @@ use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use pontoon_control::model::Service;
+
 use super::Error;
-use super::model::Service;
 use super::provider::Place;
 
 /// The default one.

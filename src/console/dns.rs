@@ -20,8 +20,9 @@ use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseI
 use hickory_server::zone_handler::MessageResponseBuilder;
 use tokio::task::JoinSet;
 
+use pontoon_control::model::Overview;
+
 use super::Console;
-use super::model::Overview;
 
 /// The name of the gateways' host in the zone.
 pub const GATEWAY: &str = "gateway";
@@ -269,8 +270,9 @@ impl RequestHandler for Answers {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_control::model::{Connection, Health, Node, Service, Window};
+
     use super::*;
-    use crate::console::model::{Connection, Health, Node, Service, Window};
 
     fn node(id: u64, role: &str, client_addr: &str) -> Node {
         Node {
@@ -301,7 +303,7 @@ mod tests {
                 region: text(),
                 plan: text(),
                 port: 7100,
-                wanted: crate::console::model::Wanted::On,
+                wanted: pontoon_control::model::Wanted::On,
                 created_ms: 0,
                 org: text(),
                 memory_mib: 0,
@@ -309,7 +311,7 @@ mod tests {
                 release: text(),
                 next_release: text(),
                 window: Window {
-                    day: crate::console::model::Day::Monday,
+                    day: pontoon_control::model::Day::Monday,
                     hour: 0,
                 },
                 backup_hour: None,

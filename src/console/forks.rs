@@ -10,12 +10,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 
+use pontoon_control::model::{Create, Making, Service, Wanted};
+
 use super::backups::{Aim, Base, Forked, Moment, Wish};
-use super::model::{Create, Making, Service, Wanted};
+use super::db::Note;
 use super::provider::{Fork, Found};
-use super::store::Note;
-use super::{Console, Error, checked_name, dns, keeper, new_id, now_ms};
-use crate::base::limits;
+use super::{Console, Error, checked_name, dns, new_id, now_ms, reconciler};
+use crate::limits;
 
 /// How the names of the settings begin that say what is being made: the new service's id follows.
 const ASKED: &str = "fork";
@@ -217,7 +218,7 @@ impl Console {
         if let Some(report) = report.filter(|r| !r.current || !r.notes.is_empty()) {
             self.tell(asked, new, "fork", &report.text("the backup"));
         }
-        keeper::keep(self.clone(), service.clone());
+        reconciler::keep(self.clone(), service.clone());
         Ok(Forked {
             service,
             index,
@@ -346,10 +347,10 @@ pub(super) mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::console::Ground;
-    use crate::console::backups::Archives;
-    use crate::console::hooks::Hooks;
-    use crate::console::store::Store;
+    use crate::Ground;
+    use crate::backups::Archives;
+    use crate::db::Store;
+    use crate::webhooks::Hooks;
 
     /// A console in an empty folder.
     pub fn console(dir: &Path) -> Arc<Console> {

@@ -15,11 +15,12 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Child;
 use utoipa::ToSchema;
 
-use super::model::{Connection, Service};
+use pontoon_control::model::{Connection, Service};
+use pontoon_psync::{Checkpoint, Uri};
+use pontoon_supervisor::self_exec;
+
 use super::{Console, Error};
-use crate::base::limits::{IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX};
-use crate::base::program;
-use crate::psync::{Checkpoint, Uri};
+use crate::limits::{IMPORT_LINE_LEN_MAX, IMPORT_REPORT_LEN_MAX, IMPORTS_MAX};
 
 /// The setting, of each service, that has the source of the import that runs.
 const ASKED: &str = "import";
@@ -299,7 +300,7 @@ fn begin(
     let made = || -> anyhow::Result<_> {
         let ca = tempfile::NamedTempFile::new()?;
         std::fs::write(ca.path(), &connection.ca)?;
-        let mut command = tokio::process::Command::new(program::path()?);
+        let mut command = tokio::process::Command::new(self_exec::path()?);
         command.args(["import", "--follow", "--attached", "--output=json"]);
         if replace {
             command.arg("--flush");

@@ -8,13 +8,15 @@ use std::time::Duration;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use pontoon_admin_client::resp_client::Talk;
+use pontoon_common::secret;
+use pontoon_control::model::Service;
+use pontoon_net::tls::peer::Credentials;
+use pontoon_resp::Value;
+
 use super::auth::hashed;
-use super::model::Service;
 use super::{Console, Error, now_ms};
-use crate::base::{limits, secret};
-use crate::gateway::talk::Talk;
-use crate::resp::Value;
-use crate::tls::peer::Credentials;
+use crate::limits;
 
 /// How long a node may take to accept a session.
 const CONNECT: Duration = Duration::from_secs(2);

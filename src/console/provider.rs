@@ -12,11 +12,12 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 
+use pontoon_admin_client::Address;
+use pontoon_control::model::{Connection, Service};
+use pontoon_gateway::loading_responder::StandIn;
+use pontoon_net::tls::peer::Files;
+
 use super::Ground;
-use super::model::{Connection, Service};
-use crate::gateway::Address;
-use crate::gateway::stand_in::StandIn;
-use crate::tls::peer::Files;
 
 pub use local::Local;
 

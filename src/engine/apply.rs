@@ -6,15 +6,15 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::base::memory;
-use crate::base::rows::Rows;
-use crate::keyspace::system::Table;
-use crate::keyspace::{Diverged, Effects, Garbage, Undos, evict};
-use crate::mutation::codec::{Error as CodecError, Reader};
-use crate::mutation::entry::{Entry, Error as EntryError, Header, decode};
-use crate::mutation::{Mutation, version};
+use pontoon_common::memory;
+use pontoon_common::write_batch::Rows;
+use pontoon_keyspace::mutation::codec::{Error as CodecError, Reader};
+use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, decode};
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Diverged, Effects, Garbage, Undos, evict};
 
-use super::core::{Core, Role};
+use super::state::{Core, Role};
 
 /// Mutations whose keys are looked for together: a standby spends most of its time waiting for their memory.
 const AT_ONCE: usize = 16;
@@ -125,7 +125,8 @@ impl Core {
         }
         self.parts.clear();
         if self.sequence.epoch == 0 && self.ks.is_empty() {
-            self.ks.set_seed(crate::data::Seed::new(seed[0], seed[1]));
+            self.ks
+                .set_seed(pontoon_keyspace::types::Seed::new(seed[0], seed[1]));
         }
         self.sequence.open(epoch, time_ms);
         if mine {
@@ -139,9 +140,9 @@ impl Core {
         payload: &Bytes,
         mutations: &[u8],
     ) -> Result<Applied, ApplyError> {
-        let gap =
-            crate::base::planted::is("apply-over-gap") && header.sequence > self.sequence.number;
-        let twice = crate::base::planted::is("apply-twice");
+        let gap = pontoon_common::fault_injection::is("apply-over-gap")
+            && header.sequence > self.sequence.number;
+        let twice = pontoon_common::fault_injection::is("apply-twice");
         if !self.sequence.accepts(header) && !gap {
             // Skipped by all nodes alike.
             return Ok(self.nothing());
@@ -239,7 +240,7 @@ impl Core {
             let _ = self.apply_mutations(mutations, &mut fx);
         }
         let here = self.ks.digest();
-        if here != header.digest && crate::base::planted::any() {
+        if here != header.digest && pontoon_common::fault_injection::any() {
             self.differed += 1;
         } else if here != header.digest {
             return Err(ApplyError::Digest {
@@ -278,7 +279,7 @@ impl Core {
         let of = |db: u32, key: &[u8]| {
             self.ks
                 .entry(db, key)
-                .map_or(0, crate::keyspace::Entry::bytes)
+                .map_or(0, pontoon_keyspace::Entry::bytes)
         };
         let work = |m: Mutation<'_>| match m {
             Mutation::Copy { db, key, .. }
@@ -307,7 +308,7 @@ impl Core {
 
     /// A planted bug: this engine executes, and its epoch's open entry was not applied yet.
     fn runs_early(&self) -> bool {
-        crate::base::planted::is("early-execution")
+        pontoon_common::fault_injection::is("early-execution")
             && matches!(self.role, Role::Leading { epoch } if epoch != self.sequence.epoch)
     }
 
@@ -371,7 +372,7 @@ impl Core {
         }
         let applied = self.ks.apply(m, fx);
         // A node that stops at a mutation which does not fit hides what the planted bug does to the data.
-        if !crate::base::planted::any() {
+        if !pontoon_common::fault_injection::any() {
             applied?;
         }
         Ok(())

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use crate::base::limits::BATCH_LEN_MAX;
+use pontoon_common::limits::BATCH_LEN_MAX;
+use pontoon_keyspace::Entry;
+use pontoon_resp::Out;
+
+use super::state::Core;
 use crate::command::acl::Denied;
 use crate::command::blocking::{Delivery, Ran, Waiter};
 use crate::command::{self, Fail};
-use crate::keyspace::Entry;
-use crate::resp::Out;
-
-use super::core::Core;
 
 impl Core {
     /// Runs the commands of those who wait for keys that have changed. Called after every command, or after the

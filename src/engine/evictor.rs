@@ -1,10 +1,10 @@
 //! Making room and clearing what expired, at the leader, by mutations like everything else.
 
-use crate::base::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
-use crate::command::settings::notify;
-use crate::mutation::Mutation;
+use pontoon_keyspace::mutation::Mutation;
 
-use super::core::{Core, Role};
+use super::state::{Core, Role};
+use crate::command::settings::notify;
+use crate::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
 
 /// The most bytes that one command evicts to make up for what was written since the last eviction.
 const CATCH_UP_MAX: u64 = 2 << 20;
@@ -31,7 +31,7 @@ impl Core {
     }
 
     /// Continues an eviction that a command left unfinished. Returns whether to call again.
-    pub(crate) fn evict_more(&mut self) -> bool {
+    pub fn evict_more(&mut self) -> bool {
         if self.evicted_to == 0 || self.is_turn_full() {
             return false;
         }
@@ -47,7 +47,7 @@ impl Core {
 
     /// Evicts some keys for a request that needs `bytes` more than the node has free, as Redis does
     /// for its query buffers, but not below half of maxmemory. Returns whether it is making room.
-    pub(crate) fn evict_ahead(&mut self, bytes: usize) -> bool {
+    pub fn evict_ahead(&mut self, bytes: usize) -> bool {
         let (max, before) = (self.settings.maxmemory, self.memory());
         let target = max - (bytes as u64).min(max / 2);
         self.tick();

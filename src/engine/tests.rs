@@ -5,15 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use pontoon_common::clock::{Manual, Source};
+use pontoon_common::limits::TURN_LEN_MAX;
+use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::types::Seed;
+
 use super::*;
-use crate::base::clock::{Manual, Source};
-use crate::base::limits::TURN_LEN_MAX;
 use crate::command::Settings;
-use crate::data::Seed;
-use crate::keyspace::evict::Policy;
-use crate::keyspace::system::Table;
-use crate::mutation::codec::PIECE_LEN_MAX;
-use crate::mutation::{Mutation, version};
 
 fn engine() -> Arc<Engine> {
     let engine = Engine::new(Keyspace::new(2, Seed::new(1, 2)), Settings::default());

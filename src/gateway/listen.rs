@@ -17,12 +17,13 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
-use super::hand::{Ended, Hands};
-use super::pump;
-use super::view::{GRACE, SILENCE, View};
-use crate::base::limits;
-use crate::base::socket::tune;
-use crate::tls::proxy::Key;
+use pontoon_admin_client::topology::{GRACE, SILENCE, View};
+use pontoon_net::socket::tune;
+use pontoon_net::tls::proxy::Key;
+
+use super::handoff::{Ended, Hands};
+use super::proxy;
+use crate::limits;
 
 /// How a gateway behaves.
 #[derive(Debug, Clone)]
@@ -281,7 +282,7 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
                 };
                 upstream.write_all(&header).await?;
             }
-            Abortable::new(pump::both(&mut client, &mut upstream), registration)
+            Abortable::new(proxy::both(&mut client, &mut upstream), registration)
                 .await
                 .unwrap_or_else(|_| Err(lost()))
         }

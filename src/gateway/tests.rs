@@ -6,12 +6,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use super::view::{Address, GRACE, Observed, SILENCE, View};
-use super::{Gateway, Options, pump};
-use crate::base::clock::Clock;
-use crate::base::handover;
-use crate::proto::StatusReply;
-use crate::tls::proxy::Key;
+use pontoon_admin_client::topology::{Address, GRACE, Observed, SILENCE, View};
+use pontoon_common::clock::Clock;
+use pontoon_net::fd_passing;
+use pontoon_net::tls::proxy::Key;
+use pontoon_proto::StatusReply;
+
+use super::{Gateway, Options, proxy};
 
 /// An upstream that answers each connection with `name` (one byte) and echoes what follows.
 async fn upstream(name: u8) -> String {
@@ -270,7 +271,7 @@ async fn what_a_slow_reader_does_not_take_stops_the_writer() {
     const PIPE: usize = 1000;
     let (mut client, mut a) = tokio::io::duplex(PIPE);
     let (mut b, mut server) = tokio::io::duplex(PIPE);
-    tokio::spawn(async move { pump::both(&mut a, &mut b).await });
+    tokio::spawn(async move { proxy::both(&mut a, &mut b).await });
     let mut written = 0_usize;
     // The writer gets as far as two pipes and what the pump keeps, and no further.
     while let Ok(n) =
@@ -367,12 +368,12 @@ fn connections_end_only_where_another_node_serves() {
 
 /// A node of this machine that takes connections itself: it answers each with the client's port, then echoes.
 fn taker(cluster: &str, id: u64) -> tokio::task::JoinHandle<()> {
-    let listener = handover::listen(cluster, id).unwrap();
+    let listener = fd_passing::listen(cluster, id).unwrap();
     tokio::spawn(async move {
-        let gateway = handover::accept(&listener).await.unwrap();
+        let gateway = fd_passing::accept(&listener).await.unwrap();
         let gateway = std::sync::Arc::new(gateway);
         let mut served = tokio::task::JoinSet::new();
-        while let Ok(Some((number, socket))) = handover::receive(&gateway).await {
+        while let Ok(Some((number, socket))) = fd_passing::receive(&gateway).await {
             let tcp = std::net::TcpStream::from(socket);
             let mut tcp = TcpStream::from_std(tcp).unwrap();
             let gateway = gateway.clone();

@@ -3,13 +3,13 @@
 //! Each step keeps four things in line: the data, the digest, the byte count and the index of
 //! expiries; and says what the store is to write and how the step is undone.
 
-use crate::data::{Hash, List, Set, Small, Str, Stream, ZSet};
 use crate::mutation::Mutation;
+use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
 
 use super::rows;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Db, Effects, Keyspace, digest, garbage};
+use super::{Db, Effects, Keyspace, digest, lazyfree};
 
 /// Values of more bytes than this are freed in the background.
 const GARBAGE_BYTES: u64 = 64 * 1024;
@@ -396,7 +396,7 @@ impl Keyspace {
     /// Frees what nothing will be undone to: here, or elsewhere where it is large.
     fn discard(was: Box<Entry>, fx: &mut Effects) {
         if was.bytes() > GARBAGE_BYTES {
-            let objects = garbage::objects_of(&was);
+            let objects = lazyfree::objects_of(&was);
             fx.garbage.push(was, objects);
         }
     }

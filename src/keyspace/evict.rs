@@ -8,8 +8,8 @@
 
 use rand::Rng;
 
-use crate::base::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
-use crate::data::Small;
+use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
+use crate::types::Small;
 
 use super::{Db, Entry, Keyspace};
 
@@ -305,9 +305,9 @@ mod tests {
     use rand::rngs::SmallRng;
 
     use super::*;
-    use crate::data::Seed;
-    use crate::keyspace::Effects;
+    use crate::Effects;
     use crate::mutation::Mutation;
+    use crate::types::Seed;
 
     const NOW: u64 = 1_000_000_000_000;
 

@@ -3,13 +3,13 @@
 //! An element's row and digest carry its position, so an insertion or removal in the middle
 //! rewrites the shorter side, as it moves in memory.
 
-use crate::data::List;
+use pontoon_common::write_batch::Rows;
 
 use super::rows;
 use super::undo::Undo;
 use super::value::{Coll, Value};
 use super::{Effects, Keyspace, digest};
-use crate::base::rows::Rows;
+use crate::types::List;
 
 impl Keyspace {
     pub(super) fn list_push(

@@ -7,14 +7,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::base::limits::DATABASES_MAX;
-use crate::base::work;
-use crate::data::table::{self, Table};
-use crate::data::{Hash, List, Seed, Set, Small, Str, Stream, ZSet};
+use pontoon_common::background;
+use pontoon_common::limits::DATABASES_MAX;
 
 use super::rows::{self, Kind};
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
 use super::{Keyspace, digest, streams};
+use crate::types::hash_table::{self, Table};
+use crate::types::{Hash, List, Seed, Set, Small, Str, Stream, ZSet};
 
 /// Rows that do not make a data set.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ struct Strings {
 impl Default for Strings {
     fn default() -> Self {
         Strings {
-            items: (0..table::PARTS).map(|_| Vec::new()).collect(),
+            items: (0..hash_table::PARTS).map(|_| Vec::new()).collect(),
             expires: Vec::new(),
             digest: 0,
             bytes: 0,
@@ -78,7 +78,7 @@ impl Strings {
         self.bytes += other.bytes;
         self.expires.extend(other.expires);
         for (mine, theirs) in self.items.iter_mut().zip(other.items) {
-            work::give_way();
+            background::give_way();
             match mine.is_empty() {
                 true => *mine = theirs,
                 false => mine.extend(theirs),
@@ -187,7 +187,7 @@ fn room_for(ks: &mut Keyspace, db: u32) -> Result<(), Error> {
 pub fn build(
     parts: Vec<Part>,
     recorded: &Recorded,
-    limits: crate::data::Limits,
+    limits: crate::types::Limits,
 ) -> Result<Keyspace, Error> {
     let mut ks = Keyspace::new(recorded.databases, recorded.seed);
     ks.limits = limits;
@@ -232,14 +232,14 @@ pub fn build(
         db.bytes = strings.bytes;
     }
     for (generation, part) in elements {
-        work::step();
+        background::step();
         // Elements without a key: a deletion of theirs that was not written with the key's. Ignored.
         if let Some((_, entry)) = owners.get_mut(&generation) {
             fill(entry, part, &ks)?;
         }
     }
     for (_, (db, mut entry)) in owners {
-        work::step();
+        background::step();
         digest::resum(&mut entry.value);
         ks.put_entry(db, entry);
     }

@@ -8,11 +8,11 @@
 
 use std::sync::Arc;
 
-use crate::base::rows::Rows;
-use crate::mutation::codec::{get_u64, put_u64};
+use pontoon_common::write_batch::Rows;
 
 use super::streams;
 use super::value::{Entry, STR_ROW_MAX, Value};
+use crate::mutation::codec::{get_u64, put_u64};
 
 pub const KEY: u8 = b'K';
 pub const ELEMENT: u8 = b'E';

@@ -7,17 +7,17 @@
 //!
 //! **Invariant**: a row is written exactly when what it says has changed.
 
-use crate::data::Limits;
-use crate::data::stream::{Consumer, Group, Header, Id, Pending, Stream};
-use crate::mutation::Mutation;
-use crate::mutation::codec::{get_bytes, get_id, get_option, get_u64};
-use crate::mutation::codec::{put_bytes, put_id, put_option, put_u64};
+use pontoon_common::write_batch::Rows;
 
 use super::rows::{element_row, put_element};
 use super::undo::Undo;
 use super::value::{Coll, Value};
 use super::{Effects, Keyspace, digest};
-use crate::base::rows::Rows;
+use crate::mutation::Mutation;
+use crate::mutation::codec::{get_bytes, get_id, get_option, get_u64};
+use crate::mutation::codec::{put_bytes, put_id, put_option, put_u64};
+use crate::types::Limits;
+use crate::types::stream::{Consumer, Group, Header, Id, Pending, Stream};
 
 const HEADER: u8 = 0;
 const ENTRY: u8 = 1;

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use pontoon_common::write_batch::RowOp;
+
 use super::load::{Part, Recorded, build};
 use super::*;
-use crate::base::rows::RowOp;
 use crate::mutation::Mutation;
 use crate::mutation::codec::{Reader, Writer};
 
@@ -179,7 +180,7 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
 struct Rows(BTreeMap<Box<[u8]>, Box<[u8]>>);
 
 impl Rows {
-    fn write(&mut self, rows: crate::base::rows::Rows) {
+    fn write(&mut self, rows: pontoon_common::write_batch::Rows) {
         for row in rows.iter() {
             match row {
                 RowOp::Put { key, value } => drop(self.0.insert(key.into(), value.into())),

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::data::{INLINE_MAX, Limits, List, Small, Str};
+use crate::types::{INLINE_MAX, Limits, List, Small, Str};
 
 use super::lists::range_sum;
 use super::value::{Coll, Entry, Value};
-use super::{Db, Keyspace, digest, garbage, streams};
+use super::{Db, Keyspace, digest, lazyfree, streams};
 
 /// The key of a step of one element. A long one is shared by the steps of a command, of which there may be a million.
 pub enum Key {
@@ -149,7 +149,7 @@ impl Undo {
             | Undo::Rename {
                 replaced: Some(was),
                 ..
-            } => garbage::objects_of(was),
+            } => lazyfree::objects_of(was),
             // Each key counts, as in Redis.
             Undo::Db { was, .. } => was.table.len() as u64,
             _ => 0,

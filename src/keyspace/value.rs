@@ -1,6 +1,6 @@
 //! What a key holds.
 
-use crate::data::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
+use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
 
 /// Strings up to this many bytes are one row of the store; longer ones are kept in chunks.
 pub const STR_ROW_MAX: usize = 16 * 1024;

@@ -7,7 +7,7 @@ use super::Place;
 
 /// A saved position in the source's replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Checkpoint {
+pub struct Checkpoint {
     pub place: Place,
     /// Keys and changes that could not be imported so far.
     pub unapplied: u64,

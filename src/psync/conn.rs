@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail, ensure};
 use rustls::pki_types::ServerName;
 
-use crate::base::limits::{LINE_LEN_MAX, SOURCE_REPLY_LEN_MAX};
-use crate::base::secret::without_arguments;
-use crate::base::socket::is_clouds_own;
-use crate::resp::{Value, parse_value, put_request};
-use crate::tls;
+use pontoon_common::limits::LINE_LEN_MAX;
+use pontoon_common::secret::without_arguments;
+use pontoon_net::socket::is_clouds_own;
+use pontoon_net::tls;
+use pontoon_resp::{Value, parse_value, put_request};
+
+use crate::limits::SOURCE_REPLY_LEN_MAX;
 
 /// How long connecting, or an answer, may take.
 pub const PATIENCE: Duration = Duration::from_secs(60);

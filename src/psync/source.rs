@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
+use pontoon_resp::{Parser, put_request};
+
 use super::conn::{Conn, PATIENCE};
-use crate::base::limits::SOURCE_ARGS_MAX;
-use crate::resp::{Parser, put_request};
+use crate::limits::SOURCE_ARGS_MAX;
 
 /// How often the source is told how far its replica is.
 const ACK_EVERY: Duration = Duration::from_secs(1);
@@ -377,9 +378,10 @@ mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::{TcpListener, TcpStream};
 
+    use pontoon_common::limits::ARGS_MAX;
+
     use super::*;
-    use crate::base::limits::ARGS_MAX;
-    use crate::psync::Uri;
+    use crate::Uri;
 
     /// A source that reads requests until `PSYNC`, answers this to it, and the other end of its connection.
     fn source(answer: &'static str) -> (Source, TcpStream) {

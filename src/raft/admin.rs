@@ -10,18 +10,18 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use crate::engine::Role;
-use crate::keyspace::evict::Policy;
-use crate::log::Space;
-use crate::mutation::version;
-use crate::proto::admin_server::Admin;
-use crate::proto::{
+use pontoon_common::disk_space::Space;
+use pontoon_engine::Role;
+use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::mutation::version;
+use pontoon_proto::admin_server::Admin;
+use pontoon_proto::{
     AddRequest, ArchivedTo, ChangeReply, DigestReply, DigestRequest, Empty, EntriesRequest,
     LogEntries, LogStatusReply, Member as MemberInfo, NodeRequest, Noted, PromoteRequest,
     ReplaceRequest, SnapshotChunk, SnapshotReply, StatusReply,
 };
 
-use super::copies;
+use super::backup_source;
 use super::group::{Group, Seen};
 use super::state_machine::role_name;
 use super::types::{Config, Member, NodeId};
@@ -632,20 +632,20 @@ impl Admin for Service {
         }
     }
 
-    type BaseStream = copies::Parts<SnapshotChunk>;
+    type BaseStream = backup_source::Parts<SnapshotChunk>;
 
     async fn base(&self, _: Request<Empty>) -> Result<Response<Self::BaseStream>, Status> {
-        Ok(Response::new(copies::base(&self.0).await?))
+        Ok(Response::new(backup_source::base(&self.0).await?))
     }
 
-    type EntriesStream = copies::Parts<LogEntries>;
+    type EntriesStream = backup_source::Parts<LogEntries>;
 
     async fn entries(
         &self,
         request: Request<EntriesRequest>,
     ) -> Result<Response<Self::EntriesStream>, Status> {
         let from = request.into_inner().from;
-        Ok(Response::new(copies::entries(&self.0, from).await?))
+        Ok(Response::new(backup_source::entries(&self.0, from).await?))
     }
 
     async fn archived(&self, request: Request<ArchivedTo>) -> Result<Response<Noted>, Status> {

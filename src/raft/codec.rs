@@ -7,8 +7,10 @@
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
 
+use pontoon_wal as wal;
+use pontoon_wal::{KIND_BLANK, KIND_MEMBERSHIP, KIND_NORMAL};
+
 use super::types::{Entry, LogId, Payload, Vote};
-use crate::log;
 
 /// Bytes of an encoded log id.
 pub const LOG_ID_LEN: usize = 16;
@@ -16,10 +18,6 @@ pub const LOG_ID_LEN: usize = 16;
 pub const VOTE_LEN: usize = 17;
 /// Bytes of an encoded entry before its body: log id, then kind.
 pub const ENTRY_HEAD_LEN: usize = LOG_ID_LEN + 1;
-
-const KIND_BLANK: u8 = 0;
-const KIND_NORMAL: u8 = 1;
-const KIND_MEMBERSHIP: u8 = 2;
 
 /// Why bytes could not be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -135,15 +133,15 @@ pub fn entry_parts(entry: &Entry) -> (u8, Bytes) {
 }
 
 /// An entry as the log takes it.
-pub fn log_entry(entry: &Entry) -> log::Entry {
+pub fn log_entry(entry: &Entry) -> wal::Entry {
     let (kind, body) = entry_parts(entry);
     let id = log_id(&entry.log_id);
-    log::Entry { id, kind, body }
+    wal::Entry { id, kind, body }
 }
 
 /// An id as the log has it.
-pub fn log_id(id: &LogId) -> log::Id {
-    log::Id {
+pub fn log_id(id: &LogId) -> wal::Id {
+    wal::Id {
         term: id.leader_id.term,
         index: id.index,
     }

@@ -15,23 +15,25 @@ use openraft::rt::{Instant as _, WatchReceiver as _};
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::base::clock::Clock;
-use crate::base::limits::{COMMITS_WAITING_MAX, ENTRY_LEN_MAX, PARTS_IN_FLIGHT_MAX};
-use crate::base::{memory, work};
-use crate::engine::{Engine, Role};
-use crate::log::{Log, Space};
-use crate::store::Store;
+use pontoon_common::clock::Clock;
+use pontoon_common::disk_space::Space;
+use pontoon_common::limits::ENTRY_LEN_MAX;
+use pontoon_common::{background, memory};
+use pontoon_engine::{Engine, Role};
+use pontoon_store::Store;
+use pontoon_wal::Log;
 
-use super::archive::{Archive, Holds};
 use super::lease::Lease;
+use super::log_retention::{Archive, Holds};
 use super::log_storage::LogStorage;
 use super::network::Factory;
 use super::peer_service::VoteGate;
 use super::peers::Peers;
-use super::reads::Reads;
+use super::read_index::Reads;
 use super::state_machine::StateMachine;
 use super::types::{Config, Member, NodeId, Payload, StoredMembership};
 use super::witness::Watchdog;
+use crate::limits::{COMMITS_WAITING_MAX, PARTS_IN_FLIGHT_MAX};
 
 /// How the group is run; the timeouts should be the same at all members (`lease.rs`).
 pub struct Options {
@@ -317,7 +319,7 @@ impl Group {
         loop {
             let now_s = (self.clock.wall_ms() / 1000).cast_signed();
             let all = self.options.certificates.iter();
-            let ends = all.filter_map(|path| crate::tls::files::overdue(path, now_s));
+            let ends = all.filter_map(|path| pontoon_net::tls::files::overdue(path, now_s));
             let first = ends.min();
             let first = first.and_then(|end| u64::try_from(end).ok()).unwrap_or(0);
             self.certificate_ends_s.store(first, Ordering::Relaxed);
@@ -366,7 +368,7 @@ impl Group {
                         }
                     };
                     // It may take back what the one before has executed.
-                    wanted.then(|| work::in_place(|| core.open_epoch(term)))
+                    wanted.then(|| background::in_place(|| core.open_epoch(term)))
                 };
                 if let Some(payload) = open {
                     opened_term = term;
@@ -397,7 +399,7 @@ impl Group {
     /// A change of voters that an earlier leader left between its two steps comes to its end: whoever leads owes the second one
     /// (Ongaro, Consensus: Bridging Theory and Practice, 4.3). Until then each step needs a majority of both sets.
     pub(super) async fn finish_change(&self) {
-        if crate::base::planted::is("joint-left") {
+        if pontoon_common::fault_injection::is("joint-left") {
             return;
         }
         let metrics = self.raft.server_metrics();
@@ -470,7 +472,7 @@ impl Group {
                     let mut core = self.engine.locked().await;
                     // To write many entries takes a while, in which heartbeats are to leave.
                     let proposal = match core.turn_len() > ENTRY_LEN_MAX {
-                        true => work::in_place(|| core.take_proposal()),
+                        true => background::in_place(|| core.take_proposal()),
                         false => core.take_proposal(),
                     };
                     (proposal, core.gathers())
@@ -503,7 +505,8 @@ impl Group {
                         break;
                     }
                     let (responder, done) = ProgressResponder::complete_only();
-                    if proposal.batch % 25 == 0 && crate::base::planted::staged("refused-proposal")
+                    if proposal.batch % 25 == 0
+                        && pontoon_common::fault_injection::staged("refused-proposal")
                     {
                         // As Raft may: it refuses this one and takes the next before that is known.
                         tokio::spawn(async move {
@@ -638,7 +641,7 @@ impl Group {
                 let data = self.engine.locked().await.ks.bytes();
                 merging = Some(tokio::spawn(async move {
                     let asked = store.clone();
-                    let worth = work::blocking(move || asked.is_worth_reclaiming(data));
+                    let worth = background::blocking(move || asked.is_worth_reclaiming(data));
                     if !worth.await.unwrap_or(false) {
                         return false;
                     }
@@ -649,7 +652,7 @@ impl Group {
                         _ => data.max(store.disk_bytes()),
                     };
                     let merged = store.clone();
-                    let merge = work::blocking(move || store.reclaim(data, free));
+                    let merge = background::blocking(move || store.reclaim(data, free));
                     let merge = merge.await.unwrap_or(false);
                     if merge {
                         // The last snapshot has the files from before it, and goes with the next, which is of a later position.
@@ -777,7 +780,7 @@ impl Group {
         let _ = self.raft.shutdown().await;
         self.log.close();
         let store = self.store.clone();
-        let _ = work::blocking(move || store.close()).await;
+        let _ = background::blocking(move || store.close()).await;
     }
 }
 

@@ -36,13 +36,16 @@
 //!
 //! All times are milliseconds of [`Clock::boottime_ms`]; rounding is within the tenth.
 
-use super::types::{LogId, Membership, NodeId, StoredMembership};
-use crate::base::clock::Clock;
-use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use pontoon_common::clock::Clock;
+
+use super::types::{LogId, Membership, NodeId, StoredMembership};
 
 /// The lease of one node in one group.
 pub struct Lease {
@@ -299,8 +302,9 @@ const fn planted_bug() -> bool {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_common::clock::Manual;
+
     use super::*;
-    use crate::base::clock::Manual;
 
     const MIN: Duration = Duration::from_millis(300);
     const MAX: Duration = Duration::from_millis(400);

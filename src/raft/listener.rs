@@ -5,11 +5,6 @@
 //! node's status, which is decided by the certificate before a request's body is looked at.
 //! Handshakes, connections and relays are counted and bounded.
 
-use super::link::{Carries, Handshake, Listen, Stream};
-use crate::base::limits;
-use crate::proto::admin_server::{Admin, AdminServer};
-use crate::proto::peer_server::{Peer, PeerServer};
-use crate::tls::Identity;
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -17,12 +12,21 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::transport::server::Connected;
+
+use pontoon_net::tls::Identity;
+use pontoon_net::transport::Relayed;
+use pontoon_net::transport::{Carries, Handshake, Listen, Stream};
+use pontoon_proto::admin_server::{Admin, AdminServer};
+use pontoon_proto::peer_server::{Peer, PeerServer};
+
+use crate::limits;
 
 /// A handshake takes this long at most.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
@@ -60,18 +64,6 @@ impl Caller {
             .copied()
             .ok_or_else(|| Status::internal("the request has no caller"))
     }
-}
-
-/// A client's session that another node relays to this one, or an operator's own.
-pub struct Relayed {
-    /// The relay's bytes, after TLS.
-    pub stream: Stream,
-    /// The node that relays, or an operator.
-    pub from: Identity,
-    /// Where its connection comes from.
-    pub addr: SocketAddr,
-    /// Its place among the relays; keep it as long as the stream.
-    pub slot: OwnedSemaphorePermit,
 }
 
 /// Accepts until `stop` becomes true (or its sender is gone), then ends every gRPC connection. Relays

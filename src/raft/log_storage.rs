@@ -4,16 +4,20 @@
 //! when the vote is durable, as it must, and `append` waits for room when the writer is far behind.
 //! Old entries are read from disk on a thread for blocking work.
 
-use super::codec;
-use super::types::{Config, Entry, LogId, Vote};
-use crate::base::{limits, work};
-use crate::log::{self, Log};
-use futures_util::{Stream, stream};
-use openraft::OptionalSend;
-use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
+
+use futures_util::{Stream, stream};
+use openraft::OptionalSend;
+use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+
+use pontoon_common::background;
+use pontoon_wal::{self as wal, Log};
+
+use super::codec;
+use super::types::{Config, Entry, LogId, Vote};
+use crate::limits;
 
 /// A handle to the log, for RaftCore and for each of its readers.
 #[derive(Clone)]
@@ -38,22 +42,22 @@ impl LogStorage {
             return decode(entries);
         }
         let log = self.log.clone();
-        let entries = work::blocking(move || log.read(range, max)).await;
+        let entries = background::blocking(move || log.read(range, max)).await;
         decode(entries.map_err(io::Error::other)??)
     }
 }
 
-fn id_out(id: log::Id) -> LogId {
+fn id_out(id: wal::Id) -> LogId {
     LogId::new_term_index(id.term, id.index)
 }
 
 /// See [`log::Log::supersede`].
-pub fn supersede(log: &log::Log, applied: &LogId) -> Result<bool, log::Error> {
+pub fn supersede(log: &wal::Log, applied: &LogId) -> Result<bool, wal::Error> {
     log.supersede(codec::log_id(applied))
 }
 
-fn decode(entries: Vec<log::Entry>) -> io::Result<Vec<Entry>> {
-    let one = |e: log::Entry| Ok(codec::entry_of_parts(id_out(e.id), e.kind, e.body)?);
+fn decode(entries: Vec<wal::Entry>) -> io::Result<Vec<Entry>> {
+    let one = |e: wal::Entry| Ok(codec::entry_of_parts(id_out(e.id), e.kind, e.body)?);
     entries.into_iter().map(one).collect()
 }
 
@@ -218,7 +222,7 @@ impl RaftLogStorage<Config> for LogStorage {
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        if crate::base::planted::is("purge-too-far")
+        if pontoon_common::fault_injection::is("purge-too-far")
             && let Some(last) = self.log.last()
         {
             return Ok(self.log.purge(last)?);
@@ -228,5 +232,4 @@ impl RaftLogStorage<Config> for LogStorage {
 }
 
 #[cfg(test)]
-#[path = "log_storage_test.rs"]
 mod tests;

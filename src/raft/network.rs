@@ -5,16 +5,11 @@
 //! stamped for the leader's lease before it leaves, each membership is shown to the lease before it
 //! leaves, and a transfer of leadership revokes the lease before it leaves.
 
-use super::lease::Lease;
-use super::pace::{CatchUp, Pace};
-use super::peer_service::{PROMISE, REMEMBERED, SPACE};
-use super::peers::{Lane, Peers};
-use super::snapshot_stream::{self, Progress, SnapshotDir};
-use super::types::{Config, LogId, Member, NodeId, Vote};
-use super::wire;
-use crate::base::limits;
-use crate::log::Space;
-use crate::proto::{Frame, peer_client::PeerClient};
+use std::collections::{HashMap, VecDeque};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -25,15 +20,23 @@ use openraft::raft::{
 };
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
-use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
+
+use pontoon_common::disk_space::Space;
+use pontoon_proto::{Frame, peer_client::PeerClient};
+
+use super::lease::Lease;
+use super::peer_service::{PROMISE, REMEMBERED, SPACE};
+use super::peers::{Lane, Peers};
+use super::snapshot_stream::{self, Progress, SnapshotDir};
+use super::throttle::{CatchUp, Pace};
+use super::types::{Config, LogId, Member, NodeId, Vote};
+use super::wire;
+use crate::limits;
 
 type Failure = RPCError<Config>;
 type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -710,7 +713,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{Entry, Payload};
+    use crate::types::{Entry, Payload};
 
     fn request(lens: &[usize]) -> AppendEntriesRequest<Config> {
         let id = |index| LogId::new_term_index(4, index);

@@ -5,21 +5,13 @@
 //! revokes it. A node that has just restarted neither grants votes nor promises to, and one whose log is empty takes nothing
 //! before it is admitted: see [`VoteGate`].
 
-use super::archive::Archive;
-use super::lease::Lease;
-use super::listener::Caller;
-use super::snapshot_stream::{Error as SnapshotError, Progress, Receiver, SnapshotDir};
-use super::types::{Config, LogId, NodeId, SnapshotMeta, Vote};
-use super::wire;
-use super::witness::Watchdog;
-use crate::base::{clock::Clock, work};
-use crate::log::{Space, SpaceNow};
-use crate::proto::{
-    ArchivedTo, ExtentReply, ExtentRequest, Frame, Noted, SnapshotChunk, peer_server::Peer,
-    snapshot_chunk::Part,
-};
-use crate::store::Base;
-use crate::tls::Identity;
+use std::future::Future;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::{
@@ -29,14 +21,25 @@ use openraft::raft::{
 use openraft::storage::RaftStateMachine;
 use openraft::{Raft, ReadPolicy};
 use parking_lot::Mutex;
-use std::future::Future;
-use std::path::PathBuf;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 use tokio::sync::Notify;
 use tonic::{Request, Response, Status, Streaming};
+
+use pontoon_common::disk_space::{Space, SpaceNow};
+use pontoon_common::{background, clock::Clock};
+use pontoon_net::tls::Identity;
+use pontoon_proto::{
+    ArchivedTo, ExtentReply, ExtentRequest, Frame, Noted, SnapshotChunk, peer_server::Peer,
+    snapshot_chunk::Part,
+};
+use pontoon_store::Base;
+
+use super::lease::Lease;
+use super::listener::Caller;
+use super::log_retention::Archive;
+use super::snapshot_stream::{Error as SnapshotError, Progress, Receiver, SnapshotDir};
+use super::types::{Config, LogId, NodeId, SnapshotMeta, Vote};
+use super::wire;
+use super::witness::Watchdog;
 
 /// Beside the answer to a heartbeat: the [`Space`] of the follower's disk, as a number.
 pub const SPACE: &str = "pontoon-space";
@@ -357,7 +360,7 @@ impl<R: RaftHandle> Service<R> {
             return Ok(());
         };
         let path = snapshot.path().to_owned();
-        let read = work::lower(move || store.verify(&path)).await;
+        let read = background::lower(move || store.verify(&path)).await;
         let read = read.map_err(|e| Status::internal(e.to_string()))?;
         read.map(drop).map_err(|error| {
             tracing::warn!(%error, "a snapshot is refused");
@@ -650,7 +653,7 @@ async fn receive(
 ) -> Result<SnapshotDir, Status> {
     let begin = {
         let progress = progress.clone();
-        work::blocking(move || Receiver::create(path, progress))
+        background::blocking(move || Receiver::create(path, progress))
     };
     let lost = |e: tokio::task::JoinError| Status::internal(e.to_string());
     let mut written = begin.await.map_err(lost)?;
@@ -664,13 +667,13 @@ async fn receive(
         let part = chunk
             .part
             .ok_or_else(|| Status::invalid_argument("an empty part"))?;
-        let take = work::blocking(move || {
+        let take = background::blocking(move || {
             let mut receiver = written?;
             receiver.take(part).map(|()| receiver)
         });
         written = take.await.map_err(lost)?;
     }
-    let finish = work::blocking(move || written.and_then(Receiver::finish));
+    let finish = background::blocking(move || written.and_then(Receiver::finish));
     let written = finish.await.map_err(lost)?;
     written.map_err(|error| {
         tracing::warn!(%error, "a snapshot is refused");

@@ -5,21 +5,24 @@
 //! snapshot. A connection whose peer is silent is given up within seconds, so that a healed network
 //! is used at once and not when TCP next retransmits.
 
-use super::bulk::Bulk;
-use super::link::{Carries, Dial, Stream};
-use super::listener::{CONNECTION_WINDOW, HTTP2_FRAME, STREAM_WINDOW};
-use super::pace::Load;
-use super::types::NodeId;
-use crate::base::limits;
-use crate::proto::peer_client::PeerClient;
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
+
+use pontoon_net::transport::{Carries, Dial, Stream};
+use pontoon_proto::peer_client::PeerClient;
+
+use super::background_runtime::Bulk;
+use super::listener::{CONNECTION_WINDOW, HTTP2_FRAME, STREAM_WINDOW};
+use super::throttle::Load;
+use super::types::NodeId;
+use crate::limits;
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

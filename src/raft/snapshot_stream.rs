@@ -5,21 +5,25 @@
 //! agreed, each file and the directory itself is synced. Anything less is removed again. Names are
 //! plain: nothing is written outside the directory. Nothing is allocated for a declared length.
 
-use super::pace::Pace;
-use crate::base::durable::sync_dir;
-use crate::base::gently::Gently;
-use crate::base::{limits, remains, work};
-use crate::proto::{FileEnd, FileStart, SnapshotChunk, SnapshotEnd, snapshot_chunk::Part};
-use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
+
+use pontoon_common::fs::sync_dir;
+use pontoon_common::incremental_sync::Gently;
+use pontoon_common::{background, delete_scheduler};
+use pontoon_proto::{FileEnd, FileStart, SnapshotChunk, SnapshotEnd, snapshot_chunk::Part};
+
+use super::throttle::Pace;
+use crate::limits;
 
 /// What is wrong with a snapshot or its stream.
 #[derive(Debug, thiserror::Error)]
@@ -156,7 +160,7 @@ impl SnapshotDir {
 impl Drop for SnapshotDir {
     fn drop(&mut self) {
         if self.temporary
-            && let Err(error) = remains::remove_dir_all(&self.path)
+            && let Err(error) = delete_scheduler::remove_dir_all(&self.path)
             && error.kind() != std::io::ErrorKind::NotFound
         {
             tracing::warn!(path = %self.path.display(), %error, "a temporary snapshot stays behind");
@@ -343,10 +347,10 @@ pub async fn send(
     out: mpsc::Sender<SnapshotChunk>,
 ) -> Result<(), Error> {
     let gone = |_| Error::Ended;
-    let mut sender = work::blocking(begin).await.map_err(gone)??;
+    let mut sender = background::blocking(begin).await.map_err(gone)??;
     let mut pace = pace(sender.progress.total());
     loop {
-        let read = work::blocking(move || sender.read().map(|part| (part, sender)));
+        let read = background::blocking(move || sender.read().map(|part| (part, sender)));
         let (part, back) = read.await.map_err(gone)??;
         let Some(part) = part else {
             return Ok(());
@@ -527,8 +531,8 @@ pub fn clear(dir: &Path) -> Result<(), Error> {
     for entry in std::fs::read_dir(dir).map_err(at(dir))? {
         let path = entry.map_err(at(dir))?.path();
         let removed = match path.is_dir() {
-            true => remains::remove_dir_all(&path),
-            false => remains::remove_file(&path),
+            true => delete_scheduler::remove_dir_all(&path),
+            false => delete_scheduler::remove_file(&path),
         };
         removed.map_err(at(&path))?;
     }

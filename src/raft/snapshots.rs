@@ -12,10 +12,11 @@ use std::time::Duration;
 use openraft::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 
+use pontoon_common::{background, delete_scheduler};
+use pontoon_store::{Error, Position, Store};
+
 use super::snapshot_stream::SnapshotDir;
 use super::types::{Config, LogId, SnapshotMeta, StoredMembership};
-use crate::base::{remains, work};
-use crate::store::{Error, Position, Store};
 
 /// One of them, as Raft takes it.
 pub type Snapshot = openraft::alias::SnapshotOf<Config, SnapshotDir>;
@@ -60,7 +61,7 @@ impl Drop for Reading {
         let is_old = readers.is_old;
         read.remove(&self.dir);
         if is_old
-            && let Err(e) = remains::remove_dir_all(&self.dir)
+            && let Err(e) = delete_scheduler::remove_dir_all(&self.dir)
             && e.kind() != io::ErrorKind::NotFound
         {
             // The next that is built removes it.
@@ -81,7 +82,7 @@ impl Snapshots {
     pub fn open(dir: &Path, store: Arc<Store>) -> io::Result<Snapshots> {
         std::fs::create_dir_all(dir)?;
         // What a node that was killed left holds the store's old files.
-        if let Err(e) = remains::remove_dir_all(&dir.join(BUILDING))
+        if let Err(e) = delete_scheduler::remove_dir_all(&dir.join(BUILDING))
             && e.kind() != io::ErrorKind::NotFound
         {
             return Err(e);
@@ -103,7 +104,7 @@ impl Snapshots {
             if index.is_none_or(|i: u64| i >= first) {
                 break;
             }
-            remains::remove_dir_all(&dir)?;
+            delete_scheduler::remove_dir_all(&dir)?;
         }
         std::fs::File::open(&self.dir)?.sync_all()
     }
@@ -125,7 +126,7 @@ impl Snapshots {
             Some((_, meta)) => meta,
             None => {
                 let (base, at) = (base.clone(), dir.clone());
-                match work::blocking(move || base.position(&at)).await? {
+                match background::blocking(move || base.position(&at)).await? {
                     Ok(position) => meta_of(&position)?,
                     Err(e) => {
                         discard(&dir, &e);
@@ -184,7 +185,7 @@ fn discard(dir: &Path, why: &Error) -> String {
     if let Err(e) = std::fs::write(dir.with_file_name(WANTED), "") {
         tracing::error!("{}: {e}", dir.display());
     }
-    let removed = match remains::remove_dir_all(dir) {
+    let removed = match delete_scheduler::remove_dir_all(dir) {
         Ok(()) => "was removed".to_owned(),
         Err(e) => format!("could not be removed ({e})"),
     };
@@ -225,7 +226,7 @@ impl Builder {
         let temp = all.join(BUILDING);
         let position = loop {
             if temp.exists() {
-                remains::remove_dir_all(&temp)?;
+                delete_scheduler::remove_dir_all(&temp)?;
             }
             match store.checkpoint(&temp).await {
                 // An error would end Raft, and deletes are about to make room.
@@ -235,7 +236,7 @@ impl Builder {
         };
         let dir = all.join(position.index.to_string());
         if dir.exists() {
-            remains::remove_dir_all(&temp)?;
+            delete_scheduler::remove_dir_all(&temp)?;
         } else {
             std::fs::rename(&temp, &dir)?;
             std::fs::File::open(all)?.sync_all()?;
@@ -253,7 +254,7 @@ impl Builder {
                 // The mark may have come back meanwhile: what is being sent turned out to be damaged.
                 _ if path == dir || path.ends_with(WANTED) => {}
                 Some(readers) if !store.is_crowded() => readers.is_old = true,
-                _ => match remains::remove_dir_all(&path) {
+                _ => match delete_scheduler::remove_dir_all(&path) {
                     // Whoever sends it found it damaged, and was quicker.
                     Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                     _ => {}
@@ -282,8 +283,9 @@ impl RaftSnapshotBuilder<Config> for Builder {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use pontoon_store::{Options, Rows};
+
     use super::*;
-    use crate::store::{Options, Rows};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_snapshot_stays_while_it_is_sent_unless_its_room_is_needed() {

@@ -13,20 +13,21 @@ use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
-use crate::base::rows::Rows;
-use crate::base::{limits, work};
-use crate::engine::{Engine, Role};
-use crate::keyspace::load::{self, Part, Recorded};
-use crate::keyspace::system::Table;
-use crate::keyspace::{Freed, Garbage, Keyspace, Sequence, evict, rows};
-use crate::log::Log;
-use crate::mutation::version;
-use crate::store::{Position, Store};
+use pontoon_common::background;
+use pontoon_common::write_batch::Rows;
+use pontoon_engine::{Engine, Role};
+use pontoon_keyspace::load::{self, Part, Recorded};
+use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Freed, Garbage, Keyspace, Sequence, evict, rows};
+use pontoon_store::{Position, Store};
+use pontoon_wal::Log;
 
 use super::codec;
 use super::snapshot_stream::SnapshotDir;
 use super::snapshots::{Builder, Snapshot, Snapshots};
 use super::types::{Applied, Config, LogId, Payload, SnapshotMeta, StoredMembership};
+use crate::limits;
 
 /// Replicated state that is no row: kept in the store's position.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -195,7 +196,7 @@ impl StateMachine {
             let position = self.store.durable();
             // Others serve meanwhile, perhaps on the same cores.
             let threads = self.load_threads.div_ceil(2);
-            work::in_place(|| self.load(position, threads)).map_err(io::Error::other)?;
+            background::in_place(|| self.load(position, threads)).map_err(io::Error::other)?;
             // Only now: where it failed, nothing may be applied.
             self.unloaded = false;
         }
@@ -218,7 +219,7 @@ impl StateMachine {
     async fn begin_loading(&mut self) {
         let old = {
             let mut core = self.engine.locked().await;
-            work::in_place(|| core.begin_loading())
+            background::in_place(|| core.begin_loading())
         };
         // Where there is no thread to be had, it is freed here.
         let thread = std::thread::Builder::new().name("unload".into());
@@ -237,7 +238,7 @@ impl StateMachine {
         // What is written stands still while it is read: nothing is submitted here.
         let at = self.store.flush().await?;
         let first = at.as_ref().map_or(0, |p| p.index + 1);
-        work::in_place(|| -> anyhow::Result<()> {
+        background::in_place(|| -> anyhow::Result<()> {
             self.load(at, self.load_threads)?;
             self.unloaded = false;
             let mut next = first;
@@ -266,7 +267,7 @@ impl StateMachine {
 
     fn position(
         &self,
-        core: &crate::engine::Core,
+        core: &pontoon_engine::Core,
         index: u64,
         term: u64,
         digest: u128,
@@ -319,7 +320,8 @@ impl RaftStateMachine<Config> for StateMachine {
                 }
                 continue;
             }
-            if crate::base::planted::staged("slow-apply") && !self.engine.lock().serves() {
+            if pontoon_common::fault_injection::staged("slow-apply") && !self.engine.lock().serves()
+            {
                 tokio::time::sleep(std::time::Duration::from_millis(3)).await;
             }
             let (garbage, at_once) = {
@@ -333,7 +335,7 @@ impl RaftStateMachine<Config> for StateMachine {
                         // Raft's heartbeats are answered on this thread, and those of a large batch's leader would fail at all
                         // standbys at once.
                         let applied = if large {
-                            work::in_place(apply)
+                            background::in_place(apply)
                         } else {
                             apply()
                         };
@@ -392,7 +394,7 @@ impl RaftStateMachine<Config> for StateMachine {
         self.begin_loading().await;
         self.unloaded = true;
         // It was read as a whole before Raft heard of it (`peer_service.rs`).
-        let installed = match crate::base::planted::is("stale-snapshot") {
+        let installed = match pontoon_common::fault_injection::is("stale-snapshot") {
             true => self.store.flush().await.map(drop),
             false => self.store.install(snapshot.path()).await.map(drop),
         };
@@ -426,7 +428,7 @@ fn load_data(
     store: &Store,
     at: &Position,
     extra: &Extra,
-    (databases, threads, data_limits): (u32, usize, crate::data::Limits),
+    (databases, threads, data_limits): (u32, usize, pontoon_keyspace::types::Limits),
     mut eviction: evict::Settings,
 ) -> anyhow::Result<Keyspace> {
     // Before any other row: those of a newer version need not be ones that this build can read.
@@ -434,7 +436,7 @@ fn load_data(
     if let Some(entry) = store.row(&vocabulary)? {
         version::check(&entry)?;
     }
-    let seed = crate::data::Seed::new(extra.seed[0], extra.seed[1]);
+    let seed = pontoon_keyspace::types::Seed::new(extra.seed[0], extra.seed[1]);
     let recorded = Recorded {
         databases,
         seed,
@@ -470,12 +472,16 @@ fn load_data(
 /// # Errors
 /// When it is damaged, or what is loaded has not the digest that was recorded with it.
 pub fn prove(dir: &std::path::Path, checkpoint: &std::path::Path) -> anyhow::Result<(u128, u64)> {
-    let options = crate::store::Options::new(dir.join("store"));
+    let options = pontoon_store::Options::new(dir.join("store"));
     let (store, _) = Store::open(options, Box::new(|_| ()))?;
     let at = store.install_blocking(checkpoint)?;
     anyhow::ensure!(!at.extra.is_empty(), "it is a witness's and holds no data");
     let extra: Extra = serde_json::from_slice(&at.extra)?;
-    let how = (extra.databases, 1, crate::data::Limits::default());
+    let how = (
+        extra.databases,
+        1,
+        pontoon_keyspace::types::Limits::default(),
+    );
     let ks = load_data(&store, &at, &extra, how, evict::Settings::default())?;
     store.close()?;
     Ok((ks.digest(), ks.len() as u64))

@@ -6,8 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A node's number within its cluster. Never reused.
-pub type NodeId = u64;
+pub use pontoon_common::ids::NodeId;
 
 /// What a member's peers and clients need in order to reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -12,10 +12,10 @@ use anyhow::Context as _;
 use openraft::ServerState;
 use openraft::rt::WatchReceiver as _;
 
-use crate::base::clock::Clock;
-use crate::log::Space;
-use crate::mutation::version;
-use crate::proto::{ExtentReply, ExtentRequest};
+use pontoon_common::clock::Clock;
+use pontoon_common::disk_space::Space;
+use pontoon_keyspace::mutation::version;
+use pontoon_proto::{ExtentReply, ExtentRequest};
 
 use super::group::Group;
 use super::peer_service::VoteGate;
@@ -196,7 +196,8 @@ impl Group {
                     }
                 }
                 ServerState::Follower | ServerState::Candidate
-                    if dog.expired() && !crate::base::planted::is("witness-may-not-lead") =>
+                    if dog.expired()
+                        && !pontoon_common::fault_injection::is("witness-may-not-lead") =>
                 {
                     tracing::info!("the data nodes are silent: the witness stands");
                     if self.raft.trigger().elect(true).await.is_err() {
@@ -279,8 +280,9 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_common::clock::Manual;
+
     use super::*;
-    use crate::base::clock::Manual;
 
     #[test]
     fn a_witness_stands_after_silence_alone() {

@@ -8,12 +8,11 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use pontoon_common::limits::{ARGS_MAX, BULK_LEN_MAX, LINE_LEN_MAX, REQUEST_LEN_MAX};
+
 use super::Skip;
-use crate::base::limits::{
-    ARGS_MAX, BULK_LEN_MAX, LINE_LEN_MAX, REQUEST_LEN_MAX, UNAUTHENTICATED_ARGS_MAX,
-    UNAUTHENTICATED_BULK_LEN_MAX,
-};
-use crate::base::number::parse_i64;
+use crate::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_LEN_MAX};
+use crate::number::parse_i64;
 
 /// Where an argument lies, relative to the first byte of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,14 +141,14 @@ impl Default for Parser {
 
 /// What is known of an array whose end has not arrived.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Partial {
+pub struct Partial {
     /// The bytes up to the end of the last argument whose length was declared.
     len: usize,
     /// The arguments in those bytes, and after them.
     declared: usize,
     undeclared: usize,
     /// The command's name, if it has arrived.
-    pub(crate) name: Option<Span>,
+    pub name: Option<Span>,
 }
 
 impl Partial {
@@ -159,12 +158,12 @@ impl Partial {
     const OPTIONS_MAX: usize = 8;
 
     /// The request is at least this long, in bytes.
-    pub(crate) fn known_len(self) -> usize {
+    pub fn known_len(self) -> usize {
         self.len
     }
 
     /// Its length if the arguments to come resemble those so far.
-    pub(crate) fn likely_len(self) -> usize {
+    pub fn likely_len(self) -> usize {
         match self.declared >= Self::SAMPLE_MIN && self.undeclared > Self::OPTIONS_MAX {
             true => self.len + self.len.div_ceil(self.declared) * self.undeclared,
             false => self.len,
@@ -172,7 +171,7 @@ impl Partial {
     }
 
     /// Discards the request, starting again at its first byte.
-    pub(crate) fn skip(self) -> Skip {
+    pub fn skip(self) -> Skip {
         Skip::new(self.len, self.undeclared)
     }
 }
@@ -210,7 +209,7 @@ impl Parser {
     }
 
     /// The incomplete array for which [`Parser::next`] has just asked for more bytes.
-    pub(crate) fn partial(&self) -> Option<Partial> {
+    pub fn partial(&self) -> Option<Partial> {
         let missing = self.missing.filter(|_| !self.done)?;
         let begun = usize::from(self.bulk_len.is_some());
         Some(Partial {
@@ -442,5 +441,4 @@ fn split_inline(
 }
 
 #[cfg(test)]
-#[path = "parse_tests.rs"]
 mod tests;

@@ -4,14 +4,14 @@
 //! it, so the connection stays in step while holding nothing but one length line.
 
 use super::ProtocolError;
-use crate::base::number::parse_i64;
+use crate::number::parse_i64;
 
 /// The longest valid length line: `$`, an `i64`, and CR.
 const LENGTH_LINE_MAX: usize = 22;
 
 /// What remains of a request.
 #[derive(Debug)]
-pub(crate) struct Skip {
+pub struct Skip {
     /// Bytes up to the end of the current argument, including its line ending.
     bytes: usize,
     /// Arguments after the current one.
@@ -22,17 +22,17 @@ pub(crate) struct Skip {
 
 impl Skip {
     /// Skips `bytes`, and then `args` more arguments.
-    pub(crate) fn new(bytes: usize, args: usize) -> Skip {
+    pub fn new(bytes: usize, args: usize) -> Skip {
         let line = Vec::new();
         Skip { bytes, args, line }
     }
 
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.bytes == 0 && self.args == 0
     }
 
     /// Returns how many bytes at the start of `input` belong to the request.
-    pub(crate) fn feed(&mut self, input: &[u8]) -> Result<usize, ProtocolError> {
+    pub fn feed(&mut self, input: &[u8]) -> Result<usize, ProtocolError> {
         let mut at = 0;
         while at < input.len() && !self.is_done() {
             if self.bytes > 0 {
@@ -62,7 +62,7 @@ impl Skip {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Parser;
+    use crate::Parser;
 
     const REQUEST: &[u8] = b"*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$12\r\n$1\r\n*2\r\nab\r\n\r\n$0\r\n\r\n";
 

@@ -3,8 +3,10 @@
 //! Invariant: the parser takes whole replies alone and trusts nothing declared: it neither allocates
 //! from a length nor nests deeper than a bound.
 
-use crate::base::limits::{BULK_LEN_MAX, REPLY_DEPTH_MAX};
-use crate::base::number::{parse_f64, parse_i64};
+use pontoon_common::limits::BULK_LEN_MAX;
+
+use crate::limits::REPLY_DEPTH_MAX;
+use crate::number::{parse_f64, parse_i64};
 
 /// One reply.
 #[derive(Debug, Clone, PartialEq)]
@@ -226,7 +228,7 @@ impl<'a> Reader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::{Out, Proto};
+    use crate::{Out, Proto};
 
     fn bulk(text: &str) -> Value {
         Value::Bulk(text.as_bytes().to_vec())

@@ -6,17 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use mlua::{Function, Lua, MultiValue, Table, Value};
 use parking_lot::Mutex;
 
-use crate::base::limits::SCRIPT_REQUEST_MAX;
-use crate::base::number::format_double;
-use crate::resp::parse_value;
+use pontoon_resp::number::format_double;
+use pontoon_resp::parse_value;
 
 use super::Registered;
 use super::convert::{error_text, text, to_lua};
 use super::error::{self, err_table};
+use super::interrupt::{LOOK_NOW, spend};
 use super::memory;
 use super::strings::number;
 use super::vm::sha1_hex;
-use super::watch::{LOOK_NOW, spend};
+use crate::limits::SCRIPT_REQUEST_MAX;
 
 /// What passes between redis.call and the host.
 #[derive(Default)]

@@ -2,11 +2,11 @@
 
 use mlua::{Lua, Table, Value};
 
-use crate::base::limits::{SCRIPT_REPLY_DEPTH_MAX, SCRIPT_REPLY_LEN_MAX};
-use crate::resp::{Out, Value as Reply};
+use pontoon_resp::{Out, Value as Reply};
 
 use super::error::err_table;
-use super::watch::spend;
+use super::interrupt::spend;
+use crate::limits::{SCRIPT_REPLY_DEPTH_MAX, SCRIPT_REPLY_LEN_MAX};
 
 /// The Lua value of a reply.
 pub fn to_lua(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Value> {

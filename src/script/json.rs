@@ -6,8 +6,8 @@ use mlua::{Lua, MultiValue, Table, Value};
 use parking_lot::Mutex;
 
 use super::error;
+use super::interrupt::{may_hold, spend};
 use super::strings::{optional, string, type_name};
-use super::watch::{may_hold, spend};
 
 /// The settings that a script can change; they stay for scripts that follow, as in Redis.
 #[derive(Clone, Copy)]

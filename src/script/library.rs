@@ -2,7 +2,7 @@
 
 use mlua::{Function, Lua, MultiValue, Table, Value};
 
-use crate::base::limits::LIBRARY_FUNCTIONS_MAX;
+use crate::limits::LIBRARY_FUNCTIONS_MAX;
 
 use super::Marks;
 use super::api::Shared;

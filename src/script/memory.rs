@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use mlua::Lua;
 
-use crate::base::limits::{SCRIPT_MEMORY_MAX, SCRIPT_UNBOUNDED_MAX};
-use crate::base::memory;
+use pontoon_common::limits::SCRIPT_MEMORY_MAX;
+use pontoon_common::memory;
+
+use crate::limits::SCRIPT_UNBOUNDED_MAX;
 
 /// Bytes that one value takes in Lua besides its text, at most.
 const ITEM: usize = 128;

@@ -3,8 +3,8 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::error;
+use super::interrupt::{RESULTS_MAX, may_hold, spend};
 use super::strings::{number, optional, string};
-use super::watch::{RESULTS_MAX, may_hold, spend};
 
 /// Tables nested deeper are packed as nil.
 const NESTING_MAX: usize = 16;

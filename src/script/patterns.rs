@@ -5,10 +5,10 @@
 
 use mlua::{Lua, Value};
 
-use crate::base::limits::SCRIPT_PATTERN_DEPTH_MAX;
+use crate::limits::SCRIPT_PATTERN_DEPTH_MAX;
 
 use super::error;
-use super::watch::spend;
+use super::interrupt::spend;
 
 /// Parts of a match that a pattern may capture.
 const CAPTURES_MAX: usize = 32;

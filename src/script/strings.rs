@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use super::error;
+use super::interrupt::{may_hold, spend};
 use super::patterns::Matcher;
-use super::watch::{may_hold, spend};
 
 /// What makes another string of the same length.
 type Map = fn(&mut [u8]);

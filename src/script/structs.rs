@@ -3,8 +3,8 @@
 use mlua::{Lua, MultiValue, Table, Value};
 
 use super::error;
+use super::interrupt::{RESULTS_MAX, may_hold, spend, spend_each};
 use super::strings::{self, number, optional};
-use super::watch::{RESULTS_MAX, may_hold, spend, spend_each};
 
 /// The largest integer of `i` and `I`, bytes.
 const INT_SIZE_MAX: usize = 32;

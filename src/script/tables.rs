@@ -3,8 +3,8 @@
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use super::error;
+use super::interrupt::{LOOK_AFTER, LOOK_NOW, may_hold, spend, spend_each};
 use super::strings::{number, optional, string, type_name, wrong};
-use super::watch::{LOOK_AFTER, LOOK_NOW, may_hold, spend, spend_each};
 
 /// Adds them to a table: `concat`, `insert`, `remove`; `sort_plain`, which says whether it could sort; `is_native`; and
 /// `look` for those that stay in C.

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use pontoon_common::limits::LIBRARY_LOAD_MAX;
+use pontoon_resp::{Out, Proto};
+
 use super::{Ended, Host, Registered, Run, Vm};
-use crate::base::limits::{LIBRARY_LOAD_MAX, SCRIPT_MEMORY_KEPT};
-use crate::resp::{Out, Proto};
+use crate::limits::SCRIPT_MEMORY_KEPT;
 
 /// Answers every command with its own arguments; `fail` with an error.
 struct Echo;

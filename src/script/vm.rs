@@ -10,15 +10,16 @@ use parking_lot::Mutex;
 use sha1::{Digest, Sha1};
 use smallvec::SmallVec;
 
-use crate::base::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_KEPT};
-use crate::resp::Out;
+use pontoon_common::limits::SCRIPT_CODE_MAX;
+use pontoon_resp::Out;
 
 use super::api::{self, Exchange, Request};
-use super::watch::Watch;
+use super::interrupt::Watch;
 use super::{
     Host, Registered, bits, convert, error, json, library, memory, msgpack, strings, structs,
     tables,
 };
+use crate::limits::SCRIPT_MEMORY_KEPT;
 
 /// The chunk of `sandbox.lua`, whose frames no error names.
 pub(super) const SANDBOX: &str = "@sandbox";

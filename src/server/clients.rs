@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::names::Names;
-use crate::base::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
+use crate::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
 /// One client: what CLIENT LIST says of it, and its inbox.
 pub struct Client {
@@ -438,7 +438,7 @@ mod tests {
         let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
         client.kill();
         let begun = Instant::now();
-        assert!(client.receive(&crate::engine::unparks()).is_none());
+        assert!(client.receive(&pontoon_engine::unparks()).is_none());
         std::thread::park_timeout(std::time::Duration::from_secs(10));
         assert!(begun.elapsed().as_secs() < 10);
     }

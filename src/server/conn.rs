@@ -1,10 +1,10 @@
 //! One connection: bytes in, requests run, replies out at their commit.
 
-mod ahead;
-mod forward;
+mod buffer_limits;
+mod busy;
+mod forwarding;
 mod intake;
-mod meanwhile;
-mod room;
+mod prefetch;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -17,19 +17,19 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use crate::base::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX};
-use crate::command::blocking::{self, Delivery, Parcel, Unserved};
-use crate::command::table::CommandId;
-use crate::raft::link::Stream;
-use crate::resp::{Parser, Proto};
+use pontoon_engine::command::blocking::{self, Delivery, Parcel, Unserved};
+use pontoon_engine::command::table::CommandId;
+use pontoon_net::transport::Stream;
+use pontoon_resp::{Parser, Proto};
 
 use super::dispatch::{self, Blocked, Step};
-use super::held::Held;
-use super::scripts::long;
+use super::pending_replies::Held;
+use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
-use super::{Server, Session, freshness, relay};
-use ahead::Ahead;
+use super::{Server, Session, forward, staleness};
+use crate::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX};
 use intake::{Admission, Backlog, Intake};
+use prefetch::Ahead;
 
 /// Rounds of reading and running before other connections of the thread get their turn.
 const ROUNDS_MAX: usize = 8;
@@ -84,7 +84,7 @@ pub struct Conn<S> {
     /// It did, and is the next one in the buffer again: its leader led no more.
     again: Option<Again>,
     /// The next request is run by the thread of long scripts, which has the session; and its length.
-    long: Option<(oneshot::Receiver<long::Done>, usize)>,
+    long: Option<(oneshot::Receiver<worker::Done>, usize)>,
     /// The engine is yet to be told what replies wait for.
     untold: bool,
     /// Commands that waited and are answered, and are yet to be counted.
@@ -105,10 +105,10 @@ pub struct Conn<S> {
     /// Bytes that were read in all.
     taken: u64,
     /// Tells the node that relays this session what becomes of it.
-    teller: Option<relay::Teller>,
+    teller: Option<forward::Teller>,
     /// Bytes were sent since it was told last.
     unnoted: bool,
-    forwarding: forward::State,
+    forwarding: forwarding::State,
 }
 
 /// A request that waits, and until when.
@@ -126,7 +126,7 @@ struct Again {
     len: usize,
 }
 
-impl Conn<relay::Framed> {
+impl Conn<forward::Framed> {
     /// A session that another node relays to this one. `takes_back`: see [`relay::Preamble`].
     pub fn relayed(
         stream: Stream,
@@ -134,7 +134,7 @@ impl Conn<relay::Framed> {
         session: Session,
         takes_back: bool,
     ) -> Self {
-        let (stream, teller) = relay::Framed::new(stream, takes_back);
+        let (stream, teller) = forward::Framed::new(stream, takes_back);
         let mut conn = Conn::new(stream, server, session);
         conn.teller = Some(teller);
         conn
@@ -176,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             taken: 0,
             teller: None,
             unnoted: false,
-            forwarding: forward::State::default(),
+            forwarding: forwarding::State::default(),
         }
     }
 
@@ -189,7 +189,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     self.stuck = None;
                     // A request that arrives from here on may follow a write that the answer does not cover.
                     let asked = self.input.len();
-                    match freshness::ask(&self.server).await {
+                    match staleness::ask(&self.server).await {
                         Ok(index) => self.asked = (asked, index),
                         Err(why) => self.refuse_next(&format!(
                             "STALE the primary was not heard for too long, and a read here needs its word: {why}"
@@ -769,7 +769,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             // Until it has its session back, this connection has one that nothing is done with.
             let stays = Session::new(self.session.client.clone());
             let session = std::mem::replace(&mut self.session, stays);
-            let receiver = long::hand(&self.server, session, args, self.held.out.proto());
+            let receiver = worker::hand(&self.server, session, args, self.held.out.proto());
             self.long = Some((receiver, len));
             self.intake.release();
             return true;

@@ -10,22 +10,24 @@ use bytes::Bytes;
 
 pub use execute::{execute, served, wall_us};
 
-use crate::base::limits::{QUEUED_BYTES_MAX, QUEUED_COMMANDS_MAX};
-use crate::base::{memory, slot};
-use crate::command::acl::Denied;
-use crate::command::args::is;
-use crate::command::blocking::Parcel;
-use crate::command::table::{self, CommandId, Flags, Spec, Unknown};
-use crate::command::tracking::Invalidation;
-use crate::command::turn::Event;
-use crate::command::{self, Args, Fail};
-use crate::engine::{Core, Role};
-use crate::log::Space;
-use crate::mutation::Mutation;
-use crate::resp::{Out, Proto};
+use pontoon_common::disk_space::Space;
+use pontoon_common::limits::QUEUED_BYTES_MAX;
+use pontoon_common::memory;
+use pontoon_engine::command::acl::Denied;
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::batch::Event;
+use pontoon_engine::command::blocking::Parcel;
+use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
+use pontoon_engine::command::tracking::Invalidation;
+use pontoon_engine::command::{self, Args, Fail};
+use pontoon_engine::{Core, Role};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_resp::slot;
+use pontoon_resp::{Out, Proto};
 
 use super::session::{Multi, Progress, ReplyMode};
-use super::{Server, Session, access, acks, caches, commands, follow, scripts};
+use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, wait};
+use crate::limits::QUEUED_COMMANDS_MAX;
 
 /// What is to become of the connection after a command.
 #[derive(Debug, Clone)]
@@ -65,7 +67,7 @@ pub struct Exec<'a> {
     /// The command wrote no reply: it will be here once a task is done with it.
     pub parcel: Option<Arc<Parcel>>,
     /// What of the standbys the command, which then has written no reply, waits for.
-    pub acks: Option<acks::Wanted>,
+    pub acks: Option<wait::Wanted>,
 }
 
 /// The error of a write while the disk is full.
@@ -149,7 +151,9 @@ pub fn run(
         if !ahead.is_empty() {
             let reply = out.as_slice()[from..].to_vec();
             out.truncate(from);
-            ahead.iter().for_each(|key| out.raw(&caches::forget(key)));
+            ahead
+                .iter()
+                .for_each(|key| out.raw(&invalidation::forget(key)));
             out.raw(&reply);
             // Nobody is told of an eviction that is not committed.
             *wait = (*wait).max(core.unsettled().unwrap_or(0));
@@ -251,8 +255,8 @@ fn gates(
     }
     // What a standby passes on, the primary checks: it knows the rules of now.
     let leading = core.leading_role();
-    if leading && let Err(denied) = access::check(server, core, session, spec, args) {
-        let fail = access::fail(denied, session, spec);
+    if leading && let Err(denied) = authorize::check(server, core, session, spec, args) {
+        let fail = authorize::fail(denied, session, spec);
         return refuse(server, session, Some(spec), out, &fail);
     }
     if core.role == Role::Loading && !spec.has(Flags::LOADING) {
@@ -267,8 +271,8 @@ fn gates(
         if let Some(step) = at_standby(server, core, session, spec, args, out) {
             return step;
         }
-        if let Err(denied) = access::check(server, core, session, spec, args) {
-            let fail = access::fail(denied, session, spec);
+        if let Err(denied) = authorize::check(server, core, session, spec, args) {
+            let fail = authorize::fail(denied, session, spec);
             return refuse(server, session, Some(spec), out, &fail);
         }
     }
@@ -300,7 +304,7 @@ fn gates(
         Some(multi) if spec.full_name == "exec" => multi.lacks,
         _ => flags.missing(),
     };
-    if let Some(fail) = follow::refusal(server, core, spec, flags, lacks) {
+    if let Some(fail) = replicaof::refusal(server, core, spec, flags, lacks) {
         return refuse(server, session, Some(spec), out, &fail);
     }
     if session.subscriptions() > 0
@@ -523,8 +527,8 @@ pub fn restricted(
         return None;
     }
     session.last_command = spec.full_name;
-    access::note_denied(server, core, session, spec, args, Denied::COMMAND);
-    Some(access::fail(Denied::COMMAND, session, spec))
+    authorize::note_denied(server, core, session, spec, args, Denied::COMMAND);
+    Some(authorize::fail(Denied::COMMAND, session, spec))
 }
 
 /// Whether policy refuses a command to everybody.

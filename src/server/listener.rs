@@ -12,19 +12,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 
-use crate::base::limits::{
-    CLIENTS_RESERVED, FILES_RESERVED, HANDSHAKE_SECONDS_MAX, HANDSHAKES_MAX, THREAD_STACK_LEN,
+use pontoon_common::limits::{
+    CLIENTS_RESERVED, FILES_RESERVED, HANDSHAKE_SECONDS_MAX, THREAD_STACK_LEN,
 };
-use crate::base::socket::tune;
-use crate::config::open_files_limit;
-use crate::raft::link::{Bytes, Stream, rehome};
-use crate::raft::listener::Relayed;
-use crate::tls::Identity;
+use pontoon_common::rlimit::open_files_limit;
+use pontoon_net::socket::tune;
+use pontoon_net::tls::Identity;
+use pontoon_net::transport::Relayed;
+use pontoon_net::transport::{Bytes, Stream, rehome};
 
 use super::conn::Conn;
-use super::handed::Place;
-use super::relay;
+use super::forward;
+use super::handoff::Place;
 use super::{Server, Session};
+use crate::limits::HANDSHAKES_MAX;
 
 /// What a client beyond maxclients is told.
 pub const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -187,8 +188,8 @@ async fn serve(
                 _slot: slot,
             });
             match from {
-                Identity::Node(_) => relay::accept(server, slotted).await,
-                Identity::Admin => relay::operate(server, slotted, addr).await,
+                Identity::Node(_) => forward::accept(server, slotted).await,
+                Identity::Admin => forward::operate(server, slotted, addr).await,
                 // It has no session: the port of peers refuses it.
                 Identity::Gateway => {}
             }
@@ -343,12 +344,13 @@ impl tokio::io::AsyncWrite for Slotted {
 mod tests {
     use tokio::io::AsyncReadExt;
 
+    use pontoon_net::tls::ca::Authority;
+    use pontoon_net::tls::client::Certificate;
+    use pontoon_net::tls::files::Pair;
+
     use super::*;
-    use crate::server::testing::server;
-    use crate::server::tests::run;
-    use crate::tls::ca::Authority;
-    use crate::tls::client::Certificate;
-    use crate::tls::files::Pair;
+    use crate::testing::server;
+    use crate::tests::run;
 
     #[test]
     fn who_comes_without_tls_is_served_where_that_is_open_and_no_more_than_there_may_be() {

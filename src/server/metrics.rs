@@ -17,12 +17,13 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
+use pontoon_common::telemetry;
+use pontoon_engine::command::table::SPECS;
+use pontoon_engine::{Core, Guard, Role};
+use pontoon_net::http;
+
 use super::{Facts, Server, dispatch};
-use crate::base::http;
-use crate::base::limits::METRICS_CONNECTIONS_MAX;
-use crate::command::table::SPECS;
-use crate::engine::{Core, Guard, Role};
-use crate::telemetry;
+use crate::limits::METRICS_CONNECTIONS_MAX;
 
 /// Upper bounds of buckets, microseconds: from a tenth of a millisecond to five seconds.
 const BOUNDS_US: [u64; 15] = [
@@ -193,7 +194,7 @@ fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> S
         "When a certificate ends, Unix time.",
     );
     for (what, path) in &server.options.certificates {
-        if let Some(end) = crate::tls::files::ends(path) {
+        if let Some(end) = pontoon_net::tls::files::ends(path) {
             let _ = writeln!(
                 page.0,
                 "pontoon_certificate_ends_seconds{{of=\"{what}\"}} {end}"
@@ -206,7 +207,7 @@ fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> S
         "1 where a certificate should have been renewed: a sixth of its time is left at most, and less than 14 days.",
     );
     for (what, path) in &server.options.certificates {
-        let overdue = u8::from(crate::tls::files::overdue(path, now_s).is_some());
+        let overdue = u8::from(pontoon_net::tls::files::overdue(path, now_s).is_some());
         let _ = writeln!(
             page.0,
             "pontoon_certificate_overdue{{of=\"{what}\"}} {overdue}"
@@ -346,7 +347,7 @@ fn raft(page: &mut Page, facts: &Facts) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::testing::{Shell, server};
+    use crate::testing::{Shell, server};
 
     #[test]
     fn what_happened_is_told() {

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::base::limits::MONITORS_MAX;
-use crate::command::args::is;
-use crate::command::table;
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::table;
 
 use super::clients::Client;
+use crate::limits::MONITORS_MAX;
 
 /// The clients that monitor.
 #[derive(Default)]

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
-use crate::base::glob;
-use crate::command::settings::notify;
-use crate::command::turn::Event;
-use crate::resp::{Out, Proto};
+use pontoon_engine::command::batch::Event;
+use pontoon_engine::command::settings::notify;
+use pontoon_resp::glob;
+use pontoon_resp::{Out, Proto};
 
 use super::clients::Client;
 

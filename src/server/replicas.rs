@@ -14,16 +14,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::base::limits::{REPLICA_BACKLOG_MAX, REPLICAS_MAX};
-use crate::command::generic::view;
-use crate::command::propagate::Unit;
-use crate::engine::Core;
-use crate::keyspace::system::Table;
-use crate::rdb::{self, Writer};
-use crate::resp::put_request;
+use pontoon_engine::Core;
+use pontoon_engine::command::generic::view;
+use pontoon_engine::command::propagate::Unit;
+use pontoon_keyspace::rdb::{self, Writer};
+use pontoon_keyspace::system::Table;
+use pontoon_resp::put_request;
 
 use super::clients::Client;
 use super::{Server, commands};
+use crate::limits::{REPLICA_BACKLOG_MAX, REPLICAS_MAX};
 
 /// One that reads.
 struct Replica {

@@ -7,10 +7,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::command::table::Flags;
-use crate::command::tracking::Options;
+use pontoon_engine::command::table::Flags;
+use pontoon_engine::command::tracking::Options;
 
-use super::access::Identity;
+use super::authorize::Identity;
 use super::clients::Client;
 use super::pubsub::{Hub, Kind};
 

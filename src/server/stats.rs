@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
-use crate::base::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
-use crate::command::table::{COUNT, CommandId};
+use pontoon_engine::command::table::{COUNT, CommandId};
+
+use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
 
 /// Rates are taken over this many samples, `SAMPLE_EVERY` apart, as Redis does.
 const SAMPLES: usize = 16;

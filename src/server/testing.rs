@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use crate::base::limits::SCRIPT_RUN_MAX;
-use crate::command::Settings;
-use crate::command::testing::render;
-use crate::data::Seed;
-use crate::engine::{Engine, Outcome};
-use crate::keyspace::Keyspace;
-use crate::resp::{self, Out, Proto, parse_value};
+use pontoon_engine::command::Settings;
+use pontoon_engine::command::testing::render;
+use pontoon_engine::{Engine, Outcome};
+use pontoon_keyspace::Keyspace;
+use pontoon_keyspace::types::Seed;
+use pontoon_net::transport::Stream;
+use pontoon_resp::{self as resp, Out, Proto, parse_value};
 
 use super::dispatch::{self, Blocked, Step};
-use super::relay::Dial;
+use super::forward::Dial;
 use super::{Clients, Facts, Options, Peer, Server, Session, View};
-use crate::raft::link::Stream;
+use crate::limits::SCRIPT_RUN_MAX;
 
 /// Nobody is relayed to.
 struct NoRelay;

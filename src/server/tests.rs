@@ -13,15 +13,16 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexS
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
+use pontoon_engine::command::Settings;
+use pontoon_engine::command::batch::Event;
+use pontoon_engine::command::table::CommandId;
+use pontoon_keyspace::Keyspace;
+use pontoon_keyspace::types::Seed;
+use pontoon_net::transport::Stream;
+
 use super::conn::Conn;
-use super::relay::Dial;
+use super::forward::Dial;
 use super::*;
-use crate::command::Settings;
-use crate::command::table::CommandId;
-use crate::command::turn::Event;
-use crate::data::Seed;
-use crate::keyspace::Keyspace;
-use crate::raft::link::Stream;
 
 /// What a test answers to a question for a read index.
 type Answer = oneshot::Sender<Result<u64, String>>;
@@ -440,7 +441,7 @@ fn messages_that_wait_for_a_commit_have_a_bound() {
         let mut client = world.client();
         send(&mut client, "SET k v\r\n").await;
         let first = world.proposal().await;
-        let len = crate::base::limits::TURN_LEN_MAX / 8;
+        let len = pontoon_common::limits::TURN_LEN_MAX / 8;
         let message = "x".repeat(len);
         let publish = format!("*3\r\n$7\r\nPUBLISH\r\n$1\r\nc\r\n${len}\r\n{message}\r\n");
         for _ in 0..8 {
@@ -486,7 +487,7 @@ fn a_turn_has_a_bound() {
         let mut client = world.client();
         send(&mut client, "SET k v\r\n").await;
         let first = world.proposal().await;
-        let len = crate::base::limits::TURN_LEN_MAX + 1;
+        let len = pontoon_common::limits::TURN_LEN_MAX + 1;
         let value = "x".repeat(len);
         send(
             &mut client,
@@ -514,7 +515,7 @@ fn a_turn_has_a_bound() {
 
 #[test]
 fn a_disk_that_fills_refuses_what_grows_and_when_its_ballast_is_used_up_what_writes() {
-    use crate::log::Space;
+    use pontoon_common::disk_space::Space;
     run(async {
         let world = World::new(false);
         world.lead(1, 1);
@@ -605,7 +606,7 @@ fn a_session_knows_all_that_it_tracks() {
     let client = world.server.clients.add("a".into(), "b".into(), -1, 10);
     let mut session = Session::new(client.unwrap());
     for prefix in ["a:", "b:"] {
-        let options = crate::command::tracking::Options {
+        let options = pontoon_engine::command::tracking::Options {
             broadcast: true,
             prefixes: [prefix.as_bytes().to_vec()].into(),
             ..Default::default()

@@ -12,10 +12,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 
-use super::relay::{self, Dial};
+use pontoon_net::transport::Stream;
+
+use super::forward::{self, Dial};
 use super::tests::{World, line, run, send};
 use super::*;
-use crate::raft::link::Stream;
 
 /// The way to a primary in this process.
 struct Way(Arc<Server>);
@@ -23,7 +24,7 @@ struct Way(Arc<Server>);
 impl Dial for Way {
     fn dial(&self, _: u64) -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>> {
         let (near, far) = tokio::io::duplex(1 << 16);
-        tokio::task::spawn_local(relay::accept(self.0.clone(), Box::new(far)));
+        tokio::task::spawn_local(forward::accept(self.0.clone(), Box::new(far)));
         Box::pin(async { Ok(Box::new(near) as Stream) })
     }
 
@@ -244,7 +245,7 @@ impl Dial for Ways {
         let (near, far) = tokio::io::duplex(1 << 10);
         match self.nodes.lock().get(&node) {
             Some(server) => {
-                tokio::task::spawn_local(relay::accept(server.clone(), Box::new(far)));
+                tokio::task::spawn_local(forward::accept(server.clone(), Box::new(far)));
             }
             None => self.silent.lock().push(far),
         }
@@ -356,11 +357,11 @@ fn a_node_of_the_version_before_is_told_that_its_client_was_not_served() {
     run(async {
         let (ways, worlds) = three();
         let mut stream = ways.dial(1).await.unwrap();
-        let before = relay::Preamble {
+        let before = forward::Preamble {
             authenticated: true,
             user: "default".into(),
             framed: true,
-            ..relay::Preamble::default()
+            ..forward::Preamble::default()
         };
         stream.write_all(&before.encode()).await.unwrap();
         stream.write_all(b"BLPOP k 0\r\n").await.unwrap();
@@ -379,11 +380,11 @@ fn a_subscriber_is_taken_over_where_its_user_is_there_yet() {
         let (ways, worlds) = three();
         let server = &worlds[0].server;
         let channel = Bytes::from_static(b"__redis__:invalidate");
-        let told = |user: &str| relay::Preamble {
+        let told = |user: &str| forward::Preamble {
             authenticated: true,
             user: user.into(),
             names: [vec![channel.clone()], Vec::new(), Vec::new()],
-            ..relay::Preamble::default()
+            ..forward::Preamble::default()
         };
         let mut gone = ways.dial(1).await.unwrap();
         gone.write_all(&told("gone").encode()).await.unwrap();
@@ -485,10 +486,10 @@ fn a_forwarded_client_that_leaves_between_two_primaries_pops_nothing() {
 fn a_session_whose_user_was_deleted_on_its_way_is_closed_without_a_reply() {
     run(async {
         let (ways, _worlds) = three();
-        let preamble = relay::Preamble {
+        let preamble = forward::Preamble {
             authenticated: true,
             user: "deleted".into(),
-            ..relay::Preamble::default()
+            ..forward::Preamble::default()
         };
         let mut stream = ways.dial(1).await.unwrap();
         stream.write_all(&preamble.encode()).await.unwrap();

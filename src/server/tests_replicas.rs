@@ -2,8 +2,9 @@
 
 use std::task::Waker;
 
+use pontoon_resp::{Value, parse_value};
+
 use super::testing::{Shell, server};
-use crate::resp::{Value, parse_value};
 
 /// A client that writes, and one that reads the stream of the same server.
 fn attached() -> (Shell, Shell) {

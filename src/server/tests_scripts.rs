@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use pontoon_common::disk_space::Space;
+use pontoon_script::sha1_hex;
+
 use super::testing::{Shell, server};
-use crate::log::Space;
-use crate::script::sha1_hex;
 
 #[test]
 fn replies_and_errors_are_those_of_redis() {

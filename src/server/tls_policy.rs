@@ -11,9 +11,10 @@ use rustls::ProtocolVersion;
 use rustls::version::{TLS12, TLS13};
 use tokio_rustls::TlsAcceptor;
 
+use pontoon_net::tls::client::Certificate;
+use pontoon_net::tls::files::Pair;
+
 use super::clients::Client;
-use crate::tls::client::Certificate;
-use crate::tls::files::Pair;
 
 /// A value of `tls-protocols`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -79,7 +80,7 @@ impl Listener {
         address: IpAddr,
         files: Pair,
         certificate: &Arc<Certificate>,
-    ) -> Result<Listener, crate::tls::Error> {
+    ) -> Result<Listener, pontoon_net::tls::Error> {
         let only_1_2 = certificate.server_config_for(&[&TLS12])?;
         Ok(Listener {
             address,
@@ -160,7 +161,7 @@ impl TlsPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::Clients;
+    use crate::Clients;
 
     #[test]
     fn only_clients_accepted_while_loading_are_disconnected() {

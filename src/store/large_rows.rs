@@ -5,9 +5,10 @@
 //!
 //! Invariant: the largest rows of the unmerged runs add up to less than the limit plus one row.
 
-use super::base::Directory;
+use pontoon_common::memory::{self, StoreReservation};
+
+use super::backend::Directory;
 use super::{RowOp, Rows};
-use crate::base::memory::{self, StoreReservation};
 
 /// How often a row is in memory while RocksDB writes it: as read, in a block, and compressed.
 const WRITE_COPIES: usize = 3;

@@ -4,10 +4,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use pontoon_common::background::{NICENESS, rank_lower};
+
 use super::Error;
-use super::base::Directory;
+use super::backend::Directory;
 use super::rocks::FIRST_ROW;
-use crate::base::work::{NICENESS, rank_lower};
 
 /// Gives every row to `on_row` with the number of its part. `cuts`, ascending, divide the keys: part 0 holds
 /// those before the first cut, part `i` those from cut `i - 1` on. Returns how many rows there were.

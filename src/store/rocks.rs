@@ -17,18 +17,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
 use rocksdb::{
     BlockBasedOptions, Cache, ChecksumType, CompactionDecision, DB, DBCompactionStyle,
     DBCompressionType, InfoLogger, IngestExternalFileOptions, LogLevel, ReadOptions, SstFileWriter,
     UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
 };
 
-use super::base::{Base, Directory, OnRow};
-use super::window::Window;
-use super::{Error, Position, RowOp, error, live};
-use crate::base::gently::Gently;
-use crate::base::{limits, remains, work};
+use pontoon_common::incremental_sync::Gently;
+use pontoon_common::{background, delete_scheduler};
+
+use super::backend::{Base, Directory, OnRow};
+use super::write_buffer::Window;
+use super::{Error, Position, RowOp, current, error};
+use crate::limits;
 
 /// The version of the rows' layout in RocksDB.
 pub const FORMAT: u8 = 1;
@@ -36,11 +37,11 @@ pub const FORMAT: u8 = 1;
 /// release cannot read, and SST files travel between releases in snapshots and backups.
 const SST_FORMAT_VERSION: i32 = 7;
 /// The row that holds [`FORMAT`].
-const FORMAT_ROW: [u8; 2] = [crate::base::rows::RESERVED, b'f'];
+const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
 /// The row that holds the position.
-const POSITION_ROW: [u8; 2] = [crate::base::rows::RESERVED, b'p'];
+const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
 /// The first key that can be a caller's.
-pub const FIRST_ROW: [u8; 1] = [crate::base::rows::RESERVED + 1];
+pub const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1];
 
 /// Runs that may gather before they are merged. More make writing cheaper, and loading and disk use dearer.
 const RUNS_TO_MERGE: i32 = 12;
@@ -166,7 +167,7 @@ impl Db {
         let mut rows = db.db.raw_iterator_opt(read);
         rows.seek_to_first();
         while rows.valid() {
-            work::step();
+            background::step();
             rows.next();
         }
         rows.status().map_err(|e| Error::rocks(dir, &e))?;
@@ -216,8 +217,8 @@ impl Db {
     /// merge comes, and none goes that came after the window before.
     fn look_at_files(&self) {
         let held = &mut *self.held.lock();
-        for (_, file) in held.extract_if(|_, file| remains::is_nameless(file)) {
-            remains::give_back(file);
+        for (_, file) in held.extract_if(|_, file| delete_scheduler::is_nameless(file)) {
+            delete_scheduler::give_back(file);
         }
         let Ok(entries) = std::fs::read_dir(&self.dir) else {
             return;
@@ -227,7 +228,7 @@ impl Db {
             if held.len() < limits::REMAINS_MAX
                 && Path::new(&name).extension().is_some_and(|e| e == "sst")
                 && !held.contains_key(&name)
-                && let Some(file) = remains::hold(&entry.path())
+                && let Some(file) = delete_scheduler::hold(&entry.path())
             {
                 held.insert(name, file);
             }
@@ -298,7 +299,7 @@ impl Directory for Db {
             if !on_row(key, value).map_err(Error::Row)? {
                 return Ok(());
             }
-            work::step();
+            background::step();
             rows.next();
         }
         rows.status().map_err(|e| Error::rocks(&self.dir, &e))
@@ -310,7 +311,7 @@ impl Directory for Db {
         Checkpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(to))
             .map_err(|e| Error::rocks(to, &e))?;
-        live::sync_tree(to)
+        current::sync_tree(to)
     }
 
     /// The first keys of the files of the oldest runs: cuts that divide the rows into parts of
@@ -449,7 +450,7 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     options.set_max_subcompactions(1);
     // The one place at which a merge calls us between its rows.
     options.set_compaction_filter("gives-way", |_: u32, _: &[u8], _: &[u8]| {
-        work::step();
+        background::step();
         CompactionDecision::Keep
     });
 

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_common::background::Pace;
+
 use super::writer::Shared;
-use crate::base::work::Pace;
 
 /// How often is looked whether rows have waited long enough.
 const LOOK: Duration = Duration::from_millis(100);

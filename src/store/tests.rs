@@ -172,7 +172,7 @@ fn a_run_leaves_the_disk_to_others_after_each_part() {
     window.push(rows);
     let rests = std::cell::Cell::new(0);
     let rest = || rests.set(rests.get() + 1);
-    base::Directory::write(&db, &window, &at(1), &rest).unwrap();
+    backend::Directory::write(&db, &window, &at(1), &rest).unwrap();
     assert_eq!(rests.get(), 4, "of 4.3 MiB");
 }
 
@@ -509,7 +509,7 @@ fn a_damaged_run_is_told_when_it_is_loaded() {
     submit(&store, 1..=200);
     store.close().unwrap();
     drop(store);
-    let live = live::find(temp.path()).unwrap().unwrap();
+    let live = current::find(temp.path()).unwrap().unwrap();
     let table = tables(&live).pop().unwrap();
     let mut bytes = fs::read(&table).unwrap();
     let middle = bytes.len() / 3;
@@ -572,7 +572,7 @@ fn another_format_and_a_second_owner_are_refused() {
         second.err()
     );
     drop(store);
-    let live = live::find(temp.path()).unwrap().unwrap();
+    let live = current::find(temp.path()).unwrap().unwrap();
     let raw = rocksdb::DB::open_default(&live).unwrap();
     raw.put([RESERVED, b'f'], [9]).unwrap();
     drop(raw);
@@ -596,7 +596,7 @@ fn a_run_is_not_written_over_by_the_next_after_a_kill() {
     submit(&store, 1..=200);
     store.flush_blocking().unwrap();
     drop(store);
-    let data = live::find(temp.path()).unwrap().unwrap();
+    let data = current::find(temp.path()).unwrap().unwrap();
     let runs = fs::read_dir(&data).unwrap().map(|e| e.unwrap().path());
     let newest = runs
         .filter(|p| p.extension().is_some_and(|e| e == "sst"))
@@ -625,7 +625,7 @@ fn a_failed_write_is_fatal_once_and_nobody_hangs() {
     submit(&store, 1..=10);
     store.flush_blocking().unwrap();
     // The next run has no directory to be written to.
-    fs::remove_dir_all(live::find(temp.path()).unwrap().unwrap()).unwrap();
+    fs::remove_dir_all(current::find(temp.path()).unwrap().unwrap()).unwrap();
     submit(&store, 11..=20);
     assert!(store.flush_blocking().is_err());
     assert!(fatal.recv().unwrap().contains("window.next"));

@@ -13,11 +13,13 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use super::base::{Base, Directory};
+use pontoon_common::background;
+
+use super::backend::{Base, Directory};
 use super::large_rows::LargeRows;
-use super::window::Window;
-use super::{Error, FatalHook, Position, Rows, live};
-use crate::base::{limits, work};
+use super::write_buffer::Window;
+use super::{Error, FatalHook, Position, Rows, current};
+use crate::limits;
 
 /// How often a failed merge in the background is looked for.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
@@ -186,7 +188,7 @@ impl Shared {
     /// The thread: opens the store, says how that went, writes until it is told to close.
     pub fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
         // Threads that RocksDB starts while opening inherit this.
-        work::rank_lower(NICENESS);
+        background::rank_lower(NICENESS);
         let begun = self.begin();
         let failed = begun.is_err();
         opened(begun);
@@ -224,9 +226,9 @@ impl Shared {
     }
 
     fn open(&self) -> Result<Option<Position>, Error> {
-        let dir = match live::find(&self.root)? {
+        let dir = match current::find(&self.root)? {
             Some(dir) => dir,
-            None => live::create(&self.root, |dir| self.base.create(dir))?,
+            None => current::create(&self.root, |dir| self.base.create(dir))?,
         };
         let (db, position) = self.base.open(&dir)?;
         *self.db.write() = Some(db);
@@ -430,17 +432,17 @@ impl Shared {
 
     fn install(&self, from: &Path) -> Result<Position, Error> {
         let old = self.db()?;
-        let dir = live::adopt(&self.root, from, old.dir())?;
+        let dir = current::adopt(&self.root, from, old.dir())?;
         let (db, position) = self.base.open(&dir)?;
         let position = position.ok_or_else(|| Error::damage(&dir, "it holds no position"))?;
-        live::point(&self.root, &dir)?;
+        current::point(&self.root, &dir)?;
         *self.db.write() = Some(db);
         self.durable.send_replace(Some(position.clone()));
         old.cancel();
         let old_dir = old.dir().to_path_buf();
         drop(old);
         // A load that still reads from it keeps its files open; their names go now.
-        live::remove(&self.root, &old_dir)?;
+        current::remove(&self.root, &old_dir)?;
         Ok(position)
     }
 
@@ -476,7 +478,7 @@ mod tests {
 
     #[test]
     fn a_run_rests_while_nobody_waits_and_little_comes() {
-        let mut options = crate::store::Options::new("nowhere");
+        let mut options = crate::Options::new("nowhere");
         options.window_bytes = 8000;
         let may_rest = |shared: &Shared| shared.may_rest(&shared.queue.lock());
         let shared = Shared::new(&options, Box::new(|_| ()));

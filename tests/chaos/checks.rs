@@ -6,15 +6,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pontoon::resp::Value;
 use rustix::process::Signal;
+
+use pontoon_resp::Value;
 
 use crate::client::{Client, Request, request};
 use crate::cluster::{Cluster, signal, wait_for};
+use crate::linearizability::{Verdict, check};
 use crate::load::{Shared, value_of};
 use crate::model::{Op, Reply};
 use crate::order;
-use crate::wgl::{Verdict, check};
 
 /// What a check found and counted.
 #[derive(Debug, Default)]
@@ -222,7 +223,7 @@ fn histories(load: &Shared, found: &mut Findings) {
     found.wrong.extend(wrong.into_inner());
 }
 
-fn tell(name: &str, count: usize, v: &crate::wgl::Violation) -> String {
+fn tell(name: &str, count: usize, v: &crate::linearizability::Violation) -> String {
     let held = v
         .held
         .as_deref()

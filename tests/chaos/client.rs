@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
-use pontoon::resp::{Value, parse_value};
-use pontoon::tls;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
+
+use pontoon_net::tls;
+use pontoon_resp::{Value, parse_value};
 
 /// Where a service is and how to be let in.
 #[derive(Clone)]

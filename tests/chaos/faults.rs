@@ -304,7 +304,7 @@ impl Stage<'_> {
             let reply = late.receive().ok();
             let end = self.load.clock.now();
             let done =
-                (reply == Some(pontoon::resp::Value::Simple("OK".into()))).then_some(Reply::Done);
+                (reply == Some(pontoon_resp::Value::Simple("OK".into()))).then_some(Reply::Done);
             key.note(110, Op::Set(value), done, call, end);
         }
         Ok(Strike {
@@ -439,7 +439,7 @@ impl Stage<'_> {
                 let read = ask(&[b"GET", key])?;
                 ensure!(read.as_error().is_none(), "a read was refused: {read:?}");
                 let deleted = ask(&[b"DEL", key])?;
-                deleted == pontoon::resp::Value::Int(1)
+                deleted == pontoon_resp::Value::Int(1)
             }
             false => {
                 wait_for("a standby without room", PATIENCE, || {

@@ -15,15 +15,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use parking_lot::Mutex;
-use pontoon::resp::Value;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+
+use pontoon_resp::Value;
 
 use crate::client::{Access, Client, Meaning, Request, meaning, request};
 use crate::cluster::Service;
 use crate::history::{Clock, Keys, Kind, Track};
 use crate::model::{Op, Reply};
-use crate::together::Together;
+use crate::multi_key::Together;
 
 /// Clients of the keys whose histories are checked, in a round of single faults.
 pub const CLIENTS: usize = 12;

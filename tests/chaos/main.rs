@@ -1,28 +1,24 @@
-//! Chaos: a cluster of real processes under load and faults, and what must hold afterwards. `tests/chaos/run` builds and starts it.
+//! Chaos tests: a cluster of real processes under load and faults, and the checks that must pass
+//! afterwards. `tests/chaos/run` builds and starts it.
 //!
-//! Without a command (as `cargo test` runs it) it does nothing and says so: a run takes minutes and the machine. The
-//! checker's own tests are `tests/checker.rs`. A run fails when anything is wrong, and when a fault did not strike.
+//! Always: a run fails if a check fails, and also if a fault had no effect.
 
 mod calls;
 mod checks;
 mod client;
 mod cluster;
+mod combined;
 mod disk;
 mod faults;
 mod history;
 mod load;
 mod members;
-mod model;
+mod multi_key;
+mod nemesis;
 mod net;
-mod order;
-mod pace;
 mod planted;
 mod rot;
 mod slow;
-mod storm;
-mod together;
-mod tracks;
-mod wgl;
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt;
@@ -32,6 +28,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::{Parser, Subcommand};
+use pontoon_testkit::{linearizability, model, order, pace};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -48,7 +45,7 @@ use load::Load;
 )]
 struct Args {
     #[command(subcommand)]
-    action: Option<Action>,
+    action: Action,
     /// Repeats the choices of an earlier run [default: chosen and printed]
     #[arg(long, global = true)]
     seed: Option<u64>,
@@ -237,7 +234,7 @@ impl Place {
             &self.cluster.dir,
             &prefix,
             load::CLIENTS,
-            together::STALE,
+            multi_key::STALE,
             rng.random(),
         )?;
         let mut strikes = Vec::new();
@@ -412,7 +409,7 @@ fn kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
         wrong += found.wrong.len();
     }
     gaps.sort_unstable();
-    let config = pontoon::config::Node::default();
+    let config = pontoon_config::Node::default();
     println!(
         "{count} kills of the leader: another node led afterwards in {others}; {lost} of {acknowledged} acknowledged writes lost; \
          from the kill to the next acknowledged write sent after it: median {} ms, worst {} ms \
@@ -496,10 +493,7 @@ fn cuts(bin: &Path, setup: &Setup, count: usize, rng: &mut StdRng) -> anyhow::Re
 }
 
 fn run(args: Args) -> anyhow::Result<()> {
-    let Some(action) = args.action else {
-        println!("chaos: nothing was run; tests/chaos/run --help shows what can be");
-        return Ok(());
-    };
+    let action = args.action;
     // Mounts and processes stay in namespaces of their own: whatever ends this process ends them.
     if disk::possible() && std::env::var_os("PONTOON_CHAOS_INSIDE").is_none() {
         let mut unshare = Command::new("unshare");
@@ -519,7 +513,7 @@ fn run(args: Args) -> anyhow::Result<()> {
             .exec();
         bail!("unshare: {error}");
     }
-    let built = PathBuf::from(env!("CARGO_BIN_EXE_pontoon"));
+    let built = std::env::current_exe()?.with_file_name("pontoon");
     let bin = std::env::var_os("PONTOON_BIN").map_or(built.clone(), PathBuf::from);
     let seed = args.seed.unwrap_or_else(rand::random);
     println!("seed {seed}");
@@ -559,13 +553,13 @@ fn run(args: Args) -> anyhow::Result<()> {
                 "the loopback of the run's network cannot be used"
             );
             let other = std::env::var_os("PONTOON_OTHER_BIN").map(PathBuf::from);
-            let plan = storm::Plan {
+            let plan = combined::Plan {
                 business,
                 linearizable,
                 minutes,
             };
             (0..count)
-                .try_for_each(|_| storm::run(&bin, other.as_deref(), plan, &mut rng, args.keep))
+                .try_for_each(|_| combined::run(&bin, other.as_deref(), plan, &mut rng, args.keep))
         }
         Action::Planted { bugs } => planted::run(&built, &bugs, &mut rng),
     }

@@ -2,7 +2,7 @@
 //!
 //! Always: each ends with the settings that it began with; where a difference ends it earlier, those are put back before the next.
 
-use pontoon::command::table::{self, Flags};
+use pontoon_engine::command::table::{self, Flags};
 
 use super::wire::Request;
 

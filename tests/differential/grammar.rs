@@ -9,10 +9,11 @@
 
 use std::sync::LazyLock;
 
-use pontoon::command::table;
-use pontoon::rdb;
 use rand::Rng;
 use rand::rngs::StdRng;
+
+use pontoon_engine::command::table;
+use pontoon_keyspace::rdb;
 
 use super::wire::Request;
 

@@ -19,10 +19,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
-use pontoon::tls;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rustls::{ClientConnection, StreamOwned};
+
+use pontoon_net::tls;
 
 use planted::Plant;
 use wire::{Conn, Reply, Request, line};
@@ -30,9 +31,6 @@ use wire::{Conn, Reply, Request, line};
 #[derive(Parser)]
 #[command(about = "The same commands to Pontoon and to redis-server, and what differs")]
 struct Args {
-    /// Runs; without it nothing is done
-    #[arg(long)]
-    run: bool,
     /// Repeats an earlier run [default: chosen and printed]
     #[arg(long)]
     seed: Option<u64>,
@@ -103,8 +101,11 @@ impl Drop for Servers {
 }
 
 fn binary() -> PathBuf {
-    std::env::var_os("PONTOON_BIN")
-        .map_or_else(|| env!("CARGO_BIN_EXE_pontoon").into(), PathBuf::from)
+    let built = || {
+        let this = std::env::current_exe().unwrap_or_default();
+        this.with_file_name("pontoon")
+    };
+    std::env::var_os("PONTOON_BIN").map_or_else(built, PathBuf::from)
 }
 
 /// A port that neither the kernel gives to an outgoing connection nor `pontoon dev` to a node before it is used.
@@ -597,10 +598,6 @@ fn show(pair: &mut Pair<'_>, sequence: &[Request], found: Difference) -> anyhow:
 
 fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
-    if !args.run {
-        println!("differential: nothing is run without --run; see tests/differential/run");
-        return Ok(ExitCode::SUCCESS);
-    }
     let seed = args.seed.unwrap_or_else(rand::random);
     println!("differential: seed {seed}");
     let forgotten = grammar::forgotten();

@@ -2,7 +2,7 @@
 //!
 //! Always: errors are compared to the letter; what is passed over is named here with its reason.
 
-use pontoon::base::number::format_significant;
+use pontoon_resp::number::format_significant;
 
 use crate::grammar;
 use crate::wire::Reply;

@@ -9,18 +9,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pontoon::resp::{Value, parse_value};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
+use pontoon_resp::{Value, parse_value};
+
 use crate::invariants::{mark, marks};
 use crate::messages;
 use crate::model::{self, NEVER, Op, Operation, Reply};
+use crate::multi_key::{self, Together};
 use crate::net::{End, Net};
-use crate::together::{self, Together};
 use crate::trace::Trace;
 
 /// Clients; the checker decides histories of up to eight.
@@ -121,11 +122,11 @@ impl Clients {
         for number in 0..CLIENTS {
             local.spawn_local(client(number).run());
         }
-        for number in 0..together::CLIENTS {
+        for number in 0..multi_key::CLIENTS {
             let looks = number == 0;
-            local.spawn_local(together::run(client(CLIENTS + 1 + number), looks));
+            local.spawn_local(multi_key::run(client(CLIENTS + 1 + number), looks));
         }
-        local.spawn_local(messages::listen(client(CLIENTS + 1 + together::CLIENTS)));
+        local.spawn_local(messages::listen(client(CLIENTS + 1 + multi_key::CLIENTS)));
         Clients {
             runtime,
             local,

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon::base::work::Pace;
-use pontoon::log::disk::Disk;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+
+use pontoon_common::background::Pace;
+use pontoon_wal::disk::Disk;
 
 use crate::durable::Durable;
 

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use pontoon::proto::NodeRequest;
-use pontoon::proto::admin_server::Admin as _;
-use pontoon::raft::admin::Service;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tonic::Request;
+
+use pontoon_proto::NodeRequest;
+use pontoon_proto::admin_server::Admin as _;
+use pontoon_raft::admin::Service;
 
 pub use self::members::mend_members;
 use crate::node::Inside;

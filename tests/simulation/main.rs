@@ -2,27 +2,20 @@
 //! `tests/simulation/run` builds and starts it.
 //!
 //! Each seed is a process of its own, below which `world.c` stands in for the C library's time and chance; so two runs
-//! of a seed are the same run, event by event. Started otherwise, as `cargo test` does, it does nothing and says so.
+//! of a seed are the same run, event by event.
 
-// Not every kind of operation is asked here.
-#[allow(dead_code)]
-#[path = "../chaos/model.rs"]
-mod model;
-#[path = "../chaos/wgl.rs"]
-mod wgl;
-
-mod again;
 mod clients;
 mod disk;
+mod duplicates;
 mod durable;
 mod faults;
 mod invariants;
 mod messages;
+mod multi_key;
 mod net;
 mod node;
 mod planted;
 mod rows;
-mod together;
 mod trace;
 mod world;
 
@@ -33,6 +26,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
+use pontoon_testkit::{linearizability, model};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
@@ -79,10 +73,6 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    if std::env::args().count() == 1 || std::env::var_os("PONTOON_WORLD").is_none() {
-        println!("simulation: nothing is run here: start tests/simulation/run");
-        return ExitCode::SUCCESS;
-    }
     let args = Args::parse();
     let ran = match args.world {
         Some(seed) => world_here(seed, &args),

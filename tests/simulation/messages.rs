@@ -5,7 +5,7 @@
 use std::io;
 use std::time::Duration;
 
-use pontoon::resp::Value;
+use pontoon_resp::Value;
 
 use crate::clients::{Client, PATIENCE, request};
 use crate::invariants::{mark, marks};

@@ -13,15 +13,16 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use pontoon::raft::link::{Arrived, Bytes, Carries, Dial, Handshake, Later, Listen, Stream};
-use pontoon::server::listener::{Job, Pool};
-use pontoon::tls::Identity;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
-use crate::again::{Again, Asked};
+use pontoon_net::tls::Identity;
+use pontoon_net::transport::{Arrived, Bytes, Carries, Dial, Handshake, Later, Listen, Stream};
+use pontoon_server::listener::{Job, Pool};
+
+use crate::duplicates::{Again, Asked};
 use crate::trace::Trace;
 
 /// The host of the clients.

@@ -7,18 +7,19 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pontoon::base::clock::{Clock, Source};
-use pontoon::base::work::Pace;
-use pontoon::config;
-use pontoon::log::disk::Disk;
-use pontoon::node::{ground::Ground, run_on};
-use pontoon::raft::group::Group;
-use pontoon::raft::link::{Dial, Later, Listen};
-use pontoon::server::Server;
-use pontoon::server::listener::Pool;
-use pontoon::store::Base;
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
+
+use pontoon_common::background::Pace;
+use pontoon_common::clock::{Clock, Source};
+use pontoon_config as config;
+use pontoon_net::transport::{Dial, Later, Listen};
+use pontoon_node::{env::Ground, run_on};
+use pontoon_raft::group::Group;
+use pontoon_server::Server;
+use pontoon_server::listener::Pool;
+use pontoon_store::Base;
+use pontoon_wal::disk::Disk;
 
 use crate::disk::SimDisk;
 use crate::net::{Net, addr};

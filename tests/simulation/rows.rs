@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pontoon::base::rows::RowOp;
-use pontoon::store::base::{Base, Directory, OnRow};
-use pontoon::store::{Error, Position, Window};
 use xxhash_rust::xxh3::xxh3_64;
+
+use pontoon_common::write_batch::RowOp;
+use pontoon_store::backend::{Base, Directory, OnRow};
+use pontoon_store::{Error, Position, Window};
 
 /// The file of a directory.
 pub const FILE: &str = "rows";

@@ -6,19 +6,17 @@
 //! `target` finds nodes and the leader; `look` shows; `change` changes; `talk` runs Redis's commands;
 //! `recover` works on a stopped node's disk.
 
-mod change;
-mod look;
+mod exec;
+mod inspect;
+mod membership;
 mod modes;
 mod recover;
-mod talk;
 mod target;
 
 use clap::Subcommand;
 
-use super::progress::waited;
-use super::{Answer, Output};
-pub use change::LAG_MAX;
-pub use look::table;
+use pontoon_term::progress::waited;
+use pontoon_term::{Answer, Output};
 use target::Place;
 
 /// Looks at a cluster and changes it, over mutual TLS with an operator's certificate.
@@ -53,30 +51,30 @@ enum Action {
     #[command(
         after_help = "Example:\n  pontoon admin add --dir ./cluster --id 4 --peer-addr db4:7379 \\\n      --client-addr db4:6379"
     )]
-    Add(change::NewNode),
+    Add(membership::NewNode),
     /// Makes a learner a voter; refused until it has caught up
     #[command(after_help = "Example:\n  pontoon admin promote --dir ./cluster --id 4")]
-    Promote(change::Promote),
+    Promote(membership::Promote),
     /// Removes a member; its id is never used again
     #[command(after_help = "Example:\n  pontoon admin remove --dir ./cluster --id 2")]
-    Remove(change::One),
+    Remove(membership::One),
     /// Hands leadership over to another voter
     #[command(after_help = "Example:\n  pontoon admin transfer --dir ./cluster --to 3")]
-    Transfer(change::Transfer),
+    Transfer(membership::Transfer),
     /// Adds a node, waits until it has caught up, promotes it, and removes another
     #[command(
         after_help = "Example:\n  pontoon admin replace --dir ./cluster --old 2 --id 4 --peer-addr db4:7379 \\\n      --client-addr db4:6379"
     )]
-    Replace(change::Replace),
+    Replace(membership::Replace),
     /// Compares the data of all data nodes at one applied index; exit code 3 where they differ
     #[command(after_help = "Example:\n  pontoon admin digest --dir ./cluster")]
-    Digest(look::Digest),
+    Digest(inspect::Digest),
     /// Takes a snapshot at a node
     #[command(after_help = "Example:\n  pontoon admin snapshot --dir ./cluster --node 2")]
-    Snapshot(look::Which),
+    Snapshot(inspect::Which),
     /// Shows the state of every node's log, or of one
     #[command(after_help = "Example:\n  pontoon admin log --dir ./cluster")]
-    Log(look::Which),
+    Log(inspect::Which),
     /// Runs a command at the primary, or at a node, as an operator: policy refuses it nothing
     ///
     /// What is set by CONFIG SET is the service's: every node takes it, and it stays after a restart and a failover. Besides
@@ -85,7 +83,7 @@ enum Action {
     #[command(
         after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST"
     )]
-    Command(talk::Command),
+    Command(exec::Command),
     /// Makes one stopped survivor a new cluster of its own, after a majority was lost for good
     ///
     /// Without --confirm it changes nothing and prints what would be given up.
@@ -104,19 +102,19 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         }
         let cluster = args.place.open()?;
         match args.action {
-            Action::Status => look::status(&cluster, output).await,
-            Action::Members => look::members(&cluster, output).await,
-            Action::Digest(digest) => look::digest(&cluster, &digest, output).await,
-            Action::Snapshot(which) => look::snapshot(&cluster, &which, output).await,
-            Action::Log(which) => look::log(&cluster, &which, output).await,
-            Action::Add(node) => change::add(&cluster, node, output).await,
-            Action::Promote(promote) => change::promote(&cluster, &promote, output).await,
-            Action::Remove(one) => change::remove(&cluster, one.id, output).await,
-            Action::Transfer(transfer) => change::transfer(&cluster, &transfer, output).await,
-            Action::Replace(replace) => change::replace(&cluster, replace, output).await,
-            Action::Command(command) => talk::command(&cluster, &command, output).await,
+            Action::Status => inspect::status(&cluster, output).await,
+            Action::Members => inspect::members(&cluster, output).await,
+            Action::Digest(digest) => inspect::digest(&cluster, &digest, output).await,
+            Action::Snapshot(which) => inspect::snapshot(&cluster, &which, output).await,
+            Action::Log(which) => inspect::log(&cluster, &which, output).await,
+            Action::Add(node) => membership::add(&cluster, node, output).await,
+            Action::Promote(promote) => membership::promote(&cluster, &promote, output).await,
+            Action::Remove(one) => membership::remove(&cluster, one.id, output).await,
+            Action::Transfer(transfer) => membership::transfer(&cluster, &transfer, output).await,
+            Action::Replace(replace) => membership::replace(&cluster, replace, output).await,
+            Action::Command(command) => exec::command(&cluster, &command, output).await,
             Action::Recover(_) => Ok(Answer::No),
         }
     };
-    super::runtime(1)?.block_on(waited("this takes a while", done))
+    pontoon_term::runtime(1)?.block_on(waited("this takes a while", done))
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
+use pontoon_admin_client::resp_client::Talk;
+use pontoon_resp::Value;
+
 use super::target::{Answers, Cluster};
-use crate::gateway::talk::Talk;
-use crate::resp::Value;
 
 /// How long `status` waits for INFO, which CLIENT PAUSE and long scripts hold back.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);

@@ -9,11 +9,13 @@ use anyhow::{anyhow, bail, ensure};
 use rand::Rng;
 use serde_json::json;
 
-use crate::backup::rules::{Replacement, Report, SavedRules};
+use pontoon_backup::rules::{Replacement, Report, SavedRules};
+use pontoon_config as config;
+use pontoon_raft::force_recover::Survivor;
+use pontoon_supervisor as supervisor;
+use pontoon_term::{Answer, Output, print};
+
 use crate::cli::backup::rules;
-use crate::cli::{Answer, Output, dev, print};
-use crate::config;
-use crate::raft::recovery::Survivor;
 
 /// A majority is lost for good.
 #[derive(Debug, clap::Args)]
@@ -35,13 +37,13 @@ pub struct Recover {
 /// Carries it out. `dir` is the folder of a cluster of `pontoon dev`.
 pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<Answer> {
     let held = match (dir, args.id) {
-        (Some(dir), Some(id)) => Some((dev::hold(dir)?, id)),
+        (Some(dir), Some(id)) => Some((supervisor::hold(dir)?, id)),
         (Some(_), None) => bail!("--dir needs --id: which node survives"),
         _ => None,
     };
     if let Some((folder, id)) = &held {
         // Of a container it is a copy: the volume stays as it is.
-        dev::fetch(&folder.dir, *id).await?;
+        supervisor::fetch(&folder.dir, *id).await?;
     }
     // As the node itself reads it: a container may have no file at all.
     let variables = match held {

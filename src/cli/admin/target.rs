@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use futures_util::future::join_all;
 
-use crate::cli::dev;
-use crate::config;
-use crate::gateway::operator::{self, Client};
-use crate::gateway::talk::Talk;
-use crate::proto::{Empty, StatusReply};
-use crate::tls::files::Pair;
-use crate::tls::peer::{Credentials, Files};
+use pontoon_admin_client::grpc::{self, Client};
+use pontoon_admin_client::resp_client::Talk;
+use pontoon_config as config;
+use pontoon_net::tls::files::Pair;
+use pontoon_net::tls::peer::{Credentials, Files};
+use pontoon_proto::{Empty, StatusReply};
+use pontoon_supervisor as supervisor;
 
 /// Where the cluster is and who asks.
 #[derive(Debug, clap::Args)]
@@ -58,14 +58,14 @@ impl Place {
     pub fn open(self) -> anyhow::Result<Cluster> {
         let timeout = Duration::from_millis(self.timeout_ms.max(1));
         if self.dir.is_some() || self.addr.is_empty() {
-            let dir = self.dir.map_or_else(dev::default_dir, Ok)?;
-            let spec = dev::read_spec(&dir)?.ok_or_else(|| {
+            let dir = self.dir.map_or_else(supervisor::default_dir, Ok)?;
+            let spec = supervisor::read_spec(&dir)?.ok_or_else(|| {
                 anyhow!(
                     "{} holds no cluster; give --dir DIR of one, or --addr, --cluster-id, --ca, --cert and --key",
                     dir.display()
                 )
             })?;
-            let credentials = Credentials::open(&spec.cluster_id, dev::credentials(&dir))?;
+            let credentials = Credentials::open(&spec.cluster_id, supervisor::credentials(&dir))?;
             let addrs = spec.nodes.iter().map(|n| spec.peer_addr(n)).collect();
             return Ok(Cluster {
                 credentials,
@@ -125,7 +125,7 @@ pub struct Answers {
 
 impl Cluster {
     async fn ask(&self, addr: &str) -> Result<Node, String> {
-        let mut client = operator::connect(&self.credentials, addr, None, self.timeout)
+        let mut client = grpc::connect(&self.credentials, addr, None, self.timeout)
             .await
             .map_err(|e| e.reason)?;
         let status = self

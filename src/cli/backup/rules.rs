@@ -7,9 +7,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use crate::backup::rules::{FILE, SavedRules};
-use crate::cli::dev::{self, Folder};
-use crate::raft::recovery;
+use pontoon_backup::rules::{FILE, SavedRules};
+use pontoon_raft::force_recover;
+use pontoon_supervisor::{self as supervisor, Folder};
 
 /// The file that `--rules` names.
 pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
@@ -52,11 +52,11 @@ async fn on_disk(folder: &Folder, id: u64) -> anyhow::Result<SavedRules> {
     let data = folder.node_dir(id).join("data");
     let is_local = data.exists();
     // A container's data is copied out of its volume, and the copy is removed again.
-    dev::fetch(&folder.dir, id).await?;
+    supervisor::fetch(&folder.dir, id).await?;
     ensure!(data.exists(), "it has no data directory");
     let (dir, cluster) = (data.clone(), folder.spec.cluster_id.clone());
     let read = tokio::task::spawn_blocking(move || {
-        let (last, rules) = recovery::rules_on_disk(&dir, id, &cluster)?;
+        let (last, rules) = force_recover::rules_on_disk(&dir, id, &cluster)?;
         Ok(SavedRules {
             cluster,
             term: last.term,

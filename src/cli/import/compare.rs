@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
+use pontoon_keyspace::IMPORT;
+
 use super::Args;
 use super::follower::Follower;
 use super::report::Compared;
 use super::verify::{self, BATCH_KEYS, Found};
 use crate::cli::redis::Conn;
-use crate::keyspace::IMPORT;
 
 /// How long values are compared beyond the requested number.
 const VALUES_BUDGET: Duration = Duration::from_secs(2);

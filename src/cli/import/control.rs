@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+use pontoon_resp::Value;
+
 use super::heartbeat::Heartbeat;
 use crate::cli::redis::Conn;
-use crate::resp::Value;
 
 /// The longest that the source's writers stay paused after the importer was killed.
 const PAUSE_SLICE: Duration = Duration::from_secs(5);

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
+use pontoon_term::progress::{Progress, grouped};
+
 use super::control::Pause;
 use super::follower::{Follower, HOW_TO_RESUME};
 use super::report::Report;
 use super::{Args, compare};
-use crate::cli::progress::{Progress, grouped};
 use crate::cli::redis::Conn;
 
 /// How often the source is asked for its offset. This also keeps that connection from idling out.

@@ -8,14 +8,15 @@ use std::io::{self, BufReader, Read, Seek};
 
 use anyhow::Context;
 
+use pontoon_keyspace::rdb::{Reader, Record};
+use pontoon_keyspace::types::Limits;
+use pontoon_term::progress::{Progress, grouped};
+
 use super::loader::Loader;
 use super::report::Report;
 use super::verify::{self, Samples};
 use super::{Args, make_room, select};
-use crate::cli::progress::{Progress, grouped};
 use crate::cli::redis::Conn;
-use crate::data::Limits;
-use crate::rdb::{Reader, Record};
 
 /// Bytes between disk and reader.
 const BUFFER: usize = 1024 * 1024;

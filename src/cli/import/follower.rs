@@ -10,6 +10,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
+use pontoon_common::limits::ARGS_MAX;
+use pontoon_common::secret::without_arguments;
+use pontoon_engine::command::args::is;
+use pontoon_keyspace::IMPORT;
+use pontoon_psync::{Change, Checkpoint, Place, Source, Told};
+use pontoon_resp::Value;
+use pontoon_server::replicaof::rewrite;
+
 use super::control::Control;
 use super::lease::Lease;
 use super::loader::{Loader, is_hopeless};
@@ -17,14 +25,7 @@ use super::report::Report;
 use super::requests;
 use super::resync::{Name, Resync, Snapshot};
 use super::signals::Asked;
-use crate::base::limits::ARGS_MAX;
-use crate::base::secret::without_arguments;
 use crate::cli::redis::Conn;
-use crate::command::args::is;
-use crate::keyspace::IMPORT;
-use crate::psync::{Change, Checkpoint, Place, Source, Told};
-use crate::resp::Value;
-use crate::server::follow::rewrite;
 
 /// Changes and their bytes that make one transaction, unless one of the source is larger.
 const BATCH_CHANGES: usize = 1000;

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
+use pontoon_resp::Value;
+use pontoon_server::replicaof::lease::{BUSY, LEASE_TTL};
+
 use super::heartbeat::Heartbeat;
 use super::loader::is_hopeless;
 use crate::cli::redis::Conn;
-use crate::resp::Value;
-use crate::server::follow::lease::{BUSY, LEASE_TTL};
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Between attempts while an earlier import's lease runs out.

@@ -10,6 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
+use pontoon_keyspace::IMPORT;
+use pontoon_keyspace::rdb::Reader;
+use pontoon_keyspace::types::Limits;
+use pontoon_psync::{Begun, Checkpoint, Source};
+
 use super::control::Control;
 use super::file::{self, load};
 use super::follower::{self, Follower};
@@ -20,10 +25,6 @@ use super::signals::Asked;
 use super::verify::{self, Samples};
 use super::{Args, cutover, make_room};
 use crate::cli::redis::{Conn, Uri};
-use crate::data::Limits;
-use crate::keyspace::IMPORT;
-use crate::psync::{Begun, Checkpoint, Source};
-use crate::rdb::Reader;
 
 /// Replaces the checkpoint during the full copy, which cannot be resumed.
 const COPYING: &[u8] = b"copying";
@@ -181,7 +182,7 @@ fn wait_for_clock(source: &mut Conn, service: &mut Conn) {
         let reply = server.ask(&[b"TIME"]).ok()?;
         let parts = reply.as_slice()?.iter();
         parts
-            .map(|part| crate::base::number::parse_u64(part.as_bytes()?))
+            .map(|part| pontoon_resp::number::parse_u64(part.as_bytes()?))
             .collect()
     };
     let (goal, began) = (time(service), Instant::now());

@@ -7,11 +7,12 @@ use std::collections::VecDeque;
 
 use anyhow::{bail, ensure};
 
+use pontoon_keyspace::rdb::{Value, file::Key, payload};
+use pontoon_keyspace::types::Limits;
+use pontoon_resp as resp;
+
 use super::report::Report;
 use crate::cli::redis::Conn;
-use crate::data::Limits;
-use crate::rdb::{Value, file::Key, payload};
-use crate::resp;
 
 /// Bytes sent before answers are waited for.
 const BATCH_LEN: usize = 1024 * 1024;
@@ -209,7 +210,7 @@ impl Loader {
             Value::ZSet(zset) => {
                 let mut pieces = Pieces::new(b"ZADD", key);
                 for (member, score) in zset.iter() {
-                    let score = crate::base::number::format_double(score);
+                    let score = pontoon_resp::number::format_double(score);
                     pieces.add(&[score.as_str().as_bytes(), member], self, report)?;
                 }
                 pieces.end(self, report)?;

@@ -26,8 +26,9 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 
+use pontoon_term::{Answer, Output};
+
 use super::redis::{Conn, Service, Uri};
-use super::{Answer, Output};
 
 /// Imports an RDB file, or a running Redis 4 or later, into a service.
 ///

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use serde_json::json;
 
-use crate::cli::progress::grouped;
-use crate::cli::{Output, print};
+use pontoon_term::progress::grouped;
+use pontoon_term::{Output, print};
 
 /// Things named one by one in a report; of the others the count alone.
 const NAMED_MAX: usize = 100;

@@ -2,13 +2,14 @@
 //!
 //! **Invariant**: the requests of a change, run in order, have the same effect as the change.
 
+use pontoon_common::limits::ARGS_MAX;
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::table;
+use pontoon_keyspace::IMPORT;
+use pontoon_psync::Change;
+use pontoon_resp::number::parse_u64;
+
 use super::resync::Name;
-use crate::base::limits::ARGS_MAX;
-use crate::base::number::parse_u64;
-use crate::command::args::is;
-use crate::command::table;
-use crate::keyspace::IMPORT;
-use crate::psync::Change;
 
 /// Passes each request for a batch to `send`, with the index of its change if it belongs to one.
 pub fn for_batch(batch: &[Change], mut send: impl FnMut(&[&[u8]], Option<usize>)) {

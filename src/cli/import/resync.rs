@@ -12,15 +12,16 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail, ensure};
 
+use pontoon_engine::command::args::is;
+use pontoon_keyspace::rdb::file::Key;
+use pontoon_psync::Change;
+use pontoon_resp::Value;
+
 use super::control::{Control, Info};
 use super::loader::Loader;
 use super::report::Report;
 use super::requests::keys_of;
 use super::verify::{decode, now_ms};
-use crate::command::args::is;
-use crate::psync::Change;
-use crate::rdb::file::Key;
-use crate::resp::Value;
 
 /// Memory for the names of stale keys.
 const STALE_BYTES_MAX: usize = 512 * 1024 * 1024;

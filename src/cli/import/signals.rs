@@ -20,7 +20,7 @@ impl Asked {
             stop: Arc::default(),
             cut_over: Arc::default(),
         };
-        let (flags, runtime) = (asked.clone(), crate::cli::runtime(1)?);
+        let (flags, runtime) = (asked.clone(), pontoon_term::runtime(1)?);
         // Before a word is said: whoever hears it may send the signal, which would end this.
         let mut usr1 = {
             let _within = runtime.enter();
@@ -29,11 +29,11 @@ impl Asked {
         std::thread::spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    _ = crate::cli::told_to_stop() => flags.stop.store(true, Relaxed),
+                    _ = pontoon_term::told_to_stop() => flags.stop.store(true, Relaxed),
                     _ = usr1.recv() => flags.cut_over.store(true, Relaxed),
                 }
                 // After the cut-over was asked for, a stop is still heard.
-                if crate::cli::told_to_stop().await.is_ok() {
+                if pontoon_term::told_to_stop().await.is_ok() {
                     flags.stop.store(true, Relaxed);
                 }
             });

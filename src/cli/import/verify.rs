@@ -4,10 +4,11 @@ use anyhow::{Context, bail};
 use rand::Rng;
 use rand::rngs::SmallRng;
 
+use pontoon_keyspace::rdb::{Error, Value, file::Key, payload};
+use pontoon_keyspace::types::Limits;
+
 use super::report::{Compared, Report};
 use crate::cli::redis::Conn;
-use crate::data::Limits;
-use crate::rdb::{Error, Value, file::Key, payload};
 
 /// Keys that are read from a server in one round trip.
 pub const BATCH_KEYS: usize = 100;

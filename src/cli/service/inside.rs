@@ -7,9 +7,10 @@ use clap::Subcommand;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use pontoon_term::print;
+use pontoon_term::table;
+
 use super::{One, Where, word};
-use crate::cli::admin::table;
-use crate::cli::print;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {

@@ -2,8 +2,8 @@
 
 use serde_json::Value as Json;
 
-use crate::backup::stamp;
-use crate::cli::admin::table;
+use pontoon_common::time::stamp;
+use pontoon_term::table;
 
 /// A text in it; empty where there is none.
 pub fn word<'a>(json: &'a Json, key: &str) -> &'a str {

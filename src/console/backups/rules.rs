@@ -11,12 +11,13 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 
+use pontoon_admin_client::resp_client::Talk;
+use pontoon_backup::rules::{Entries, Report, Rules, SavedRules};
+use pontoon_resp::Value;
+
 use super::schedule::Troubles;
-use crate::backup::rules::{Entries, Report, Rules, SavedRules};
-use crate::console::inside::SETTINGS;
-use crate::console::{Console, Error};
-use crate::gateway::talk::Talk;
-use crate::resp::Value;
+use crate::inside::SETTINGS;
+use crate::{Console, Error};
 
 /// How often the primary is asked for its rules.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -131,7 +132,7 @@ impl Console {
     }
 
     /// Copies the rules after the console changed them. The change stands even if this fails.
-    pub(in crate::console) async fn rules_changed(&self, id: &str) {
+    pub(crate) async fn rules_changed(&self, id: &str) {
         if let Err(error) = self.copy_rules(id).await {
             let text = format!(
                 "a change of users or settings was applied but not yet copied, so a restore after \
@@ -142,7 +143,7 @@ impl Console {
     }
 
     /// Updates the copy before it is needed, if the service still has a primary.
-    pub(in crate::console) async fn refresh_rules(&self, id: &str) {
+    pub(crate) async fn refresh_rules(&self, id: &str) {
         if let Err(error) = self.copy_rules(id).await {
             tracing::debug!(service = id, %error, "using the last copy of the rules");
         }
@@ -173,13 +174,13 @@ impl Console {
     }
 
     /// The flag that makes `pontoon backup restore` use that copy.
-    pub(in crate::console) fn rules_flag(&self, id: &str) -> Option<String> {
+    pub(crate) fn rules_flag(&self, id: &str) -> Option<String> {
         let (path, _) = self.saved_rules(id)?;
         Some(format!("--rules={}", path.display()))
     }
 
     /// Which rules a service starts with that was just restored, recovered or forked.
-    pub(in crate::console) fn rules_report(&self, id: &str) -> Option<Report> {
+    pub(crate) fn rules_report(&self, id: &str) -> Option<Report> {
         self.saved_rules(id)?.1.report
     }
 }

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
+use pontoon_backup::Vault;
+use pontoon_control::model::{Overview, Service, Wanted};
+
 use super::{DAY_MS, UNPROVEN, failed};
-use crate::backup::Vault;
-use crate::base::limits;
-use crate::console::model::{Overview, Service, Wanted};
-use crate::console::{Console, Error, now_ms};
+use crate::limits;
+use crate::{Console, Error, now_ms};
 
 /// How often the schedule is looked at.
 const LOOK: Duration = Duration::from_secs(10);
@@ -361,7 +362,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::console::forks::tests::console_with_one;
+    use crate::forks::tests::console_with_one;
 
     #[test]
     fn a_base_is_taken_each_day_and_in_the_hour_that_was_chosen() {
@@ -404,7 +405,7 @@ mod tests {
         assert!(told.starts_with("its newest base could not be proven: "));
         let base = unproven(&console, "s-1");
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
-        assert!(crate::console::hooks::KINDS.contains(&"problem"));
+        assert!(crate::webhooks::KINDS.contains(&"problem"));
     }
 
     #[tokio::test(flavor = "multi_thread")]

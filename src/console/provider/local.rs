@@ -15,18 +15,20 @@ use anyhow::{Context, bail, ensure};
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 
+use pontoon_admin_client::Address;
+use pontoon_backup::rules::{self, SavedRules};
+use pontoon_common::{fs, lock_file, secret};
+use pontoon_control::model::{Connection, Service};
+use pontoon_gateway::loading_responder::{PROGRESS, StandIn};
+use pontoon_net::allowlist::Allow;
+use pontoon_net::tls::files::Pair;
+use pontoon_net::tls::peer::Files;
+use pontoon_supervisor::self_exec;
+use pontoon_supervisor::self_exec::{asked, ours};
+
 use super::{Birth, Fork, Found, Place, Placed, Provider};
-use crate::backup::rules::{self, SavedRules};
-use crate::base::allow::Allow;
-use crate::base::limits::LOG_SHOWN_LEN;
-use crate::base::program::{asked, ours};
-use crate::base::{durable, lock, program, secret};
-use crate::console::Ground;
-use crate::console::model::{Connection, Service};
-use crate::gateway::Address;
-use crate::gateway::stand_in::{PROGRESS, StandIn};
-use crate::tls::files::Pair;
-use crate::tls::peer::Files;
+use crate::Ground;
+use crate::limits::LOG_SHOWN_LEN;
 
 /// The first port that a service's stable address may have, and how many follow it.
 const PORTS: std::ops::Range<u16> = 7_100..9_900;
@@ -125,7 +127,7 @@ impl Local {
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if name.starts_with(HALF) && !lock::held(&path.join("lock")) {
+            if name.starts_with(HALF) && !lock_file::held(&path.join("lock")) {
                 std::fs::remove_dir_all(&path).with_context(|| path.display().to_string())?;
             }
         }
@@ -158,7 +160,7 @@ impl Local {
         std::fs::create_dir_all(&dir)?;
         let path = dir.join("printed.log");
         let log = File::create(&path)?;
-        let mut command = tokio::process::Command::new(program::path()?);
+        let mut command = tokio::process::Command::new(self_exec::path()?);
         command.args(["dev", "--dir"]).arg(&dir);
         // It may run for years, and keeps that one to a bounded size.
         command.arg("--log-file").arg(dir.join("supervisor.log"));
@@ -226,7 +228,7 @@ impl Provider for Local {
     fn delete<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
             let dir = self.folder(id);
-            ensure!(!lock::held(&dir.join("lock")), "it still runs");
+            ensure!(!lock_file::held(&dir.join("lock")), "it still runs");
             if dir.join("cluster.json").exists() {
                 // Of a supervisor that was killed the nodes serve on.
                 self.dev("stop", id, &[]).await?;
@@ -454,7 +456,7 @@ impl Provider for Local {
         if std::fs::read_to_string(&path).is_ok_and(|kept| kept == name) {
             return Ok(());
         }
-        durable::replace_unsynced(&path, name.as_bytes(), 0o600)
+        fs::replace_unsynced(&path, name.as_bytes(), 0o600)
             .with_context(|| path.display().to_string())
     }
 
@@ -535,7 +537,7 @@ impl Provider for Local {
         if !dir.exists() {
             return Ok(None);
         }
-        let supervised = lock::held(&dir.join("lock"));
+        let supervised = lock_file::held(&dir.join("lock"));
         let told = match read(&dir) {
             Ok(Some(told)) => told,
             // It was made a moment ago and nothing is known yet.
@@ -735,7 +737,9 @@ mod tests {
             std::fs::write(at(name).join("cluster.json"), spec).unwrap();
         }
         // What a console that was killed had begun is still at this one.
-        let _held = lock::take(&at(".half-s-2").join("lock")).unwrap().unwrap();
+        let _held = lock_file::take(&at(".half-s-2").join("lock"))
+            .unwrap()
+            .unwrap();
         let ground = Ground {
             bind: Ipv4Addr::LOCALHOST.into(),
             certificate: Vec::new(),

@@ -13,12 +13,13 @@ use utoipa::{IntoParams, IntoResponses, Modify, OpenApi, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_control::model::{Change, Create, Event, Overview, Service, Wanted, Who};
+
 use super::problem::{Body, Path, Problem, Query, Wrong};
 use super::user::Program;
-use crate::console::Console;
-use crate::console::backups::{Aim, Backup, Forked, Moment, Wish};
-use crate::console::catalog::Catalog;
-use crate::console::model::{Change, Create, Event, Overview, Service, Wanted, Who};
+use crate::Console;
+use crate::backups::{Aim, Backup, Forked, Moment, Wish};
+use crate::catalog::Catalog;
 
 /// Events that are told at once, at most.
 const EVENTS_MAX: u16 = 1000;
@@ -317,7 +318,7 @@ async fn events(
     let count = which.count.unwrap_or(100);
     if !(1..=EVENTS_MAX).contains(&count) {
         let message = format!("count is {count}; it is 1 to {EVENTS_MAX}");
-        return Err(crate::console::Error::Invalid(message).into());
+        return Err(crate::Error::Invalid(message).into());
     }
     Ok(Json(desk.events(which.service.as_deref(), count.into())?))
 }

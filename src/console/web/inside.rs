@@ -15,15 +15,16 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_control::model::{Overview, Role};
+
 use super::api::{Bodies, Reads};
 use super::layout::{Answer, Fields, Once, failed, field, page, refused, stamp, token};
 use super::problem::{Body, Path, Problem, Query};
 use super::user::{Peer, Person, Program};
-use crate::console::imports::Import;
-use crate::console::inside::{Keys, Preset, SETTINGS, Set, Slow, User};
-use crate::console::model::{Overview, Role};
-use crate::console::samples::Sample;
-use crate::console::{Console, Error};
+use crate::imports::Import;
+use crate::inside::{Keys, Preset, SETTINGS, Set, Slow, User};
+use crate::metrics_history::Sample;
+use crate::{Console, Error};
 
 /// How long an old password is valid beside a new one, where nothing else is said.
 const OVERLAP_S: u64 = 86400;

@@ -6,10 +6,11 @@ use axum::http::header;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
+use pontoon_control::model::{Event, Health};
+
 use super::problem::kind;
 use super::user::Person;
-use crate::console::Error;
-use crate::console::model::{Event, Health};
+use crate::Error;
 
 /// A page, or another one in its place.
 pub type Answer = Result<Response, Response>;

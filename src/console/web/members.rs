@@ -12,12 +12,13 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_control::model::{Member, Organization, Role, Token};
+
 use super::api::{Bodies, Reads};
 use super::layout::{Answer, Fields, Once, failed, field, page, refused, stamp, token};
 use super::problem::{Body, Path, Problem};
 use super::user::{Person, Program};
-use crate::console::model::{Member, Organization, Role, Token};
-use crate::console::{Console, Error, auth};
+use crate::{Console, Error, auth};
 
 /// The part of the API.
 pub fn api() -> OpenApiRouter<Arc<Console>> {

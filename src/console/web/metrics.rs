@@ -9,12 +9,13 @@ use axum::response::IntoResponse;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_control::model::Health;
+
 use super::api::Reads;
 use super::problem::Problem;
 use super::user::Program;
-use crate::console::model::Health;
-use crate::console::samples::Sample;
-use crate::console::{Console, now_ms};
+use crate::metrics_history::Sample;
+use crate::{Console, now_ms};
 
 /// What a primary said so long ago says nothing of how its service is now, milliseconds.
 const OLD_MS: i64 = 30_000;

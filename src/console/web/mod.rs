@@ -4,13 +4,13 @@
 //! something only by a form that carries its session's token; what a browser may load comes from here alone.
 
 mod api;
+mod charts;
+mod conn_limit;
 mod inside;
 mod layout;
 mod members;
 mod metrics;
 mod pages;
-mod pictures;
-mod places;
 mod problem;
 mod service;
 mod sign_in;
@@ -30,9 +30,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use pontoon_net::{http, socket};
+
 use super::Console;
-use crate::base::{http, limits, socket};
-use places::Places;
+use crate::limits;
+use conn_limit::Places;
 use problem::Problem;
 use user::Peer;
 
@@ -213,12 +215,13 @@ mod tests {
     use tokio_rustls::TlsConnector;
     use tower::ServiceExt;
 
+    use pontoon_net::tls::ca::Authority;
+    use pontoon_net::tls::client::Certificate;
+    use pontoon_net::tls::files::{Pair, roots};
+    use pontoon_net::tls::trusting;
+
     use super::*;
-    use crate::console::forks::tests::console;
-    use crate::tls::ca::Authority;
-    use crate::tls::client::Certificate;
-    use crate::tls::files::{Pair, roots};
-    use crate::tls::trusting;
+    use crate::forks::tests::console;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn one_address_that_says_nothing_holds_up_no_handshake_of_another() {

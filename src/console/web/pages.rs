@@ -10,15 +10,16 @@ use axum::response::{Html, IntoResponse, Redirect};
 use axum::routing::{get, post};
 use maud::{Markup, html};
 
+use pontoon_control::model::{Create, Overview};
+
 use super::layout::{
     Answer, Fields, badge, event_list_of, failed, field, file, page, refused, token,
 };
 use super::user::Person;
 use super::{inside, members, service, sign_in};
-use crate::console::catalog::{Catalog, Plan};
-use crate::console::desk::Desk;
-use crate::console::model::{Create, Overview};
-use crate::console::{Console, Error};
+use crate::catalog::{Catalog, Plan};
+use crate::operations::Desk;
+use crate::{Console, Error};
 
 type Shared = State<Arc<Console>>;
 

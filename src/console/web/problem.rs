@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use crate::base::limits;
-use crate::console::Error;
+use crate::Error;
+use crate::limits;
 
 /// What is wrong with a request.
 #[derive(Debug, Serialize, ToSchema)]
@@ -30,7 +30,7 @@ pub struct Problem(StatusCode, Wrong);
 impl Problem {
     fn new(status: StatusCode, code: &str, message: impl Into<String>) -> Problem {
         let code = code.to_string();
-        let message = crate::base::secret::redact(&message.into());
+        let message = pontoon_common::secret::redact(&message.into());
         Problem(status, Wrong { code, message })
     }
 

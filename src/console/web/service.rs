@@ -13,17 +13,18 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use tokio::sync::watch;
 
+use pontoon_control::model::{Connection, Day, Node, Overview, Role, Service, Wanted, Window};
+
+use super::charts;
 use super::layout::{
     Answer, Fields, badge, event_list, failed, field, page, refused, stamp, token,
 };
 use super::pages::{newest, place, rows};
-use super::pictures;
 use super::snippets;
 use super::user::Person;
-use crate::base::limits;
-use crate::console::backups::{Aim, Backup, Moment, Wish};
-use crate::console::model::{Connection, Day, Node, Overview, Role, Service, Wanted, Window};
-use crate::console::{Console, Error, now_ms};
+use crate::backups::{Aim, Backup, Moment, Wish};
+use crate::limits;
+use crate::{Console, Error, now_ms};
 
 /// Events that a service's page shows.
 const EVENTS: usize = 12;
@@ -54,7 +55,7 @@ pub async fn show(person: Person, State(console): Shared, Path(id): Path<String>
         @if may && !seen.left.is_empty() { (recover_form(&person, &path, &seen)) }
         section.card {
             h2 { "Figures of the last half hour" }
-            div #charts { (pictures::charts(&samples)) }
+            div #charts { (charts::charts(&samples)) }
         }
         @if let Some(connection) = &seen.connection { (connecting(connection)) }
         section.card {
@@ -164,7 +165,7 @@ fn now(console: &Console, person: &Person, seen: &Overview) -> Markup {
         @for fork in &seen.forks { p.doing role="status" { (fork.name) " is being forked from it: " (fork.said) } }
         section.card {
             h2 { "Nodes" }
-            (pictures::cluster(&seen.nodes))
+            (charts::cluster(&seen.nodes))
             @if seen.nodes.is_empty() { p.hint { "None yet." } }
             div.nodes { @for node in &seen.nodes { (node_card(node, may.then_some((person, &path)))) } }
         }
@@ -635,7 +636,7 @@ impl Follower {
                     [
                         now(&self.console, &self.person, &seen).into_string(),
                         event_list(&events.unwrap_or_default()).into_string(),
-                        pictures::charts(&desk.samples(id).unwrap_or_default()).into_string(),
+                        charts::charts(&desk.samples(id).unwrap_or_default()).into_string(),
                     ]
                 }
             };

@@ -10,9 +10,9 @@ use serde::Deserialize;
 
 use super::layout::{Answer, Fields, failed, field, page};
 use super::user::{COOKIE, FORM_COOKIE, Peer, Person, cookie, form_token, same, set_cookie};
-use crate::console::auth::{self, Refused};
-use crate::console::store::{Note, SIGN_IN};
-use crate::console::{Console, Error};
+use crate::auth::{self, Refused};
+use crate::db::{Note, SIGN_IN};
+use crate::{Console, Error};
 
 /// The form, for whoever has no session.
 pub async fn show(person: Option<Person>, headers: HeaderMap) -> Response {

@@ -1,6 +1,6 @@
 //! Ready-to-paste lines for drivers. Each verifies the server by `ca.pem`.
 
-use crate::console::model::Connection;
+use pontoon_control::model::Connection;
 
 /// By name, in the order in which they are shown.
 pub fn all(c: &Connection) -> Vec<(&'static str, String)> {

@@ -8,12 +8,13 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
 
-use super::places::Place;
+use pontoon_common::secret;
+
+use super::conn_limit::Place;
 use super::problem::Problem;
-use crate::base::secret;
-use crate::console::auth::hashed;
-use crate::console::desk::Desk;
-use crate::console::{Console, now_ms};
+use crate::auth::hashed;
+use crate::operations::Desk;
+use crate::{Console, now_ms};
 
 /// The name of the session's cookie. The prefix holds it to this host and TLS.
 pub const COOKIE: &str = "__Host-pontoon";

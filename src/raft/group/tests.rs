@@ -11,27 +11,29 @@ use tonic::Request;
 
 mod flush;
 
+use pontoon_common::data_dir::claim;
+use pontoon_engine::Outcome;
+use pontoon_engine::command::Settings;
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Keyspace, evict};
+use pontoon_net::tls::ca::Authority;
+use pontoon_net::tls::files::Pair;
+use pontoon_net::tls::peer::{Credentials, Files};
+use pontoon_net::transport::TlsDial;
+use pontoon_proto::Empty;
+use pontoon_proto::admin_server::Admin as _;
+use pontoon_store as store;
+use pontoon_wal as wal;
+
 use super::*;
-use crate::command::Settings;
-use crate::data::Seed;
-use crate::engine::Outcome;
-use crate::keyspace::system::Table;
-use crate::keyspace::{Keyspace, evict};
-use crate::log;
-use crate::mutation::{Mutation, version};
-use crate::proto::Empty;
-use crate::proto::admin_server::Admin as _;
-use crate::raft::admin;
-use crate::raft::codec;
-use crate::raft::link::TlsDial;
-use crate::raft::peer_service::{RaftHandle as _, Snapshot};
-use crate::raft::recovery::{Survivor, claim};
-use crate::raft::snapshot_stream::SnapshotDir;
-use crate::raft::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
-use crate::store;
-use crate::tls::ca::Authority;
-use crate::tls::files::Pair;
-use crate::tls::peer::{Credentials, Files};
+use crate::admin;
+use crate::codec;
+use crate::force_recover::Survivor;
+use crate::peer_service::{RaftHandle as _, Snapshot};
+use crate::snapshot_stream::SnapshotDir;
+use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
 
 const SEGMENT: u32 = 1 << 20;
 /// The longest time without a leader before a node stands for election.
@@ -62,8 +64,8 @@ async fn start(dir: &Path, cluster: &str) -> Arc<Group> {
     group
 }
 
-fn log_options() -> log::Options {
-    log::Options {
+fn log_options() -> wal::Options {
+    wal::Options {
         segment_len: SEGMENT,
         space_low: 0,
         ballast_len: 0,
@@ -80,7 +82,7 @@ async fn start_with(
     dir: &Path,
     cluster: &str,
     voters: &[NodeId],
-    log_options: log::Options,
+    log_options: wal::Options,
 ) -> Arc<Group> {
     claim(dir, cluster).unwrap();
     let ca = dir.join(format!("ca-{cluster}"));
@@ -546,7 +548,7 @@ fn nobody_waits_for_the_engine_on_the_thread_of_raft() {
         .unwrap();
     runtime.block_on(async {
         // Without room on its disk it looks how much data there is.
-        let options = log::Options {
+        let options = wal::Options {
             space_low: u64::MAX / 2,
             ..log_options()
         };
@@ -638,7 +640,7 @@ fn a_change_of_voters_that_an_earlier_leader_left_half_done_is_finished() {
     });
     let id = entry.id;
     let (done, written) = std::sync::mpsc::channel();
-    let tell: log::Done = Box::new(move |r| drop(done.send(r)));
+    let tell: wal::Done = Box::new(move |r| drop(done.send(r)));
     log.append(vec![entry], tell).unwrap();
     written.recv().unwrap().unwrap();
     log.close();

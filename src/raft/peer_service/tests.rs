@@ -1,32 +1,36 @@
 //! Two nodes and an operator over real sockets and TLS; Raft itself is played.
 
-use super::*;
-use crate::base::clock::Manual;
-use crate::base::limits;
-use crate::proto::admin_client::AdminClient;
-use crate::proto::admin_server::Admin;
-use crate::proto::peer_client::PeerClient;
-use crate::proto::{self, FileEnd, FileStart, SnapshotEnd};
-use crate::raft::link::{TlsDial, TlsListen};
-use crate::raft::listener::{self, Relayed};
-use crate::raft::network::{Client, Factory};
-use crate::raft::peers::{Lane, Peers};
-use crate::raft::types::{Entry, Member, Membership, Payload, StoredMembership};
-use crate::tls::ca::{Authority, Issued};
-use crate::tls::files::Pair;
-use crate::tls::peer::{ALPN_GRPC, Credentials, Files};
+use std::collections::BTreeSet;
+use std::time::Instant;
+
 use hyper_util::rt::TokioIo;
 use openraft::EntryPayload;
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{StreamAppendError, TransferLeaderError};
-use std::collections::BTreeSet;
-use std::time::Instant;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
+
+use pontoon_common::clock::Manual;
+use pontoon_net::tls::ca::{Authority, Issued};
+use pontoon_net::tls::files::Pair;
+use pontoon_net::tls::peer::{ALPN_GRPC, Credentials, Files};
+use pontoon_net::transport::Relayed;
+use pontoon_net::transport::{TlsDial, TlsListen};
+use pontoon_proto::admin_client::AdminClient;
+use pontoon_proto::admin_server::Admin;
+use pontoon_proto::peer_client::PeerClient;
+use pontoon_proto::{self as proto, FileEnd, FileStart, SnapshotEnd};
+
+use super::*;
+use crate::limits;
+use crate::listener;
+use crate::network::{Client, Factory};
+use crate::peers::{Lane, Peers};
+use crate::types::{Entry, Member, Membership, Payload, StoredMembership};
 
 const TIME: Duration = Duration::from_secs(10);
 
@@ -115,9 +119,7 @@ impl RaftHandle for Played {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<Config>, String> {
         let path = snapshot.snapshot.keep();
-        let files = crate::raft::snapshot_stream::list(&path)
-            .unwrap()
-            .into_iter();
+        let files = crate::snapshot_stream::list(&path).unwrap().into_iter();
         let files = files.map(|(name, _)| (name.clone(), std::fs::read(path.join(&name)).unwrap()));
         self.0.lock().installed.push(files.collect());
         Ok(SnapshotResponse::new(vote))
@@ -777,7 +779,7 @@ async fn a_relay_is_a_plain_stream_with_a_name() {
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(far.from, crate::tls::Identity::Node(1));
+    assert_eq!(far.from, pontoon_net::tls::Identity::Node(1));
     near.write_all(b"hello").await.unwrap();
     let mut got = [0; 5];
     far.stream.read_exact(&mut got).await.unwrap();

@@ -1,7 +1,7 @@
 //! Every message comes back as it was; no bytes make decoding panic or believe a length.
 
 use super::*;
-use crate::raft::types::{Member, Membership, Payload};
+use crate::types::{Member, Membership, Payload};
 use openraft::EntryPayload;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
-use crate::base::memory;
-use crate::command::Fail;
+use pontoon_common::memory;
+use pontoon_engine::command::Fail;
 
 /// Bytes that one name takes in the session's and the node's tables, apart from its text.
 const NAME_OVERHEAD: usize = 512;

@@ -6,16 +6,16 @@
 use bytes::Bytes;
 use rand::RngCore;
 
-use crate::base::limits::{USER_NAME_LEN_MAX, USERS_MAX};
-use crate::command::acl::{self, Denied, Selector, User};
-use crate::command::table::{self, Categories, SPECS};
-use crate::command::{Args, Fail, args, quoted};
-use crate::keyspace::system::Table;
-use crate::mutation::Mutation;
-use crate::resp::Out;
-use crate::server::dispatch::{self, Exec, Handler};
+use pontoon_engine::command::acl::{self, Denied, Selector, User};
+use pontoon_engine::command::help;
+use pontoon_engine::command::table::{self, Categories, SPECS};
+use pontoon_engine::command::{Args, Fail, args, quoted};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
+use pontoon_resp::Out;
 
-use super::help;
+use crate::dispatch::{self, Exec, Handler};
+use crate::limits::{USER_NAME_LEN_MAX, USERS_MAX};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("acl|whoami", whoami),

@@ -6,17 +6,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::limits::CLIENT_NAME_LEN_MAX;
-use crate::base::number;
-use crate::command::acl::Users;
-use crate::command::args::{self, is};
-use crate::command::{Args, Cursor, Fail, quoted};
-use crate::resp::Out;
-use crate::server::clients::Client;
-use crate::server::dispatch::{Exec, Handler};
-use crate::server::session::ReplyMode;
+use pontoon_engine::command::acl::Users;
+use pontoon_engine::command::args::{self, is};
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Cursor, Fail, quoted};
+use pontoon_resp::Out;
+use pontoon_resp::number;
 
-use super::help;
+use crate::clients::Client;
+use crate::dispatch::{Exec, Handler};
+use crate::limits::CLIENT_NAME_LEN_MAX;
+use crate::session::ReplyMode;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("client|id", id),

@@ -3,14 +3,14 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::base::slot;
-use crate::command::args::int;
-use crate::command::{Args, Fail, quoted};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
-use crate::server::{Facts, Peer, View};
+use pontoon_engine::command::args::int;
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail, quoted};
+use pontoon_resp::Out;
+use pontoon_resp::slot;
 
-use super::help;
+use crate::dispatch::{Exec, Handler};
+use crate::{Facts, Peer, View};
 
 const SLOTS: i64 = 16384;
 
@@ -383,8 +383,8 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
     use super::*;
-    use crate::server::testing::{Shell, server_knowing};
-    use crate::server::tests::World;
+    use crate::testing::{Shell, server_knowing};
+    use crate::tests::World;
 
     #[test]
     fn names_are_40_digits_and_differ() {

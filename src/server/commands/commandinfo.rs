@@ -1,15 +1,15 @@
 //! COMMAND: what the table knows of commands, as tools, drivers and proxies ask for it.
 
-use crate::base::glob;
-use crate::command::args::is;
-use crate::command::table::{
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::help;
+use pontoon_engine::command::table::{
     self, Argument, Begin, Categories, Find, Flags, KeySpec, SPECS, Spec, key,
 };
-use crate::command::{Args, Fail};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::Out;
+use pontoon_resp::glob;
 
-use super::help;
+use crate::dispatch::{Exec, Handler};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("command", |_, _, out| all(out)),

@@ -4,14 +4,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use crate::base::limits::ACL_LOG_OBJECT_LEN_MAX;
-use crate::command::args::{int_between, is};
-use crate::command::{Args, Cursor, Fail, quoted};
-use crate::engine::Role;
-use crate::resp::{Out, Proto};
-use crate::server::access;
-use crate::server::acllog::Reason;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_engine::Role;
+use pontoon_engine::command::args::{int_between, is};
+use pontoon_engine::command::{Args, Cursor, Fail, quoted};
+use pontoon_resp::{Out, Proto};
+
+use crate::acllog::Reason;
+use crate::authorize;
+use crate::dispatch::{Exec, Handler};
+use crate::limits::ACL_LOG_OBJECT_LEN_MAX;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("auth", auth),
@@ -57,7 +58,7 @@ fn login(x: &mut Exec<'_>, args: Args<'_>, user: &[u8], password: &[u8]) -> Resu
         return Err(Fail::LOADING);
     }
     let user = Bytes::copy_from_slice(&user[..user.len().min(ACL_LOG_OBJECT_LEN_MAX)]);
-    access::note(x.server, x.core, x.session, Reason::Auth, args[0], user);
+    authorize::note(x.server, x.core, x.session, Reason::Auth, args[0], user);
     Err(WRONG_PASS)
 }
 
@@ -87,7 +88,7 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         proto = match version {
             b"2" => Some(Proto::Resp2),
             b"3" => Some(Proto::Resp3),
-            v if crate::base::number::parse_i64(v).is_none() => {
+            v if pontoon_resp::number::parse_i64(v).is_none() => {
                 return Err(Fail::new(
                     "ERR Protocol version is not an integer or out of range",
                 ));

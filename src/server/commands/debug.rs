@@ -9,20 +9,21 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use sha2::{Digest, Sha256};
 
-use crate::base::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX, OPERATOR_REPLY_LEN_MAX};
-use crate::base::number;
-use crate::command::args::{self, is};
-use crate::command::table::Spec;
-use crate::command::{Args, Fail};
-use crate::keyspace::system::Table;
-use crate::keyspace::{Entry, Value, evict};
-use crate::mutation::Mutation;
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
-use crate::server::{Server, Session};
+use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
+use pontoon_engine::command::args::{self, is};
+use pontoon_engine::command::help;
+use pontoon_engine::command::table::Spec;
+use pontoon_engine::command::{Args, Fail};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Entry, Value, evict};
+use pontoon_resp::Out;
+use pontoon_resp::number;
 
 use super::config;
-use super::help;
+use crate::dispatch::{Exec, Handler};
+use crate::limits::{DEBUG_POPULATE_MAX, DEBUG_SLEEP_LOCKED_MAX};
+use crate::{Server, Session};
 
 pub const COMMANDS: &[(&str, Handler)] = &[("debug", debug)];
 
@@ -124,7 +125,7 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         }
         ("replybuffer", 4) if is(args[2], "peak-reset-time") || is(args[2], "resizing") => out.ok(),
         ("client-eviction", 2) => {
-            let most = crate::server::buffers::bound(&x.core.settings);
+            let most = crate::client_eviction::bound(&x.core.settings);
             let most = most.ok_or(Fail::new("ERR maxmemory-clients is disabled."))?;
             let clients = x.server.clients.list();
             let held: usize = clients.iter().map(|client| client.memory()).sum();

@@ -7,22 +7,23 @@ use std::time::Instant;
 
 use smallvec::SmallVec;
 
-use crate::base::glob;
-use crate::base::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_LOAD_MAX};
-use crate::base::number::parse_i64;
-use crate::command::args::is;
-use crate::command::{Args, Fail, quoted};
-use crate::keyspace::system::Table;
-use crate::mutation::Mutation;
-use crate::rdb;
-use crate::resp::Out;
-use crate::script::Registered;
-use crate::server::Server;
-use crate::server::dispatch::{Exec, Handler};
-use crate::server::scripts::caller::{self, Plan, number_of_keys};
-use crate::server::scripts::{Library, Machine, Running};
+use pontoon_common::limits::LIBRARY_LOAD_MAX;
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail, quoted};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb;
+use pontoon_keyspace::system::Table;
+use pontoon_resp::Out;
+use pontoon_resp::glob;
+use pontoon_resp::number::parse_i64;
+use pontoon_script::Registered;
 
-use super::help;
+use crate::Server;
+use crate::dispatch::{Exec, Handler};
+use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX};
+use crate::scripts::caller::{self, Plan, number_of_keys};
+use crate::scripts::{Library, Machine, Running};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("fcall", |x, args, out| fcall(x, args, out, false)),

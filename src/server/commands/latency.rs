@@ -3,13 +3,13 @@
 //! Kinds of events: `command`, `fast-command`, `expire-cycle` and `eviction-cycle`. Redis has more, about its fork and
 //! its AOF, that have no counterpart here; the log's syncs are in INFO pontoon.
 
-use crate::command::table::{self, SPECS, Spec};
-use crate::command::{Args, Fail, quoted};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler, wall_us};
-use crate::server::stats::Series;
+use pontoon_engine::command::help;
+use pontoon_engine::command::table::{self, SPECS, Spec};
+use pontoon_engine::command::{Args, Fail, quoted};
+use pontoon_resp::Out;
 
-use super::help;
+use crate::dispatch::{Exec, Handler, wall_us};
+use crate::stats::Series;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("latency|latest", latest),

@@ -1,12 +1,12 @@
 //! MEMORY: what the process takes and why. MEMORY USAGE is about a key: `command/generic`.
 
-use crate::base::limits::MEMORY_BASE;
-use crate::command::{Args, Fail};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_common::limits::MEMORY_BASE;
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::Out;
 
-use super::help;
 use super::info::{Memory, human};
+use crate::dispatch::{Exec, Handler};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("memory|doctor", doctor),
@@ -125,7 +125,9 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         out.bulk(b"overhead.hashtable.main");
         out.len_int(db.table.heap_bytes());
         out.bulk(b"overhead.hashtable.expires");
-        out.len_int(db.expires.len() * std::mem::size_of::<(u64, crate::data::Small)>());
+        out.len_int(
+            db.expires.len() * std::mem::size_of::<(u64, pontoon_keyspace::types::Small)>(),
+        );
         out.bulk(b"overhead.hashtable.slot-to-keys");
         out.int(0);
     }
@@ -134,7 +136,7 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 }
 
 fn purge(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    crate::base::memory::purge()
+    pontoon_common::memory::purge()
         .map_err(|e| Fail::text(format!("ERR Error purging dirty pages: {e}")))?;
     out.ok();
     Ok(())

@@ -17,18 +17,19 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::base::limits::{BATCH_LEN_MAX, MIGRATIONS_MAX};
-use crate::command::args as arg;
-use crate::command::blocking::{self, Delivery, Parcel, Ran};
-use crate::command::generic::view;
-use crate::command::settings::notify;
-use crate::command::{Args, Cursor, Fail};
-use crate::engine::{Engine, Outcome};
-use crate::mutation::Mutation;
-use crate::rdb::payload;
-use crate::resp::{Out, put_request};
+use pontoon_common::limits::BATCH_LEN_MAX;
+use pontoon_engine::command::args as arg;
+use pontoon_engine::command::blocking::{self, Delivery, Parcel, Ran};
+use pontoon_engine::command::generic::view;
+use pontoon_engine::command::settings::notify;
+use pontoon_engine::command::{Args, Cursor, Fail};
+use pontoon_engine::{Engine, Outcome};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb::payload;
+use pontoon_resp::{Out, put_request};
 
 use super::super::dispatch::{Exec, Handler};
+use crate::limits::MIGRATIONS_MAX;
 
 /// Names and handlers.
 pub const COMMANDS: &[(&str, Handler)] = &[("migrate", migrate)];
@@ -287,7 +288,7 @@ impl Job {
             match (line.strip_prefix('-'), item) {
                 (Some(error), _) => {
                     // A target that does not know AUTH quotes the password.
-                    let error = crate::base::secret::without_arguments(error.trim_end());
+                    let error = pontoon_common::secret::without_arguments(error.trim_end());
                     let text = format!("ERR Target instance replied with error: {error}");
                     refused.get_or_insert_with(|| Fail::text(text));
                     is_entered &= item.is_some();

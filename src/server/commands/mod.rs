@@ -8,7 +8,7 @@ pub mod config;
 pub mod connection;
 pub mod debug;
 pub mod functions;
-pub use crate::command::help;
+pub use pontoon_engine::command::help;
 pub mod info;
 pub mod latency;
 pub mod memory;
@@ -26,7 +26,7 @@ mod tests;
 
 use std::sync::LazyLock;
 
-use crate::command::table;
+use pontoon_engine::command::table;
 
 use super::dispatch::Handler;
 

@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::command::help;
-use crate::command::turn::Event;
-use crate::command::{Args, Fail};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
-use crate::server::pubsub::Kind;
+use pontoon_engine::command::batch::Event;
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::Out;
+
+use crate::dispatch::{Exec, Handler};
+use crate::pubsub::Kind;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("publish", |x, a, o| publish(x, a, o, false)),

@@ -3,14 +3,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::limits::REPLICA_DATA_MAX;
-use crate::base::number;
-use crate::command::{Args, Fail, args, quoted};
-use crate::keyspace::system::Table;
-use crate::mutation::Mutation;
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
-use crate::server::{follow, replicas};
+use pontoon_engine::command::{Args, Fail, args, quoted};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
+use pontoon_resp::Out;
+use pontoon_resp::number;
+
+use crate::dispatch::{Exec, Handler};
+use crate::limits::REPLICA_DATA_MAX;
+use crate::{replicaof, replicas};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("sync", |x, args, out| attach(x, args, out, false)),
@@ -34,7 +35,7 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
             false => "ERR PSYNC FAILOVER can't be sent to a master.",
         }));
     }
-    if x.core.settings.follows && x.server.follow.link().state != follow::State::Connected {
+    if x.core.settings.follows && x.server.follow.link().state != replicaof::State::Connected {
         return Err(Fail::new(
             "NOMASTERLINK Can't SYNC while not connected with my master",
         ));
@@ -77,7 +78,7 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
 
 fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     if args.get(1).is_some_and(|word| args::is(word, "import")) {
-        follow::lease::command(x, &args[2..])?;
+        replicaof::lease::command(x, &args[2..])?;
         out.ok();
         return Ok(());
     }
@@ -137,11 +138,11 @@ fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
     if !x.leading() {
         return Err(Fail::LOADING);
     }
-    let (table, name) = (Table::Settings as u8, follow::SETTING.as_bytes());
+    let (table, name) = (Table::Settings as u8, replicaof::SETTING.as_bytes());
     if args::is(args[1], "no") && args::is(args[2], "one") {
         if x.core.settings.follows {
             x.change_system(Mutation::SystemDel { table, name })?;
-            follow::end(x.core)?;
+            replicaof::end(x.core)?;
             x.core.take_settings();
             tracing::info!("the service follows nobody any more");
         }

@@ -6,19 +6,20 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
-use crate::base::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_MAX, SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
-use crate::command::args::{int, is};
-use crate::command::table::Flags;
-use crate::command::{Args, Fail};
-use crate::keyspace::system::Table;
-use crate::log::Space;
-use crate::mutation::Mutation;
-use crate::resp::Out;
-use crate::script::sha1_hex;
-use crate::server::dispatch::{self, Exec, Handler};
-use crate::server::scripts::caller::{self, Plan, number_of_keys};
+use pontoon_common::disk_space::Space;
+use pontoon_common::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_MAX};
+use pontoon_engine::command::args::{int, is};
+use pontoon_engine::command::help;
+use pontoon_engine::command::table::Flags;
+use pontoon_engine::command::{Args, Fail};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
+use pontoon_resp::Out;
+use pontoon_script::sha1_hex;
 
-use super::help;
+use crate::dispatch::{self, Exec, Handler};
+use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
+use crate::scripts::caller::{self, Plan, number_of_keys};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("eval", |x, args, out| eval(x, args, out, false)),

@@ -1,16 +1,16 @@
 //! TIME, ROLE, WAIT, MONITOR and the like; and refusals of commands of Redis's own persistence, each with what to do
 //! instead.
 
-use crate::command::blocking::timeout_ms;
-use crate::command::{Args, Fail, args};
-use crate::resp::Out;
-use crate::server::acks::{Target, Wanted};
-use crate::server::dispatch::{Exec, Handler, wall_us};
-use crate::server::replicas::Position;
+use pontoon_engine::command::blocking::timeout_ms;
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail, args};
+use pontoon_resp::Out;
 
 use super::cluster::split;
-use super::help;
 use super::info::REDIS_VERSION;
+use crate::dispatch::{Exec, Handler, wall_us};
+use crate::replicas::Position;
+use crate::wait::{Target, Wanted};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("time", time),

@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 
-use crate::base::number;
-use crate::command::{Args, Fail};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::Out;
+use pontoon_resp::number;
 
-use super::help;
+use crate::dispatch::{Exec, Handler};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("slowlog|get", get),
@@ -43,7 +43,7 @@ impl Slowlog {
     pub fn add(&mut self, args: Args<'_>, micros: u64, max: usize, addr: &str, name: &str) {
         self.entries.push_front(Entry {
             id: self.next,
-            at: crate::server::dispatch::wall_us() / 1_000_000,
+            at: crate::dispatch::wall_us() / 1_000_000,
             micros,
             args: kept(args),
             addr: addr.into(),

@@ -3,14 +3,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::limits::CLIENT_NAME_LEN_MAX;
-use crate::command::table::SPECS;
-use crate::data::Seed;
-use crate::keyspace::evict::Policy;
-use crate::keyspace::system::Table;
-use crate::keyspace::{Effects, Keyspace};
-use crate::mutation::Mutation;
-use crate::server::testing::{Shell, server};
+use pontoon_engine::command::table::SPECS;
+use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Effects, Keyspace};
+
+use crate::limits::CLIENT_NAME_LEN_MAX;
+use crate::testing::{Shell, server};
 
 #[test]
 fn clients_show_themselves() {
@@ -750,7 +751,7 @@ fn who_redirects_lets_clients_ask_for_the_cluster_and_its_commands() {
 #[test]
 fn every_command_is_there() {
     for spec in &SPECS {
-        let data = crate::command::handler(spec.id).is_some();
+        let data = pontoon_engine::command::handler(spec.id).is_some();
         let other = super::handler(spec.id).is_some();
         // A container by itself has too few words, but for COMMAND.
         let runs = spec.subcommands().is_empty() || spec.accepts(1);

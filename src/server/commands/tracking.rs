@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::limits::TRACKING_PREFIXES_LEN_MAX;
-use crate::command::tracking::Options;
-use crate::command::{Args, Cursor, Fail, quoted};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_engine::command::tracking::Options;
+use pontoon_engine::command::{Args, Cursor, Fail, quoted};
+use pontoon_resp::Out;
+
+use crate::dispatch::{Exec, Handler};
+use crate::limits::TRACKING_PREFIXES_LEN_MAX;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("client|tracking", tracking),

@@ -9,13 +9,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::base::slot;
-use crate::command::table;
-use crate::command::{Args, Fail};
-use crate::resp::Out;
-use crate::server::access;
-use crate::server::dispatch::{self, Exec, Handler, Step};
-use crate::server::session::Watch;
+use pontoon_engine::command::table;
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::Out;
+use pontoon_resp::slot;
+
+use crate::authorize;
+use crate::dispatch::{self, Exec, Handler, Step};
+use crate::session::Watch;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("multi", multi),
@@ -91,7 +92,7 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             continue;
         }
         // So may its user's rules.
-        if let Err(denied) = access::check(server, core, session, spec, &args) {
+        if let Err(denied) = authorize::check(server, core, session, spec, &args) {
             let text = denied.in_exec();
             if session.counts() {
                 server.stats.error(text.as_bytes());
@@ -124,7 +125,7 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         (session.multi, session.watch) = (Some(multi), watch);
         return Ok(());
     }
-    if core.bytes_since(&start) > crate::base::limits::BATCH_LEN_MAX {
+    if core.bytes_since(&start) > pontoon_common::limits::BATCH_LEN_MAX {
         core.rollback(start);
         session.db = db;
         return Err(Fail::new(
@@ -217,7 +218,7 @@ fn unwatch(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 
 #[cfg(test)]
 mod tests {
-    use crate::server::testing::{Shell, server};
+    use crate::testing::{Shell, server};
 
     #[test]
     fn what_will_not_run_is_no_reason_to_refuse_exec() {

@@ -14,12 +14,13 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::time::{Instant, Sleep};
 
+use pontoon_common::memory::{self, Reservation, STEP};
+use pontoon_engine::command::Fail;
+use pontoon_engine::command::args::is;
+use pontoon_resp::{Parser, Partial, Skip};
+
 use super::{Conn, READ_LEN};
-use crate::base::memory::{self, Reservation, STEP};
-use crate::command::Fail;
-use crate::command::args::is;
-use crate::resp::{Parser, Partial, Skip};
-use crate::server::dispatch;
+use crate::dispatch;
 
 /// Input that a connection may buffer without asking the budget, in bytes.
 const UNCHECKED_LEN: usize = 2 * READ_LEN;

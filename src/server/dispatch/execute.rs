@@ -9,15 +9,16 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
+use pontoon_common::limits::BATCH_LEN_MAX;
+use pontoon_common::memory;
+use pontoon_engine::Core;
+use pontoon_engine::command::blocking::{self, Block, Delivery, Parcel, Waiter};
+use pontoon_engine::command::table::{CommandId, Flags, Spec};
+use pontoon_engine::command::{self, Args, Fail};
+use pontoon_resp::Out;
+
 use super::{Blocked, Exec, Step, out_of_reach};
-use crate::base::limits::BATCH_LEN_MAX;
-use crate::base::memory;
-use crate::command::blocking::{self, Block, Delivery, Parcel, Waiter};
-use crate::command::table::{CommandId, Flags, Spec};
-use crate::command::{self, Args, Fail};
-use crate::engine::Core;
-use crate::resp::Out;
-use crate::server::{Server, Session, access, acks, commands, monitor};
+use crate::{Server, Session, authorize, commands, monitor, wait};
 
 /// How often a read is tried again while the store has the memory that its reply needs.
 const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -149,7 +150,7 @@ struct Ran {
     /// The keys that the command waits for.
     block: Option<Block>,
     /// What of the standbys it waits for.
-    acks: Option<acks::Wanted>,
+    acks: Option<wait::Wanted>,
     /// Where a task puts its reply.
     parcel: Option<Arc<Parcel>>,
 }
@@ -314,7 +315,7 @@ pub fn served(
     let args: SmallVec<[&[u8]; 8]> = ran.args.iter().map(|a| &a[..]).collect();
     if let Some(denied) = ran.denied {
         server.counters.calls.of(spec.id)[3].fetch_add(1, Relaxed);
-        access::note_denied(server, core, session, spec, &args, denied);
+        authorize::note_denied(server, core, session, spec, &args, denied);
     } else {
         count(server, spec, took, error.is_some());
         note_slow(server, core, session, spec, &args, took);

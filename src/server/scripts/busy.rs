@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::command::Args;
-use crate::command::table::{self, Flags};
-use crate::engine::Core;
-use crate::resp::Out;
-use crate::server::commands::functions;
-use crate::server::{Server, Session, access, dispatch};
+use pontoon_engine::Core;
+use pontoon_engine::command::Args;
+use pontoon_engine::command::table::{self, Flags};
+use pontoon_resp::Out;
+
+use crate::commands::functions;
+use crate::{Server, Session, authorize, dispatch};
 
 /// From when on requests are answered BUSY; `None`: they wait.
 pub fn since(server: &Server) -> Option<Instant> {
@@ -49,8 +50,8 @@ pub fn answer(
     // What its user may not do is refused as at any other time: a script is not ended by whoever wishes.
     let refusal = dispatch::restricted(server, core, session, spec, args)
         .or_else(|| {
-            let denied = access::check(server, core, session, spec, args).err()?;
-            Some(access::fail(denied, session, spec))
+            let denied = authorize::check(server, core, session, spec, args).err()?;
+            Some(authorize::fail(denied, session, spec))
         })
         .or_else(|| (!spec.has(Flags::ALLOW_BUSY)).then(|| running.busy()));
     if let Some(fail) = refusal {
@@ -97,9 +98,10 @@ pub fn answer(
 
 #[cfg(test)]
 mod tests {
+    use pontoon_resp::Proto;
+
     use super::*;
-    use crate::resp::Proto;
-    use crate::server::testing::{Shell, server};
+    use crate::testing::{Shell, server};
 
     #[test]
     fn who_needs_no_password_any_more_is_not_answered_from_no_data() {

@@ -3,16 +3,18 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use crate::base::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX, SCRIPT_MEMORY_MAX};
-use crate::base::slot;
-use crate::command::acl::Denied;
-use crate::command::args::is;
-use crate::command::table::{self, Flags, Spec};
-use crate::command::{Args, Fail};
-use crate::resp::{Out, Proto};
-use crate::script::{Ended, Host, Marks, Run, Script};
-use crate::server::dispatch::{self, Exec, Step, wall_us};
-use crate::server::{access, follow};
+use pontoon_common::limits::SCRIPT_MEMORY_MAX;
+use pontoon_engine::command::acl::Denied;
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::slot;
+use pontoon_resp::{Out, Proto};
+use pontoon_script::{Ended, Host, Marks, Run, Script};
+
+use crate::dispatch::{self, Exec, Step, wall_us};
+use crate::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX};
+use crate::{authorize, replicaof};
 
 const OOM_FLAG: Fail = Fail::new(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
@@ -74,7 +76,7 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut Out) -> Result<(), Fail>
     // Room is made before a request alone: what a transaction has just written is there for its scripts.
     let full = x.session.full;
     if !x.session.source
-        && let Some(fail) = follow::script_refusal(x.server, x.core, plan.marks)
+        && let Some(fail) = replicaof::script_refusal(x.server, x.core, plan.marks)
     {
         return Err(fail);
     }
@@ -199,10 +201,10 @@ impl Caller<'_, '_> {
             ..
         } = &mut *self.x;
         if dispatch::is_restricted(server, spec) {
-            access::note_denied(server, core, session, spec, args, Denied::COMMAND);
+            authorize::note_denied(server, core, session, spec, args, Denied::COMMAND);
             return Err(Denied::COMMAND);
         }
-        access::check(server, core, session, spec, args)
+        authorize::check(server, core, session, spec, args)
     }
 
     /// Why a command is not run.
@@ -219,7 +221,7 @@ impl Caller<'_, '_> {
                 "ERR This Redis command is not allowed from script",
             ));
         }
-        let stale = !spec.has(Flags::STALE) && follow::stale(server, self.x.core);
+        let stale = !spec.has(Flags::STALE) && replicaof::stale(server, self.x.core);
         if stale && !self.x.session.source {
             return Err(Fail::new(
                 "ERR Can not execute the command on a stale replica",

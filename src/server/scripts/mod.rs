@@ -6,9 +6,9 @@
 //! no other command runs, and after a while they are answered BUSY (`busy`).
 
 pub mod busy;
+mod cache;
 pub mod caller;
-pub mod long;
-mod machine;
+pub mod worker;
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{OnceLock, mpsc};
@@ -17,15 +17,15 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::command::table::{Flags, Spec};
-use crate::command::{Args, Fail};
-use crate::engine::Core;
-use crate::keyspace::system::Table;
-use crate::script::Marks;
+use pontoon_engine::Core;
+use pontoon_engine::command::table::{Flags, Spec};
+use pontoon_engine::command::{Args, Fail};
+use pontoon_keyspace::system::Table;
+use pontoon_script::Marks;
 
 use super::Server;
 
-pub use machine::{Library, Machine, shebang};
+pub use cache::{Library, Machine, shebang};
 
 /// What a server has for its scripts.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub struct Scripts {
     /// Made when it is first needed. Locked only under the engine's lock.
     pub machine: Mutex<Option<Machine>>,
     running: Mutex<Option<Running>>,
-    thread: OnceLock<mpsc::Sender<long::Job>>,
+    thread: OnceLock<mpsc::Sender<worker::Job>>,
     /// Bytes of the machine, and how many libraries and functions it has, as last known.
     pub memory: AtomicUsize,
     pub libraries: AtomicUsize,

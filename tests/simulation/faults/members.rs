@@ -8,11 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use openraft::rt::WatchReceiver as _;
-use pontoon::proto::admin_server::Admin as _;
-use pontoon::proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest};
-use pontoon::raft::admin::Service;
 use rand::Rng;
 use tonic::Request;
+
+use pontoon_proto::admin_server::Admin as _;
+use pontoon_proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest};
+use pontoon_raft::admin::Service;
 
 use super::{Faults, leads};
 use crate::node::Inside;

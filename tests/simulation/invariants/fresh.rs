@@ -1,6 +1,6 @@
 //! A standby's answer holds everything that was acknowledged longer ago than the bound when it was asked for.
 
-use crate::together::{STALE, Together};
+use crate::multi_key::{STALE, Together};
 
 pub fn look(together: &Together, wrong: &mut Vec<String>) {
     let bound = STALE.as_nanos() as u64;

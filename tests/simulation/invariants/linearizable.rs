@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::linearizability::{Verdict, check};
 use crate::model::Operation;
-use crate::wgl::{Verdict, check};
 
 pub fn look(histories: &BTreeMap<String, Vec<Operation>>, wrong: &mut Vec<String>) {
     for (key, history) in histories {

@@ -1,6 +1,6 @@
 //! Gate and undo: a node that does not execute holds exactly what is committed, whatever it had executed ahead.
 
-use pontoon::engine::Role;
+use pontoon_engine::Role;
 
 use super::Seen;
 use crate::world::Coverage;

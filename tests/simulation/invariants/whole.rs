@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::together::Together;
+use crate::multi_key::Together;
 
 pub fn look(together: &Together, wrong: &mut Vec<String>) {
     for (sum, how) in &together.sums {

@@ -5,8 +5,9 @@ use std::io;
 
 use parking_lot::{Condvar, Mutex};
 
+use pontoon_wal::disk::{Disk, Os};
+
 use super::*;
-use crate::log::disk::{Disk, Os};
 
 /// A disk whose syncs can be stalled.
 #[derive(Default)]
@@ -56,7 +57,7 @@ impl Disk for StallingDisk {
 
 async fn start_empty(dir: &Path) -> (Arc<Group>, Arc<StallingDisk>) {
     let disk = Arc::new(StallingDisk::default());
-    let options = log::Options {
+    let options = wal::Options {
         disk: disk.clone(),
         ..log_options()
     };

@@ -1,7 +1,8 @@
 //! What a gateway may ask of a node, and what it may not.
 
+use pontoon_net::tls::peer::ALPN_RELAY;
+
 use super::*;
-use crate::tls::peer::ALPN_RELAY;
 
 /// Node 2, and a gateway's certificate.
 async fn met() -> (Two, Arc<Credentials>) {

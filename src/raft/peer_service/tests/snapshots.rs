@@ -1,7 +1,8 @@
 //! Snapshots between two peers: streamed, damaged, cancelled.
 
+use pontoon_store::Rocks;
+
 use super::*;
-use crate::store::Rocks;
 
 fn snapshot_of(dir: &std::path::Path) -> Snapshot {
     let meta = SnapshotMeta {

@@ -3,11 +3,12 @@
 
 use std::borrow::Cow;
 
-use crate::base::allow::Allow;
-use crate::base::number;
-use crate::command::settings::notify;
-use crate::command::table;
-use crate::server::tls_policy::Versions;
+use pontoon_engine::command::settings::notify;
+use pontoon_engine::command::table;
+use pontoon_net::allowlist::Allow;
+use pontoon_resp::number;
+
+use crate::tls_policy::Versions;
 
 /// How a number is written.
 #[derive(Clone, Copy, PartialEq)]

@@ -5,17 +5,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::allow::Allow;
-use crate::base::limits::REQUEST_LEN_MAX;
-use crate::data::Limits;
-use crate::engine::Core;
-use crate::keyspace::evict::Policy;
-use crate::server::Server;
-use crate::server::clients::OUTPUT_LIMITS;
-use crate::server::follow;
-use crate::telemetry;
+use pontoon_common::limits::REQUEST_LEN_MAX;
+use pontoon_common::telemetry;
+use pontoon_engine::Core;
+use pontoon_keyspace::evict::Policy;
+use pontoon_keyspace::types::Limits;
+use pontoon_net::allowlist::Allow;
 
 use super::{kinds, security};
+use crate::Server;
+use crate::clients::OUTPUT_LIMITS;
+use crate::replicaof;
 
 /// How a parameter is read and set; a value to set is one that its kind returned.
 pub struct Row {
@@ -319,7 +319,7 @@ pub static ROWS: &[Row] = &[
     ),
     // Set by REPLICAOF.
     row(
-        follow::SETTING,
+        replicaof::SETTING,
         |x| {
             let source = x.server.follow.source();
             source.map_or_else(String::new, |(host, port)| format!("{host} {port}"))

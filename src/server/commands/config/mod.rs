@@ -13,18 +13,18 @@ mod table;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::limits::FILES_RESERVED;
-use crate::base::{glob, number};
-use crate::command::{Args, Fail, quoted};
-use crate::config::open_files_limit;
-use crate::engine::Core;
-use crate::keyspace::system::Table;
-use crate::mutation::Mutation;
-use crate::resp::Out;
-use crate::server::Server;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_common::limits::FILES_RESERVED;
+use pontoon_common::rlimit::open_files_limit;
+use pontoon_engine::Core;
+use pontoon_engine::command::help;
+use pontoon_engine::command::{Args, Fail, quoted};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::system::Table;
+use pontoon_resp::Out;
+use pontoon_resp::{glob, number};
 
-use super::help;
+use crate::Server;
+use crate::dispatch::{Exec, Handler};
 use live::{Change, See};
 use table::{HIDDEN, IMMUTABLE, PARAMETERS, PROTECTED, Parameter};
 

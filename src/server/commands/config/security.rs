@@ -4,11 +4,12 @@
 //! merely stored. Those that are read where they apply (`acl-pubsub-default`, `masterauth`,
 //! `tls-replication`, `tls-ca-cert-file`) need no row.
 
+use pontoon_engine::command::table::by_full_name;
+use pontoon_net::tls::client::SESSION_CACHE_LEN;
+
 use super::live::{Row, See, fixed, row, yes_no};
-use crate::command::table::by_full_name;
-use crate::server::dispatch::is_restricted;
-use crate::server::tls_policy::{Listener, Versions};
-use crate::tls::client::SESSION_CACHE_LEN;
+use crate::dispatch::is_restricted;
+use crate::tls_policy::{Listener, Versions};
 
 pub static ROWS: &[Row] = &[
     row(

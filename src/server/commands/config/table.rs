@@ -1,9 +1,10 @@
 //! The parameters of CONFIG: name, second name, kind, default of Redis 7.2, traits. Always: sorted
 //! by name. What takes effect here is in `live`; the others are kept and shown.
 
+use pontoon_common::limits::DATABASES_MAX;
+
 use super::kinds::Kind::{self, *};
 use super::kinds::Unit::*;
-use crate::base::limits::DATABASES_MAX;
 
 /// Set at start alone.
 pub const IMMUTABLE: u8 = 1 << 0;
@@ -79,7 +80,7 @@ pub static PARAMETERS: &[Parameter] = &[
     p("bind-source-addr", "", Text, "", 0),
     p("bio_cpulist", "", Text, "", IMMUTABLE),
     p("busy-reply-threshold", "lua-time-limit", Number(0, LONG, Plain), "5000", 0),
-    p("client-output-buffer-limit", "", OutputLimits, crate::server::clients::OUTPUT_LIMITS, 0),
+    p("client-output-buffer-limit", "", OutputLimits, crate::clients::OUTPUT_LIMITS, 0),
     p("client-query-buffer-limit", "", Number(1048576, LONG, Memory), "1073741824", 0),
     p("close-subscribers-on-failover", "", Bool, "yes", HIDDEN),
     p("cluster-allow-pubsubshard-when-down", "", Bool, "yes", 0),

@@ -1,11 +1,11 @@
 //! The memory that INFO and MEMORY STATS tell of: the data as maxmemory counts it, and what the
 //! process takes, as the allocator and the kernel say.
 
-use crate::base::limits::MEMORY_BASE;
-use crate::server::commands::scripting;
-use crate::server::dispatch::Exec;
+use pontoon_common::limits::MEMORY_BASE;
 
 use super::{field, human};
+use crate::commands::scripting;
+use crate::dispatch::Exec;
 
 /// Bytes, measured at one moment.
 #[derive(Debug, Clone, Copy, Default)]

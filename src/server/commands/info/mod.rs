@@ -7,9 +7,10 @@ mod memory;
 mod modes;
 mod sections;
 
-use crate::command::{Args, Fail};
-use crate::resp::Out;
-use crate::server::dispatch::{Exec, Handler};
+use pontoon_engine::command::{Args, Fail};
+use pontoon_resp::Out;
+
+use crate::dispatch::{Exec, Handler};
 
 pub use memory::Memory;
 pub use sections::replication_id;

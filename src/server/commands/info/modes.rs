@@ -2,8 +2,8 @@
 //!
 //! **Invariant**: every mode that suspends expiry or holds back writes is listed while it is on.
 
-use crate::server::dispatch::Exec;
-use crate::server::follow::{Unapplied, lease::Lease};
+use crate::dispatch::Exec;
+use crate::replicaof::{Unapplied, lease::Lease};
 
 use super::field;
 

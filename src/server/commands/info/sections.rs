@@ -3,16 +3,16 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use crate::command::table::SPECS;
-use crate::engine::Role;
-use crate::keyspace::evict;
-use crate::server::commands::cluster::split;
-use crate::server::commands::config;
-use crate::server::dispatch::{Exec, wall_us};
-use crate::server::follow::State;
-use crate::server::replicas::Position;
+use pontoon_engine::Role;
+use pontoon_engine::command::table::SPECS;
+use pontoon_keyspace::evict;
 
 use super::{REDIS_VERSION, field};
+use crate::commands::cluster::split;
+use crate::commands::config;
+use crate::dispatch::{Exec, wall_us};
+use crate::replicaof::State;
+use crate::replicas::Position;
 
 fn n(counter: &AtomicU64) -> u64 {
     counter.load(Relaxed)
@@ -70,7 +70,7 @@ pub fn server(x: &Exec<'_>, text: &mut String) {
 
 pub fn clients(x: &Exec<'_>, text: &mut String) {
     let all = x.server.clients.list();
-    let most = |of: fn(&crate::server::clients::About) -> usize| {
+    let most = |of: fn(&crate::clients::About) -> usize| {
         all.iter().map(|c| of(&c.about.lock())).max().unwrap_or(0)
     };
     let replicas = all.iter().filter(|c| c.about.lock().replica).count();

@@ -1,7 +1,0 @@
-//! Generates the gRPC types from `proto/`.
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    tonic_prost_build::configure()
-        .bytes(".")
-        .compile_protos(&["proto/peer.proto", "proto/admin.proto"], &["proto"])?;
-    Ok(())
-}

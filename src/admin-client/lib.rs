@@ -1,0 +1,14 @@
+//! Clients of a cluster's admin port: gRPC calls, Redis commands and a watcher of the topology.
+//!
+//! Always: every connection uses mutual TLS with the cluster's CA.
+
+pub mod grpc;
+pub mod limits;
+pub mod resp_client;
+#[cfg(test)]
+mod tests;
+pub mod topology;
+pub mod watcher;
+
+pub use topology::{Address, Observed, View};
+pub use watcher::Watch;

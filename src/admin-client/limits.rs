@@ -1,0 +1,6 @@
+//! The limits of this crate, each with what happens when it is reached.
+
+pub(crate) use pontoon_common::limits::*;
+
+/// The largest message of the Admin service, bytes.
+pub const ADMIN_MESSAGE_LEN_MAX: usize = 4 * 1024 * 1024;

@@ -1,0 +1,461 @@
+//! Fills an archive from a node: a base, or the log since what the archive has.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use prost::Message;
+use tokio::sync::oneshot;
+use tonic::Streaming;
+use tonic::transport::Channel;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use pontoon_common::background;
+use pontoon_proto::admin_client::AdminClient;
+use pontoon_proto::snapshot_chunk::Part as Chunk;
+use pontoon_proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk};
+use pontoon_wal::{Entry, Id};
+
+use super::manifest::{Hasher, Kind, LogPlace, Manifest, Part};
+use super::repository::Draft;
+use super::{Error, Vault, format, object, time_of};
+
+/// The client of a node's Admin service.
+pub type Client = AdminClient<Channel>;
+
+/// Pieces that wait to be sealed, of at most a snapshot chunk each.
+const QUEUE: usize = 8;
+/// How much lower than others' the thread ranks that compresses and encrypts.
+const NICENESS: i32 = 19;
+/// How often a standby is asked whether it has all that was committed, and the pause in between.
+const LOOKS: u32 = 20;
+const PAUSE: Duration = Duration::from_millis(50);
+/// Messages of a node: an entry and what stands around it.
+const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
+
+fn node(status: tonic::Status) -> Error {
+    Error::Node(status.message().to_string())
+}
+
+/// The error for a node's refusal to send its log.
+fn entries_refused(status: tonic::Status) -> Error {
+    let is_purged = match status.code() {
+        tonic::Code::OutOfRange => true,
+        // Nodes of 382cf59 have no code of their own for this.
+        tonic::Code::FailedPrecondition => status.message().ends_with("take a new base"),
+        _ => false,
+    };
+    if is_purged {
+        Error::LogPurged(status.message().to_string())
+    } else {
+        node(status)
+    }
+}
+
+/// What is sealed while it arrives.
+struct Pipe {
+    pieces: Receiver<Vec<u8>>,
+    rest: io::Cursor<Vec<u8>>,
+}
+
+impl Read for Pipe {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        background::give_way();
+        loop {
+            match self.rest.read(buf)? {
+                0 => match self.pieces.recv() {
+                    Ok(piece) => self.rest = io::Cursor::new(piece),
+                    Err(_) => return Ok(0),
+                },
+                n => return Ok(n),
+            }
+        }
+    }
+}
+
+/// Compresses and encrypts what is sent, into a draft.
+struct Sealing {
+    out: SyncSender<Vec<u8>>,
+    done: oneshot::Receiver<io::Result<(u64, String)>>,
+    draft: Draft,
+    name: String,
+}
+
+/// Counts and hashes what goes through, on its way to a file.
+struct Counted<W> {
+    out: W,
+    len: u64,
+    hash: Hasher,
+}
+
+impl<W: Write> Write for Counted<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        background::give_way();
+        let n = self.out.write(bytes)?;
+        self.len += n as u64;
+        self.hash.update(&bytes[..n]);
+        Ok(n)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl Sealing {
+    /// Of a part that begins at a log index.
+    fn begin(vault: &Vault, index: u64, kind: &str) -> Result<Sealing, Error> {
+        let name = vault.part_name(index, kind);
+        let failed = |e| Error::Io(name.clone(), e);
+        let draft = vault.draft(&name).map_err(failed)?;
+        let to = draft.writer().map_err(failed)?;
+        let (out, pieces) = sync_channel(QUEUE);
+        let (key, sealed_as) = (vault.key.clone(), name.clone());
+        let sealing = move || {
+            let mut counted = Counted {
+                out: to,
+                len: 0,
+                hash: Hasher::new(),
+            };
+            let pipe = Pipe {
+                pieces,
+                rest: io::Cursor::default(),
+            };
+            object::seal(&key, &sealed_as, pipe, &mut counted)?;
+            counted.flush()?;
+            Ok((counted.len, counted.hash.finish()))
+        };
+        let (tell, done) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("seal".into());
+        // A thread of its own, since what yields its core once does so for good.
+        let begun = thread.spawn(move || {
+            background::rank_lower(NICENESS);
+            let _ = tell.send(sealing());
+        });
+        begun.map_err(failed)?;
+        Ok(Sealing {
+            out,
+            done,
+            draft,
+            name,
+        })
+    }
+
+    async fn send(&mut self, piece: Vec<u8>) -> Result<(), Error> {
+        let out = self.out.clone();
+        // It blocks while the disk is slower than the node.
+        let sent = tokio::task::spawn_blocking(move || out.send(piece)).await;
+        match sent {
+            Ok(Ok(())) => Ok(()),
+            // Who takes the pieces has ended, and knows why.
+            Ok(Err(_)) => {
+                let done = (&mut self.done).await.map_err(io::Error::other);
+                let why = done.and_then(|d| d).err();
+                let why = why.unwrap_or_else(|| io::Error::other("it could not be written"));
+                Err(Error::Io(self.name.clone(), why))
+            }
+            Err(error) => Err(Error::Content(error.to_string())),
+        }
+    }
+
+    /// Ends it, and adds the part that `of` describes by its name, length and hash.
+    async fn finish(
+        self,
+        vault: &Vault,
+        of: impl FnOnce(String, u64, String) -> Part,
+    ) -> Result<Manifest, Error> {
+        drop(self.out);
+        let done = self.done.await.map_err(io::Error::other);
+        match done.and_then(|d| d) {
+            Ok((len, hash)) => vault.add(self.draft, of(self.name, len, hash)).await,
+            Err(error) => {
+                self.draft.discard().await;
+                Err(Error::Io(self.name, error))
+            }
+        }
+    }
+
+    /// Discards the draft now. Dropping does so too, but a process may exit before that is done.
+    async fn discard(mut self) {
+        drop(self.out);
+        if !self.done.is_terminated() {
+            let _ = (&mut self.done).await;
+        }
+        self.draft.discard().await;
+    }
+}
+
+/// Takes a base from a node: a checkpoint of its store.
+///
+/// # Errors
+/// When the node or the store fails, or the node is of another service.
+pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> {
+    let mut chunks = client.base(Empty {}).await.map_err(node)?.into_inner();
+    let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
+        return Err(wrong("it has no header"));
+    };
+    let header = BaseHeader::decode(header).map_err(|e| wrong(&e.to_string()))?;
+    if header.cluster_id != vault.service() {
+        return Err(wrong("it is of another service"));
+    }
+    let mut sealing = Sealing::begin(vault, header.index, "base")?;
+    if let Err(error) = copy_files(vault, &mut chunks, &mut sealing).await {
+        sealing.discard().await;
+        return Err(error);
+    }
+    let place = LogPlace {
+        term: header.term,
+        index: header.index,
+    };
+    let describe = |name, len, sha256| Part {
+        name,
+        kind: Kind::Base,
+        first: place,
+        last: place,
+        last_time_ms: header.time_ms,
+        digest: Some(hex::encode(&header.digest)),
+        len,
+        sha256,
+    };
+    let made = sealing.finish(vault, describe).await?;
+    tell(vault, client).await;
+    Ok(made)
+}
+
+fn wrong(what: &str) -> Error {
+    Error::Content(format!("the node's checkpoint: {what}"))
+}
+
+async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chunk>, Error> {
+    let chunk = chunks.message().await.map_err(node)?;
+    Ok(chunk.and_then(|c| c.part))
+}
+
+/// Checks the files of a checkpoint and passes them on.
+async fn copy_files(
+    vault: &Vault,
+    chunks: &mut Streaming<SnapshotChunk>,
+    sealing: &mut Sealing,
+) -> Result<(), Error> {
+    let (mut left, mut hash) = (0, Xxh3Default::new());
+    let (mut files, mut bytes) = (0, 0);
+    loop {
+        match next_chunk(chunks).await? {
+            Some(Chunk::File(file)) if left == 0 => {
+                vault.has_room(file.length)?;
+                let mut head = Vec::new();
+                format::file_head(&file.name, file.length, &mut head)
+                    .map_err(|e| wrong(&e.to_string()))?;
+                (left, hash, files) = (file.length, Xxh3Default::new(), files + 1);
+                sealing.send(head).await?;
+            }
+            Some(Chunk::Data(data)) if data.len() as u64 <= left => {
+                left -= data.len() as u64;
+                bytes += data.len() as u64;
+                hash.update(&data);
+                sealing.send(data.to_vec()).await?;
+            }
+            Some(Chunk::FileEnd(end)) if left == 0 => {
+                if end.xxh3 != hash.digest() {
+                    return Err(wrong("a file's checksum is another"));
+                }
+            }
+            Some(Chunk::End(end)) if left == 0 => {
+                if (end.files, end.bytes) != (files, bytes) {
+                    return Err(wrong("it is not whole"));
+                }
+                return Ok(());
+            }
+            Some(_) => return Err(wrong("it is out of order")),
+            None => return Err(wrong("it ended early")),
+        }
+    }
+}
+
+/// The ends of an archive's log and of its newest part. The log goes on from where it ends, or from the oldest base, and not from a
+/// newer base: what was written before that one can be asked for, too.
+fn ends(chain: &[Manifest]) -> Option<(LogPlace, LogPlace)> {
+    let of = |kind| {
+        let parts = chain.iter().map(|m| &m.part);
+        parts.filter(move |p| p.kind == kind).map(|p| p.last)
+    };
+    let log = of(Kind::Log).max_by_key(|l| l.index);
+    let log = log.or_else(|| of(Kind::Base).min_by_key(|l| l.index))?;
+    let newest = chain.iter().map(|m| m.part.last).max_by_key(|l| l.index)?;
+    Some((log, newest))
+}
+
+/// Tells a node, and it the others, up to where the log is archived, so that what comes next is kept.
+async fn tell(vault: &Vault, mut client: Client) {
+    let told = async {
+        if let Some((log, newest)) = ends(&vault.chain(0).await?) {
+            let (log, newest) = (log.index, newest.index);
+            let to = ArchivedTo { log, newest };
+            client.archived(to).await.map_err(node)?;
+        }
+        Ok::<_, Error>(())
+    };
+    if let Err(error) = told.await {
+        // An older node does not know the question, and keeps nothing.
+        tracing::debug!("the node was not told of its archive: {error}");
+    }
+}
+
+/// Whether a node has applied all up to `committed`, or soon has.
+async fn reaches(client: &mut Client, committed: u64) -> bool {
+    for _ in 0..LOOKS {
+        match client.status(Empty {}).await {
+            Ok(said) if said.get_ref().applied < committed => tokio::time::sleep(PAUSE).await,
+            // One that does not answer says why when it is asked for more.
+            _ => return true,
+        }
+    }
+    false
+}
+
+/// Takes the committed entries that the archive does not have yet; none where there are none. They come from the first of `nodes`
+/// that has them all still, up to what was committed when this was called.
+///
+/// # Errors
+/// When the archive has no base, all have purged what comes next, or node or store fail.
+pub async fn archive(vault: &Vault, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
+    let chain = vault.chain(0).await?;
+    let Some((log, newest)) = ends(&chain) else {
+        return Err(Error::Reach(
+            "the archive has no base yet: take one first".into(),
+        ));
+    };
+    let mut committed = 0;
+    for client in nodes {
+        let said = client.clone().status(Empty {}).await;
+        committed = committed.max(said.map_or(0, |said| said.get_ref().committed));
+    }
+    let mut purged = Error::Reach("no node was given to archive".into());
+    for from in BTreeSet::from([log, newest]) {
+        let (mut failed, mut lags, mut gone) = (None, None, false);
+        for (at, client) in nodes.iter().enumerate() {
+            let mut client = client.clone().max_decoding_message_size(MESSAGE_LEN);
+            // A standby may lag, on a full disk say: another has more. What one that failed has may be needed still.
+            if at + 1 < nodes.len() && !reaches(&mut client, committed).await {
+                lags = Some(client);
+                continue;
+            }
+            match part_from(vault, &mut client, &chain, from, newest).await {
+                Err(error @ Error::LogPurged(_)) => (purged, gone) = (error, true),
+                // Another may have what this one cannot give.
+                Err(error @ Error::Node(_)) => failed = Some(error),
+                Err(error) => return Err(error),
+                Ok(None) => (failed, lags) = (None, Some(client)),
+                Ok(made) => {
+                    if from > log {
+                        let (log, from) = (log.index, from.index);
+                        tracing::warn!(
+                            "the log behind {log}, up to {from}, is not archived: {purged}"
+                        );
+                    }
+                    tell(vault, client).await;
+                    return Ok(made);
+                }
+            }
+        }
+        // Only what all of them have purged is passed over.
+        if let Some(error) = failed {
+            return Err(error);
+        }
+        // What others have purged one that lags is not sent any more.
+        if let Some(client) = lags.filter(|_| !gone) {
+            tell(vault, client).await;
+            return Ok(None);
+        }
+    }
+    Err(purged)
+}
+
+/// Archives the log behind `last`, where it reaches as far as `newest`.
+async fn part_from(
+    vault: &Vault,
+    client: &mut Client,
+    chain: &[Manifest],
+    last: LogPlace,
+    newest: LogPlace,
+) -> Result<Option<Manifest>, Error> {
+    let request = EntriesRequest {
+        from: last.index + 1,
+    };
+    let answer = client.entries(request).await;
+    let mut parts = answer.map_err(entries_refused)?.into_inner();
+    let mut sealing: Option<Sealing> = None;
+    let (mut first, mut end, mut time) = (None, last, 0);
+    while let Some(entries) = parts.message().await.map_err(node)? {
+        let mut piece = Vec::new();
+        for e in entries.entries {
+            if e.index != end.index + 1 || e.term < end.term {
+                return Err(Error::Content(format!(
+                    "entry {} does not follow {}",
+                    e.index, end.index
+                )));
+            }
+            end = LogPlace {
+                term: e.term,
+                index: e.index,
+            };
+            first.get_or_insert(end);
+            let entry = Entry {
+                id: Id {
+                    term: e.term,
+                    index: e.index,
+                },
+                kind: u8::try_from(e.kind).unwrap_or(u8::MAX),
+                body: e.body,
+            };
+            let stamp = time_of(&entry).map_err(|e| Error::Content(e.to_string()))?;
+            time = stamp.unwrap_or(time).max(time);
+            format::entry(&entry, &mut piece).map_err(|e| Error::Content(e.to_string()))?;
+        }
+        let sealing = match &mut sealing {
+            Some(sealing) => sealing,
+            none => none.insert(Sealing::begin(vault, last.index + 1, "log")?),
+        };
+        sealing.send(piece).await?;
+    }
+    let (Some(sealing), Some(first)) = (sealing, first) else {
+        return Ok(None);
+    };
+    if end < newest {
+        // Of a standby that lags behind the newest base: another look finds more.
+        return Ok(None);
+    }
+    let newest = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
+    let describe = |name, len, sha256| Part {
+        name,
+        kind: Kind::Log,
+        first,
+        last: end,
+        last_time_ms: time.max(newest),
+        digest: None,
+        len,
+        sha256,
+    };
+    sealing.finish(vault, describe).await.map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_purged_log_is_recognized_from_current_and_older_nodes() {
+        let older = "the log begins at 9 and 2 was asked for: take a new base";
+        for status in [
+            Status::out_of_range("any text"),
+            Status::failed_precondition(older),
+        ] {
+            assert!(matches!(entries_refused(status), Error::LogPurged(_)));
+        }
+        let other = Status::failed_precondition("this node is a witness");
+        assert!(matches!(entries_refused(other), Error::Node(_)));
+    }
+}

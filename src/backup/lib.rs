@@ -1,0 +1,70 @@
+//! Backups: a service's data set and log in an archive that only the operator's master key opens, and nodes made from it.
+//!
+//! `key` and `part` encrypt, `manifest` chains what there is, `vault` keeps objects in a store of the operator's choice, `plain` is
+//! what a part holds, `take` fills an archive from a node, `restore` makes a node's disk from it, `prove` loads a base to see
+//! that it is what it was, in `scratch`.
+//!
+//! Always: nothing in an archive is readable without the master key, and nothing of it is believed before it was
+//! authenticated and found in the chain of manifests. Only committed entries get into it.
+
+mod create;
+mod error;
+pub mod format;
+pub mod key;
+pub mod manifest;
+pub mod object;
+mod repository;
+pub mod rules;
+pub mod scratch;
+mod stores;
+mod upload;
+
+pub use create::{Client, archive, base};
+pub use error::Error;
+use pontoon_common::time::stamp;
+use pontoon_keyspace::mutation;
+use pontoon_wal as wal;
+pub use repository::{Known, Vault};
+
+/// The name under which a console keeps its own database in its archive; no cluster has it.
+pub const CONSOLE: &str = "console";
+
+/// What of seven generations of that database is written on a day, Unix milliseconds.
+pub fn generation(now_ms: u64) -> String {
+    format!("db-{}", now_ms / 86_400_000 % 7)
+}
+
+/// How far in the future a restore time may be, to allow for clocks that differ, milliseconds.
+const CLOCK_SKEW_MAX_MS: u64 = 60_000;
+
+/// The wall-clock time in Unix milliseconds.
+pub fn now_ms() -> u64 {
+    let elapsed = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Refuses a restore time in the future, which is a typo or a wrong time zone.
+pub fn check_restore_time(ms: u64) -> Result<u64, String> {
+    let now = now_ms();
+    if ms <= now.saturating_add(CLOCK_SKEW_MAX_MS) {
+        return Ok(ms);
+    }
+    Err(format!(
+        "the restore time {} is in the future (it is now {}); check the date and the time zone, \
+         or omit the time to restore the newest backup",
+        stamp(ms),
+        stamp(now - now % 1000)
+    ))
+}
+
+/// The cluster time of a log entry in Unix milliseconds, if it has one.
+///
+/// # Errors
+/// When the entry cannot be decoded.
+pub fn time_of(entry: &wal::Entry) -> anyhow::Result<Option<u64>> {
+    match entry.kind {
+        wal::KIND_NORMAL => Ok(mutation::entry::time_in(&entry.body)?),
+        wal::KIND_BLANK | wal::KIND_MEMBERSHIP => Ok(None),
+        kind => anyhow::bail!("log entry {} has the unknown kind {kind}", entry.id.index),
+    }
+}

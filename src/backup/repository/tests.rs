@@ -1,0 +1,175 @@
+//! Tests of an archive in a local directory.
+
+use std::time::Duration;
+
+use super::*;
+use crate::manifest::{Kind, LogPlace};
+
+/// The name of its part.
+async fn add_base(vault: &Vault) -> String {
+    let place = LogPlace { term: 1, index: 7 };
+    let base = Part {
+        name: vault.part_name(7, "base"),
+        kind: Kind::Base,
+        first: place,
+        last: place,
+        last_time_ms: 0,
+        digest: None,
+        len: 0,
+        sha256: String::new(),
+    };
+    let added = vault.add(vault.draft(&base.name).unwrap(), base).await;
+    added.unwrap().part.name
+}
+
+#[tokio::test]
+async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let open = async || Vault::open(&url, &master, "one", true).await.unwrap();
+    let (killed, now) = (open().await.of_console(1), open().await.of_console(2));
+    let by_hand = open().await;
+    let archive = dir.path().join("one");
+    let finished = archive.join(add_base(&killed).await);
+    let unfinished = |vault: &Vault| {
+        let part = archive.join(vault.part_name(8, "log"));
+        std::fs::write(&part, b"without a manifest").unwrap();
+        let Draft::Local(draft) = vault.draft("unused").unwrap() else {
+            panic!("the archive is a directory");
+        };
+        [part, draft.keep().unwrap().1]
+    };
+    let (left, others) = (unfinished(&killed), [&now, &by_hand].map(unfinished));
+    let behind = now.remove_unfinished(2).await;
+    assert!(
+        matches!(behind, Err(Error::RolledBack { .. })),
+        "{behind:?}"
+    );
+    assert_eq!(by_hand.remove_unfinished(1).await.unwrap(), 0);
+    assert_eq!(now.remove_unfinished(1).await.unwrap(), 2);
+    assert!(left.iter().all(|path| !path.exists()));
+    assert!(finished.exists() && others.iter().flatten().all(|path| path.exists()));
+}
+
+#[tokio::test]
+async fn a_manifest_is_read_once_and_again_where_it_was_written_over() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let open = || Vault::open(&url, &master, "one", true);
+    let vault = open().await.unwrap();
+    add_base(&vault).await;
+    assert_eq!(vault.chain(1).await.unwrap().len(), 1);
+    // What is in it now is seen by who reads it alone.
+    let path = dir.path().join("one").join(Manifest::name_of(1));
+    let before = std::fs::metadata(&path).unwrap();
+    std::fs::write(&path, vec![0_u8; before.len() as usize]).unwrap();
+    let file = std::fs::File::options().write(true).open(&path).unwrap();
+    let written = before.modified().unwrap();
+    file.set_modified(written).unwrap();
+    let other = open().await.unwrap().knowing(vault.known.clone());
+    assert_eq!(other.chain(1).await.unwrap().len(), 1);
+    let fresh = open().await.unwrap().chain(1).await;
+    assert!(matches!(fresh, Err(Error::Tampered(_))), "{fresh:?}");
+    file.set_modified(written + Duration::from_secs(1)).unwrap();
+    let again = vault.chain(1).await;
+    assert!(matches!(again, Err(Error::Tampered(_))), "{again:?}");
+    std::fs::remove_file(&path).unwrap();
+    let gone = vault.chain(1).await;
+    assert!(matches!(gone, Err(Error::RolledBack { .. })), "{gone:?}");
+    assert_eq!(vault.known.chain().await.len(), 1, "as it last was one");
+    assert!(vault.chain(0).await.unwrap().is_empty());
+    assert!(vault.known.chain().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_chain_is_read_while_it_is_pruned() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let vault = Vault::open(&url, &master, "one", true).await.unwrap();
+    for _ in 0..3 {
+        add_base(&vault).await;
+    }
+    let found = vault.manifests().await.unwrap();
+    let read = async |gone: u64| {
+        std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(gone))).unwrap();
+        vault.chain_of(found.clone(), &mut BTreeMap::new(), 3).await
+    };
+    // The first was read just before it went.
+    let (chain, _) = read(2).await.unwrap();
+    assert_eq!(chain.iter().map(|m| m.number).collect::<Vec<_>>(), [3]);
+    let newest = read(3).await;
+    assert!(
+        matches!(newest, Err(Error::RolledBack { .. })),
+        "{newest:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_listing_with_a_gap_is_corrected_unless_the_gap_is_real() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    let vault = Vault::open(&url, &master, "one", true).await.unwrap();
+    for _ in 0..4 {
+        add_base(&vault).await;
+    }
+    vault.chain(4).await.unwrap();
+    let mut found = vault.manifests().await.unwrap();
+    found.retain(|meta| meta.location != vault.at(&Manifest::name_of(2)));
+    let read = async || {
+        let mut known = vault.known.0.lock().await.clone();
+        let (chain, _) = vault.chain_of(found.clone(), &mut known, 4).await?;
+        Ok::<_, Error>(chain.iter().map(|m| m.number).collect::<Vec<_>>())
+    };
+    let remove = |number| {
+        std::fs::remove_file(dir.path().join("one").join(Manifest::name_of(number))).unwrap();
+    };
+    assert_eq!(
+        read().await.unwrap(),
+        [1, 2, 3, 4],
+        "skipped by the listing"
+    );
+    remove(2);
+    assert!(matches!(read().await, Err(Error::Missing(_))), "lost");
+    remove(1);
+    assert_eq!(read().await.unwrap(), [3, 4], "pruned");
+}
+
+#[tokio::test]
+async fn another_master_key_takes_the_place_of_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let [old, new] = ["ab", "cd"].map(|two| MasterKey::parse(&two.repeat(32)).unwrap());
+    Vault::open(&url, &old, "one", true).await.unwrap();
+    for _ in 0..2 {
+        assert!(Vault::rewrap(&url, "one", &old, &new).await.unwrap());
+    }
+    assert!(!Vault::rewrap(&url, "two", &old, &new).await.unwrap());
+    Vault::open(&url, &new, "one", false).await.unwrap();
+    let before = Vault::open(&url, &old, "one", false).await;
+    assert!(matches!(before, Err(Error::WrongKey(_))));
+}
+
+#[tokio::test]
+async fn a_removed_archive_is_gone_and_the_others_are_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = dir.path().display().to_string();
+    let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+    for service in ["one", "two"] {
+        let vault = Vault::open(&url, &master, service, true).await.unwrap();
+        let part = PutPayload::from_static(b"sealed");
+        vault.store.put(&vault.at("part/x"), part).await.unwrap();
+    }
+    Vault::remove(&url, "one").await.unwrap();
+    // Broken off in the middle, it is done again.
+    Vault::remove(&url, "one").await.unwrap();
+    let gone = Vault::open(&url, &master, "one", false).await;
+    assert!(matches!(gone, Err(Error::Reach(_))));
+    assert!(!dir.path().join("one").exists());
+    assert_eq!(Vault::services(&url).await.unwrap(), ["two"]);
+    Vault::open(&url, &master, "two", false).await.unwrap();
+    assert!(dir.path().join("two/part/x").exists());
+}

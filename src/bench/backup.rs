@@ -1,0 +1,110 @@
+//! Full backups of a million keys are taken while writes go on at half of what the cluster can take.
+//!
+//! The latency of writes meanwhile is held against that of the same load before, over as long a time at least: one backup is over in
+//! seconds, and one stall of 100 ms would be its 99th percentile. Afterwards the last one is brought back, and its digest held against
+//! the one that was recorded.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use serde_json::Value as Json;
+
+use pontoon_common::secret;
+use pontoon_control::plan::Plan;
+use pontoon_supervisor::self_exec::ours;
+use pontoon_term::{Answer, print};
+
+use super::impact::{self, Half};
+use super::workdir::Scratch;
+
+/// Measures how much writes are slowed down while full backups are taken, and proves the last one
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  pontoon bench backup
+  pontoon bench backup --plan hobbyist --before 5 --pairs 3 --output json
+  pontoon bench backup --archive /dev/shm        what it costs where the disk has no archive to write")]
+pub struct Args {
+    /// The cluster's plan
+    #[arg(long, value_enum, default_value_t = Plan::Premium)]
+    plan: Plan,
+    /// The folder in which the archive is kept for as long as it takes [default: beside the data, on its disk]
+    #[arg(long, value_name = "DIR")]
+    archive: Option<PathBuf>,
+    #[command(flatten)]
+    half: impact::Args,
+}
+
+/// How many times as long as before a write may take at the 99th percentile.
+const SLOWER_MAX: f64 = 1.5;
+
+/// Carries it out.
+pub async fn run(args: &Args) -> anyhow::Result<Answer> {
+    let half = Half::measure(args.plan, &args.half).await?;
+    let (leader, keys) = (half.leader, args.half.data.keys);
+    let at = |name: &str| half.scratch.path.join(name);
+    let path = |name: &str| at(name).display().to_string();
+    let key = at("master.key");
+    secret::write(&key, &hex::encode(rand::random::<[u8; 32]>()))?;
+    let elsewhere = args.archive.as_deref().map(Scratch::within).transpose()?;
+    let archive = elsewhere.as_ref().map_or(at("archive"), |s| s.path.clone());
+    let store = [
+        format!("--store={}", archive.display()),
+        format!("--master-key={}", key.display()),
+        "--output=json".to_string(),
+    ];
+    let of = [format!("--dir={}", half.dir.display())];
+    let (mut pairs, mut count) = (Vec::new(), 0_u32);
+    for _ in 0..args.half.pairs {
+        let taken = async {
+            let until = Instant::now() + Duration::from_secs(args.half.before);
+            while Instant::now() < until {
+                backup("take", &store, &of).await?;
+                count += 1;
+            }
+            Ok(())
+        };
+        pairs.push(half.pair("while backups were taken", taken).await?.0);
+    }
+    let slower = impact::slower(&pairs)?;
+    let service = half.pontoon.service()?.cluster_id;
+    let leads = half.pontoon.leader()?.0;
+    let proof = [
+        format!("--service={service}"),
+        format!("--scratch={}", path("scratch")),
+    ];
+    std::fs::create_dir_all(at("scratch"))?;
+    let proven = backup("prove", &store, &proof).await?;
+    print(
+        args.half.output,
+        || {
+            format!(
+                "Full backups of {} keys, {}, under half of their peak\n\n{}\n{count} taken, p99 {} times as before; the last brought back: {proven}; the primary was {leader} and is {leads}",
+                keys,
+                args.plan.name(),
+                half.table("while they are taken", &pairs),
+                slower.text()
+            )
+        },
+        || {
+            let mut all = half.json(&pairs, slower);
+            all["keys"] = keys.into();
+            all["plan"] = args.plan.name().into();
+            all["backups"] = count.into();
+            all["proven"] = proven.clone();
+            all
+        },
+    );
+    let good = slower.median <= SLOWER_MAX && leader == leads;
+    Ok(if good { Answer::Yes } else { Answer::No })
+}
+
+/// What `pontoon backup` answers.
+async fn backup(verb: &str, store: &[String], args: &[String]) -> anyhow::Result<Json> {
+    let words = ["backup".to_string(), verb.to_string()];
+    let all = [&words, store, args].concat();
+    let said = ours(&all, impact::PATIENCE).await;
+    let said = said.with_context(|| format!("backup {verb}"))?;
+    Ok(serde_json::from_slice(&said)?)
+}

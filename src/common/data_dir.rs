@@ -1,0 +1,74 @@
+//! The marker files in a node's data directory, which both the node and its supervisor use.
+//!
+//! Always: a data directory names the cluster that it belongs to, and a node of another cluster
+//! does not start on it.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use anyhow::{Context, bail};
+
+use super::fs;
+
+/// The file that names the cluster.
+pub const CLUSTER: &str = "cluster";
+/// Present until the first start of a node that is known never to have been a member.
+pub const NEW: &str = "new";
+/// Present once the node has found its data corrupt. Only an operator removes it.
+pub const CORRUPT_MARKER: &str = "damaged";
+
+/// Checks that the directory belongs to `cluster`, and marks it so if it belongs to none yet.
+///
+/// # Errors
+/// When it belongs to another cluster, or cannot be read or written.
+pub fn claim(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
+    let path = data_dir.join(CLUSTER);
+    match std::fs::read_to_string(&path) {
+        Ok(text) if text.trim() == cluster => Ok(()),
+        Ok(text) => bail!(
+            "the data in {} belongs to cluster {}, and this node is configured for {cluster}",
+            data_dir.display(),
+            text.trim()
+        ),
+        Err(e) if e.kind() == ErrorKind::NotFound => mark(data_dir, cluster),
+        Err(e) => Err(e).with_context(|| path.display().to_string()),
+    }
+}
+
+/// Records that the directory belongs to `cluster`.
+pub fn mark(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
+    let path = data_dir.join(CLUSTER);
+    let done = fs::replace(&path, format!("{cluster}\n").as_bytes(), 0o644);
+    done.with_context(|| path.display().to_string())
+}
+
+/// Creates the directory durably, so that a power failure cannot lose it with the writes in it.
+///
+/// # Errors
+/// When it cannot be created.
+pub fn make_folder(data_dir: &Path) -> std::io::Result<()> {
+    // An unclaimed directory may have been created by a process that did not sync it.
+    if data_dir.join(CLUSTER).exists() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(data_dir)?;
+    // An ancestor that cannot be opened existed before.
+    for above in data_dir.ancestors().skip(1) {
+        let _ = fs::sync_dir(above);
+    }
+    Ok(())
+}
+
+/// Creates the directory of a new node, whose first start need not check for a lost disk.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn make_new(data_dir: &Path) -> std::io::Result<()> {
+    make_folder(data_dir)?;
+    std::fs::write(data_dir.join(NEW), "")
+}
+
+/// Whether the directory was created for a new node. True at one start at most.
+pub fn take_new(data_dir: &Path) -> bool {
+    std::fs::remove_file(data_dir.join(NEW)).is_ok()
+}

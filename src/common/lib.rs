@@ -1,0 +1,21 @@
+//! What all else stands on: limits, clocks, numbers, patterns, files, sockets. It uses no other module.
+
+pub mod background;
+pub mod backoff;
+pub mod clock;
+pub mod data_dir;
+pub mod delete_scheduler;
+pub mod disk_space;
+pub mod fault_injection;
+pub mod fs;
+pub mod ids;
+pub mod incremental_sync;
+pub mod limits;
+pub mod lock_file;
+pub mod memory;
+pub mod rlimit;
+pub mod secret;
+pub mod suggest;
+pub mod telemetry;
+pub mod time;
+pub mod write_batch;

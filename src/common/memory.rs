@@ -1,0 +1,337 @@
+//! The memory budget of a node process: its plan's memory plus [`OVERHEAD_MIB`].
+//!
+//! Whatever is about to allocate a megabyte or more for a client asks here first. The answer comes
+//! from the process's measured resident memory, so it includes fragmentation, RocksDB and Lua. The
+//! budget is global because that measurement and the allocator are. It is unlimited until
+//! [`set_plan`] is called, so unit tests and the simulation never depend on a measurement.
+//!
+//! Invariant: a reservation is granted only if resident memory plus all reservations stays
+//! `MARGIN` below the ceiling. Small requests never ask; the margin is for them.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use tikv_jemalloc_ctl::{Access, AsName};
+
+use super::limits::TURN_LEN_MAX;
+
+const MIB: usize = 1 << 20;
+
+/// What a node may use in addition to its plan's memory, in MiB. Its container's limit is the sum.
+pub const OVERHEAD_MIB: u64 = 128;
+/// A request, transaction or reply may grow by this many bytes between two checks of the budget.
+pub const STEP: usize = MIB;
+/// Bytes below the ceiling that are never granted: they absorb what grows without asking.
+const MARGIN: usize = 32 * MIB;
+/// Bytes that concurrent reservations leave free for transactions and replies, which cannot wait.
+const UNRESERVED: usize = 32 * MIB;
+/// With fewer free bytes than this, [`relieve`] returns the allocator's unused pages to the system.
+const LOW: usize = 64 * MIB;
+/// The smallest plan-dependent limit of a batch, in bytes.
+const TURN_LEN_MIN: usize = 4 * MIB;
+/// jemalloc serves allocations of this size and above from an arena of their own.
+const HUGE_ALLOCATION: usize = 8 * MIB;
+/// The memory limit of a container, as seen from inside it, under cgroup v2 and v1.
+const CONTAINER_LIMITS: [&str; 2] = [
+    "/sys/fs/cgroup/memory.max",
+    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+];
+
+struct Plan {
+    bytes: usize,
+    ceiling: usize,
+    statm: File,
+}
+
+static PLAN: OnceLock<Plan> = OnceLock::new();
+/// Set while `maxmemory` is 0 or above the plan's memory: the operator has lifted the limit.
+static LIFTED: AtomicBool = AtomicBool::new(false);
+/// The sum of all reservations.
+static RESERVED: AtomicUsize = AtomicUsize::new(0);
+/// The part of that sum which is the store's.
+static STORE_RESERVED: AtomicUsize = AtomicUsize::new(0);
+/// The result of the last [`relieve`].
+static LAST_FREE: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+thread_local! {
+    /// The part of `RESERVED` that belongs to the request that this thread is executing.
+    static CREDIT: Cell<usize> = const { Cell::new(0) };
+    /// The part of that which [`draw`] has not handed out yet.
+    static UNDRAWN: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Limits this process to a plan of `memory_mib`. Only the first call has an effect.
+pub fn set_plan(memory_mib: u64) {
+    let statm = match File::open("/proc/self/statm") {
+        Ok(file) => file,
+        Err(error) => {
+            tracing::warn!(%error, "cannot open /proc/self/statm; large requests are not limited");
+            return;
+        }
+    };
+    let in_bytes = |mib: u64| usize::try_from(mib << 20).unwrap_or(usize::MAX);
+    let bytes = in_bytes(memory_mib);
+    let read = |path: &&str| std::fs::read_to_string(path).ok()?.trim().parse().ok();
+    // A container that is smaller than the plan is misconfigured, and no budget would fit it.
+    let container = CONTAINER_LIMITS.iter().filter_map(read);
+    let container = container.filter(|limit| *limit >= bytes);
+    let ceiling = container.fold(in_bytes(memory_mib + OVERHEAD_MIB), usize::min);
+    let _ = PLAN.set(Plan {
+        bytes,
+        ceiling,
+        statm,
+    });
+    release_huge_allocations_at_once();
+}
+
+/// Lifts the budget while `maxmemory` allows more data than the plan has memory.
+pub fn follow_maxmemory(maxmemory: u64) {
+    if let Some(plan) = PLAN.get() {
+        LIFTED.store(maxmemory == 0 || maxmemory > plan.bytes as u64, Relaxed);
+    }
+}
+
+/// Whether [`set_plan`] was called.
+pub fn is_planned() -> bool {
+    PLAN.get().is_some()
+}
+
+fn plan() -> Option<&'static Plan> {
+    PLAN.get().filter(|_| !LIFTED.load(Relaxed))
+}
+
+/// A quarter of the plan's memory: the limit of one request, and of all subscriptions and watches.
+pub fn quarter_of_plan() -> Option<usize> {
+    plan().map(|plan| plan.bytes / 4)
+}
+
+/// Bytes of executed changes above which requests wait for the log: 1/32 of the plan's memory.
+pub fn turn_len_max() -> usize {
+    let of = |plan: &Plan| (plan.bytes / 32).clamp(TURN_LEN_MIN, TURN_LEN_MAX);
+    PLAN.get().map_or(TURN_LEN_MAX, of)
+}
+
+impl Plan {
+    /// Resident bytes that the kernel cannot reclaim: all but mapped files.
+    fn resident(&self) -> usize {
+        let mut text = [0; 128];
+        let len = self.statm.read_at(&mut text, 0).unwrap_or(0);
+        anonymous_pages(&text[..len]).unwrap_or(0) * rustix::param::page_size()
+    }
+
+    /// Bytes that can still be granted, if `own` bytes of the reservations are the caller's.
+    fn free(&self, own: usize) -> usize {
+        let others = RESERVED.load(Relaxed).saturating_sub(own);
+        self.ceiling
+            .saturating_sub(MARGIN + self.resident() + others)
+    }
+
+    fn fits(&self, bytes: usize, own: usize) -> bool {
+        bytes <= self.free(own) || {
+            let _ = purge();
+            bytes <= self.free(own)
+        }
+    }
+}
+
+/// Resident pages minus shared pages, the second and third fields of `/proc/self/statm`.
+fn anonymous_pages(statm: &[u8]) -> Option<usize> {
+    let mut fields = str::from_utf8(statm).ok()?.split(' ').skip(1);
+    let mut next = || fields.next()?.parse::<usize>().ok();
+    next()?.checked_sub(next()?)
+}
+
+/// Whether `bytes` may be allocated right now. Costs a system call.
+pub fn fits(bytes: usize) -> bool {
+    plan().is_none_or(|plan| plan.fits(bytes, CREDIT.get()))
+}
+
+/// Takes `bytes` from the running request's reservation, if that still covers them. A request that
+/// has waited for its memory is not refused because something else has grown since.
+pub fn draw(bytes: usize) -> bool {
+    let undrawn = UNDRAWN.get();
+    UNDRAWN.set(undrawn.saturating_sub(bytes));
+    bytes <= undrawn
+}
+
+/// Like [`fits`] for the scratch space of a command. Less than [`STEP`] is always allowed.
+pub fn fits_scratch(bytes: usize) -> bool {
+    bytes < STEP || fits(bytes)
+}
+
+/// Whether something that has grown from `before` to `after` bytes must ask the budget again.
+pub fn crosses_step(before: usize, after: usize) -> bool {
+    before / STEP != after / STEP
+}
+
+/// Returns unused pages to the system if memory is low. The result is the number of bytes by which
+/// the process has still grown into the upper half of its margin.
+pub fn relieve() -> usize {
+    let Some(plan) = plan() else {
+        LAST_FREE.store(usize::MAX, Relaxed);
+        return 0;
+    };
+    if plan.free(0) < LOW {
+        let _ = purge();
+    }
+    LAST_FREE.store(plan.free(0), Relaxed);
+    (plan.resident() + MARGIN / 2).saturating_sub(plan.ceiling)
+}
+
+/// The free bytes at the last [`relieve`], for callers that cannot afford a system call.
+pub fn recently_free() -> usize {
+    LAST_FREE.load(Relaxed)
+}
+
+/// Memory that is promised to a request and not allocated yet. Dropping it ends the promise.
+#[derive(Debug, Default)]
+pub struct Reservation(usize);
+
+impl Reservation {
+    /// Makes this a reservation of `bytes`, if they fit. Otherwise it stays as it is.
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        // Two requests must not both be granted the last free bytes.
+        static GRANTING: Mutex<()> = Mutex::new(());
+        let _granting = GRANTING.lock();
+        let needed = bytes + if self.has_rivals() { UNRESERVED } else { 0 };
+        let fits = bytes <= self.0 || plan().is_none_or(|plan| plan.fits(needed, self.0));
+        if fits {
+            self.resize(bytes);
+        }
+        fits
+    }
+
+    /// Notes that `bytes` of the reservation are now allocated, and therefore measured.
+    pub fn spend(&mut self, bytes: usize) {
+        self.resize(self.0.saturating_sub(bytes));
+    }
+
+    /// Makes this a reservation of `bytes`, whether or not they fit.
+    pub fn resize(&mut self, bytes: usize) {
+        if bytes != self.0 {
+            // The difference wraps around where the reservation shrinks, and so does the sum.
+            RESERVED.fetch_add(bytes.wrapping_sub(self.0), Relaxed);
+            self.0 = bytes;
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0 == 0
+    }
+
+    /// Whether any other request holds a reservation.
+    pub fn has_rivals(&self) -> bool {
+        RESERVED.load(Relaxed) > self.0
+    }
+
+    /// Lets [`fits`] on this thread use the reserved bytes, for as long as the result lives.
+    pub fn credit(&self) -> Credit {
+        CREDIT.set(self.0);
+        UNDRAWN.set(self.0);
+        Credit(())
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// The store's reservation for large rows that it is about to write or merge.
+#[derive(Debug, Default)]
+pub struct StoreReservation(Reservation);
+
+impl StoreReservation {
+    pub fn resize(&mut self, bytes: usize) {
+        if bytes != self.0.0 {
+            STORE_RESERVED.fetch_add(bytes.wrapping_sub(self.0.0), Relaxed);
+            self.0.resize(bytes);
+        }
+    }
+}
+
+impl Drop for StoreReservation {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+/// Whether the store holds much memory that it will release without any client's help.
+pub fn store_is_busy() -> bool {
+    STORE_RESERVED.load(Relaxed) >= MARGIN / 2
+}
+
+/// See [`Reservation::credit`].
+pub struct Credit(());
+
+impl Drop for Credit {
+    fn drop(&mut self) {
+        CREDIT.set(0);
+        UNDRAWN.set(0);
+    }
+}
+
+/// Returns the allocator's unused pages to the system. By itself jemalloc takes ten seconds.
+pub fn purge() -> Result<(), tikv_jemalloc_ctl::Error> {
+    // A concurrent call would read the temporary 0 below as the value to restore.
+    static PURGING: Mutex<()> = Mutex::new(());
+    let _purging = PURGING.lock();
+    let arenas: u32 = b"arenas.narenas\0"[..].name().read()?;
+    for arena in 0..arenas {
+        let setting = decay_setting(arena);
+        let setting = setting.as_bytes().name();
+        // Arenas that were never used have no such setting.
+        if let Ok(before) = Access::<isize>::read(setting) {
+            let _ = setting.write(0isize);
+            let _ = setting.write(before);
+        }
+    }
+    Ok(())
+}
+
+/// The name of the time for which an arena keeps unused pages.
+fn decay_setting(arena: u32) -> String {
+    format!("arena.{arena}.dirty_decay_ms\0")
+}
+
+/// With background threads jemalloc also keeps huge freed blocks for ten seconds, so every copy of
+/// a large value would stay resident long after its use.
+fn release_huge_allocations_at_once() {
+    // The arena is created on first use, and its index follows those of the ordinary arenas.
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(
+        HUGE_ALLOCATION,
+    )));
+    let index = Access::<u32>::read(b"opt.narenas\0"[..].name());
+    let set = index.and_then(|index| decay_setting(index).as_bytes().name().write(0isize));
+    if let Err(error) = set {
+        tracing::warn!(%error, "cannot configure the allocator; large blocks are released late");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mapped_files_do_not_count_as_resident() {
+        assert_eq!(anonymous_pages(b"9000 700 200 50 0 800 0\n"), Some(500));
+        assert_eq!(anonymous_pages(b""), None);
+    }
+
+    #[test]
+    fn the_margin_and_resident_memory_are_never_granted() {
+        let plan = Plan {
+            bytes: 1 << 40,
+            ceiling: 1 << 40,
+            statm: File::open("/proc/self/statm").unwrap(),
+        };
+        assert!(plan.resident() > 0);
+        assert!(plan.fits(1 << 39, 0));
+        assert!(!plan.fits(plan.ceiling - MARGIN, usize::MAX));
+    }
+}

@@ -1,0 +1,149 @@
+//! A service that lost a majority of its disks for good: what is left of it, and with which of that it goes on.
+//!
+//! Always: a disk that may be later than the archive is given up for it, or goes on without what only the others had, after a
+//! person repeated how far each of them reaches; never by itself.
+
+use std::time::{Duration, Instant};
+
+use pontoon_admin_client::View;
+use pontoon_admin_client::topology::SILENCE;
+use pontoon_common::time::stamp;
+use pontoon_control::model::{Left, Service};
+use pontoon_control::planner::Observed;
+
+use super::provider::Place;
+use super::{Console, Error};
+
+/// How long what a node says may be on its way.
+const MARGIN: Duration = Duration::from_secs(1);
+
+/// The disks of nodes with data that answer.
+fn disks(observed: &Observed) -> impl Iterator<Item = Left> {
+    let nodes = observed.nodes.iter().filter(|n| !n.lost && !n.witness);
+    nodes.filter_map(|n| Some(Left::disk(n.id, n.last.filter(|l| *l > 0)?)))
+}
+
+/// Whether for so long no primary can have written that each node that answers has said since how far its log reaches: those whose
+/// disks are gone have ended, and the others are too few to elect one.
+pub fn is_quiet(since: &mut Option<Instant>, place: &Place) -> bool {
+    if place
+        .nodes
+        .iter()
+        .any(|n| (n.lost || n.damaged) && n.running)
+    {
+        *since = None;
+        return false;
+    }
+    since.get_or_insert_with(Instant::now).elapsed() > SILENCE + MARGIN
+}
+
+/// The last index of a node's log, while it answers.
+pub fn last_of(view: &View, id: u64) -> Option<u64> {
+    let seen = view.nodes.get(&id).filter(|o| o.answers(Instant::now()))?;
+    seen.status.as_ref().map(|s| s.last_log)
+}
+
+impl Console {
+    /// What a service without a majority of its disks can go on with. Notes in `observed` up to where the log of `cluster`, which it
+    /// is, is archived.
+    pub(super) async fn left(&self, id: &str, cluster: &str, observed: &mut Observed) -> Vec<Left> {
+        let archive = match self.known_backups(id).await {
+            // The last part may be a base of a standby that lagged: the log before it reaches further.
+            Ok(parts) => {
+                let newest = parts.last().map(|b| b.timeline.clone());
+                let parts = parts.into_iter();
+                let of = parts.filter(|b| Some(&b.timeline) == newest.as_ref());
+                of.max_by_key(|b| b.last)
+            }
+            Err(error) => {
+                tracing::warn!("the archive of {id} cannot be read: {error}");
+                None
+            }
+        };
+        // A timeline before this one says nothing of the log that is left.
+        let same = archive.as_ref().filter(|b| b.timeline == cluster);
+        observed.archived_to = same.map(|b| b.last);
+        let archive = archive.map(|b| Left::archive(b.last, b.time_ms));
+        disks(observed).chain(archive).collect()
+    }
+
+    /// Has a stopped service go on with the disk of `node` alone, whose log ends at `last`; what was done, for people.
+    ///
+    /// # Errors
+    /// When that disk holds something else, or cannot be used; then nothing was decided.
+    pub(super) async fn go_on_with(
+        &self,
+        service: &Service,
+        (node, last): (u64, u64),
+    ) -> anyhow::Result<String> {
+        let done = self.provider.recover(&service.id, node, last).await?;
+        self.begin_timeline(&service.id)?;
+        let time = match done.time_ms {
+            0 => String::new(),
+            ms => format!(", {}", stamp(ms)),
+        };
+        let report = self.rules_report(&service.id);
+        let rules = report.map_or_else(String::new, |r| format!("; {}", r.text("that disk")));
+        Ok(format!(
+            "it goes on with what node {node} had, up to log index {last}{time}; what only the others had is lost{rules}"
+        ))
+    }
+}
+
+/// What is left that `confirm` names.
+///
+/// # Errors
+/// Where nothing has to be chosen, or that is none of it.
+pub fn chosen<'a>(left: &'a [Left], confirm: &str) -> Result<&'a Left, Error> {
+    if left.is_empty() {
+        return Err(Error::Conflict(
+            "there is nothing to choose: a majority of its disks is there, or nothing of it is left".into(),
+        ));
+    }
+    let found = left.iter().find(|l| l.confirm == confirm);
+    found.ok_or_else(|| {
+        let all: Vec<_> = left.iter().map(|l| l.confirm.as_str()).collect();
+        Error::Conflict(format!(
+            "{confirm:?} is none of what is left, which is {}: nothing was changed",
+            all.join(" and ")
+        ))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_control::planner::Seen;
+
+    use super::*;
+
+    #[test]
+    fn what_is_left_is_chosen_by_how_far_it_reaches() {
+        let node = |id, last, lost, witness| Seen {
+            id,
+            last,
+            lost,
+            witness,
+            ..Seen::default()
+        };
+        let observed = Observed {
+            nodes: vec![
+                node(1, None, true, false),
+                node(2, Some(1234), false, false),
+                node(3, Some(1234), false, true),
+                node(4, None, false, false),
+                node(5, Some(0), false, false),
+            ],
+            ..Observed::default()
+        };
+        let left: Vec<Left> = disks(&observed).chain([Left::archive(1200, 0)]).collect();
+        let confirm: Vec<_> = left.iter().map(|l| l.confirm.as_str()).collect();
+        assert_eq!(confirm, ["node-2@1234", "archive@1200"]);
+        assert_eq!(chosen(&left, "archive@1200").unwrap().node, None);
+        let node = chosen(&left, "node-2@1234").unwrap();
+        assert_eq!(Left::disk_of(&node.confirm), Some((2, 1234)));
+        assert_eq!(Left::disk_of("newest"), None);
+        let later = chosen(&left, "node-2@1233").unwrap_err().to_string();
+        assert!(later.contains("node-2@1234 and archive@1200"), "{later}");
+        assert!(chosen(&[], "archive@1").is_err());
+    }
+}

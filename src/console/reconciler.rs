@@ -1,0 +1,725 @@
+//! Watches every service and does what the planner says: monitor and executor, one task a service.
+//!
+//! Always: what is wanted is in the store, what is done follows from it and from what is observed, and nothing else is
+//! remembered, so that a console that was killed goes on where it was. The services serve and fail over without it.
+
+mod liveness;
+mod observe;
+mod reasons;
+mod restore_backoff;
+mod status;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
+
+use pontoon_admin_client::{View, Watch, grpc};
+use pontoon_control::model::{Health, Left, Overview, Service, Wanted};
+use pontoon_control::planner::{self, Action, Observed, Wish};
+use pontoon_gateway::loading_responder::StandIn;
+use pontoon_net::tls::peer::Credentials;
+use pontoon_proto::{AddRequest, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
+
+use super::backups::{self, GRACE_MS};
+use super::metrics_history::{self, Sample};
+use super::provider::{Birth, Place};
+use super::{Console, alerts, dns, now_ms, quorum_loss};
+use crate::limits;
+use observe::{committed, node_of, observe, role_of, says, sick};
+use reasons::{why_replaced, why_succeeded};
+use status::{connection_of, limits_of, shared};
+
+/// How often a service is looked at, besides each change that its nodes report.
+const LOOK: Duration = Duration::from_secs(1);
+/// How long a step waits for a node that catches up. Where that is too short the next look goes on with it, and what else is wanted
+/// meanwhile is not held up.
+const CATCH_UP: Duration = Duration::from_secs(1);
+/// The pause after a step that failed.
+const RETRY: Duration = Duration::from_secs(3);
+/// After a replacement, the next one waits this long: a host that loses disk after disk is looked at by a person.
+const CALM: Duration = Duration::from_secs(20);
+/// How long a node may take to accept a connection.
+const CONNECT: Duration = Duration::from_secs(2);
+/// After so long a host is asked again to end what it did not end.
+const END_AGAIN: Duration = Duration::from_secs(30);
+/// How long a primary may take to do what it is asked.
+const ANSWER: Duration = Duration::from_secs(30);
+
+/// What is known of each service now.
+#[derive(Default)]
+pub struct Board {
+    overviews: RwLock<BTreeMap<String, Overview>>,
+    /// The newest figures of each, the oldest first.
+    samples: RwLock<HashMap<String, VecDeque<Sample>>>,
+    /// Rung when something is wanted anew.
+    bells: RwLock<HashMap<String, Arc<Notify>>>,
+    /// Held while a node of a service is begun anew.
+    restarts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+impl Board {
+    /// A service as it was last seen.
+    pub fn overview(&self, id: &str) -> Option<Overview> {
+        self.overviews.read().get(id).cloned()
+    }
+
+    /// Figures of a service, the oldest first.
+    pub fn samples(&self, id: &str) -> Vec<Sample> {
+        let all = self.samples.read();
+        all.get(id)
+            .map_or_else(Vec::new, |s| s.iter().cloned().collect())
+    }
+
+    fn sample(&self, id: &str, sample: Sample) {
+        let mut all = self.samples.write();
+        let of = all.entry(id.to_string()).or_default();
+        of.push_back(sample);
+        while of.len() > limits::SAMPLES_MAX {
+            of.pop_front();
+        }
+    }
+
+    /// To have a node of a service begun anew, which counts on the others; none where one of them is.
+    pub fn restarting(&self, id: &str) -> Option<OwnedMutexGuard<()>> {
+        let one = self.restarts.lock().entry(id.into()).or_default().clone();
+        one.try_lock_owned().ok()
+    }
+
+    /// Has a service looked at now.
+    pub fn ring(&self, id: &str) {
+        if let Some(bell) = self.bells.read().get(id) {
+            bell.notify_one();
+        }
+    }
+}
+
+/// Begins to keep a service.
+pub fn keep(console: Arc<Console>, service: Service) {
+    let bell = Arc::new(Notify::new());
+    let id = service.id.clone();
+    console.board.bells.write().insert(id.clone(), bell.clone());
+    tokio::spawn(backups::keep(console.clone(), id));
+    tokio::spawn(async move {
+        let id = service.id.clone();
+        let mut keeper = Keeper {
+            console: console.clone(),
+            service,
+            bell,
+            watch: None,
+            primary: None,
+            served: false,
+            said: String::new(),
+            replaced: None,
+            admitted: None,
+            sampler: metrics_history::Sampler::default(),
+            stand_in: None,
+            left: Vec::new(),
+            quiet_since: None,
+            sick: BTreeMap::new(),
+            diagnoses: alerts::Record::default(),
+            hangs: liveness::Record::default(),
+            rest: restore_backoff::Rest::default(),
+            restarting: None,
+        };
+        keeper.run().await;
+        console.board.bells.write().remove(&id);
+        console.board.overviews.write().remove(&id);
+        console.board.samples.write().remove(&id);
+        console.board.restarts.lock().remove(&id);
+        console.changed.send_modify(|n| *n += 1);
+    });
+}
+
+struct Keeper {
+    console: Arc<Console>,
+    service: Service,
+    bell: Arc<Notify>,
+    watch: Option<(String, Watch)>,
+    /// The last primary that was seen.
+    primary: Option<u64>,
+    /// It has served since it was last started.
+    served: bool,
+    /// The last failure or alarm that was noted: it is noted once.
+    said: String,
+    replaced: Option<Instant>,
+    /// The primary that was seen to accept the password that clients are given.
+    admitted: Option<u64>,
+    sampler: metrics_history::Sampler,
+    /// Answers for it while it is restored.
+    stand_in: Option<StandIn>,
+    /// What it can go on with, where a majority of its disks is gone or out of reach.
+    left: Vec<Left>,
+    /// Since when nobody can write to it for that.
+    quiet_since: Option<Instant>,
+    /// What is wrong with its nodes by what they say now, and what of it was told.
+    sick: BTreeMap<u64, BTreeMap<alerts::Kind, String>>,
+    diagnoses: alerts::Record,
+    /// Which of its nodes were begun anew since they hung.
+    hangs: liveness::Record,
+    /// Until when it is not restored again that could not be.
+    rest: restore_backoff::Rest,
+    /// Held from when a node is begun anew until the board shows how it is.
+    restarting: Option<OwnedMutexGuard<()>>,
+}
+
+impl Keeper {
+    /// Until the service is gone.
+    async fn run(&mut self) {
+        loop {
+            match self.turn().await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => {
+                    self.complain(format!("{error:#}"));
+                    self.wait(RETRY).await;
+                }
+            }
+            self.wait(LOOK).await;
+        }
+    }
+
+    async fn wait(&mut self, time: Duration) {
+        let mut view = self.watch.as_ref().map(|(_, w)| w.view());
+        let changed = async {
+            match &mut view {
+                Some(view) => {
+                    view.mark_unchanged();
+                    drop(view.changed().await);
+                    // Several reports of one change come together.
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(time) => {}
+            () = self.bell.notified() => {}
+            () = changed => {}
+        }
+    }
+
+    /// One look and one step. True once the service is gone.
+    async fn turn(&mut self) -> anyhow::Result<bool> {
+        let id = self.service.id.clone();
+        let stored = self.console.store.service(&id)?;
+        self.service = stored.context("it is not in the database any more")?;
+        self.take_release()?;
+        if self.service.wanted != Wanted::On {
+            self.stand_in = None;
+        }
+        let place = self.console.provider.place(&id)?;
+        if place.is_some()
+            && let Err(error) = self.console.provider.keep_name(&id, &self.service.name)
+        {
+            // On a full disk, say: the next look tries again.
+            tracing::debug!("its name is not kept with it: {error:#}");
+        }
+        self.follow(place.as_ref())?;
+        let view = self.watch.as_ref().map(|(_, w)| w.view().borrow().clone());
+        let view = view.unwrap_or_default();
+        let program = self.program(place.as_ref());
+        let mut observed = observe(&self.service, &program, place.as_ref(), &view);
+        observed.archived = !self.console.store.timelines(&id)?.is_empty();
+        self.left = match &place {
+            Some(place) if observed.has_lost_majority() => {
+                observed.quiet = quorum_loss::is_quiet(&mut self.quiet_since, place);
+                self.console.left(&id, &place.cluster, &mut observed).await
+            }
+            Some(place) if observed.is_cut_off() => {
+                self.quiet_since = None;
+                self.console.left(&id, &place.cluster, &mut observed).await
+            }
+            _ => {
+                self.quiet_since = None;
+                Vec::new()
+            }
+        };
+        self.note_primary(place.as_ref(), &observed, &view);
+        self.sick = sick(&view);
+        if self.service.wanted == Wanted::On {
+            let last = self.console.archived_ms(&id)?;
+            let mut wrong = alerts::archive(last, self.service.created_ms, now_ms());
+            wrong.extend(alerts::standby(&observed));
+            let shared = place.as_ref().map(|p| shared(&p.nodes, &observed));
+            wrong.extend(alerts::hosts(&shared.unwrap_or_default()));
+            self.sick.insert(alerts::SERVICE, wrong);
+        }
+        for text in self.diagnoses.update(Instant::now(), &self.sick) {
+            self.note("problem", text);
+        }
+        for node in &mut observed.nodes {
+            node.silent = self.diagnoses.lasts(node.id, alerts::Kind::Silent);
+            // Where its engine alone is silent, a moment in which it is not heard either gives it up as little.
+            node.away &= node.silent || !view.nodes.contains_key(&node.id);
+        }
+        self.note_hanging(place.as_ref(), &view, &mut observed)
+            .await;
+        let (data, witnesses) = planner::shape_of(&self.service.plan);
+        let wish = Wish {
+            wanted: self.service.wanted,
+            data,
+            witnesses,
+            restore: !self.service.restore.is_empty(),
+        };
+        let mut action = planner::next(&wish, &observed);
+        if matches!(action, Some(Action::AddNode { lost: Some(_), .. }))
+            && self.replaced.is_some_and(|at| at.elapsed() < CALM)
+        {
+            action = None;
+        }
+        if action == Some(Action::Restore) && self.console.provider.kept_elsewhere(&id) {
+            // To stop it would end what keeps it, and this console with it.
+            let why = "its disks are gone: stop it, and restore it there with `pontoon backup restore --in-place`";
+            action = Some(Action::Alarm(why.into()));
+        }
+        if action == Some(Action::Restore)
+            && !wish.restore
+            && let Some(why) = self.rest.why(Instant::now())
+        {
+            action = Some(Action::Alarm(why));
+        }
+        self.show(place.as_ref(), &view, &observed, action.as_ref());
+        // What was begun anew is on the board as it is now.
+        self.restarting = None;
+        if observed.primary.is_some() && self.admitted != observed.primary {
+            let ready = match self.console.admit(&id).await {
+                Ok(()) => self.console.resume_import(&self.service).await,
+                refused => refused,
+            };
+            match ready {
+                Ok(()) => self.admitted = observed.primary,
+                Err(error) => tracing::debug!(%error, "password and import wait"),
+            }
+        }
+        self.sample(place.as_ref(), &observed).await;
+        let Some(action) = action else {
+            self.said.clear();
+            return Ok(false);
+        };
+        let gone = action == Action::Delete;
+        self.act(action, &view, place.as_ref()).await.map(|()| gone)
+    }
+
+    /// The service's domain name, where there is a name server.
+    fn name(&self) -> String {
+        let dns = self.console.dns.as_ref();
+        dns.map_or(String::new(), |d| dns::name_of(&self.service.id, &d.zone))
+    }
+
+    /// The program of the service's release.
+    fn program(&self, place: Option<&Place>) -> String {
+        let release = self.console.catalog.release(&self.service.release);
+        // One that the operator took out of the catalog: nothing is begun anew for that.
+        let kept = || place.map_or(String::new(), |p| p.program.clone());
+        let containers = self.console.catalog.has_containers(&self.service, place);
+        release.map_or_else(kept, |r| r.begins(containers).to_string())
+    }
+
+    /// How its nodes are begun.
+    fn birth(&self, place: Option<&Place>) -> Birth {
+        let (catalog, service) = (&self.console.catalog, &self.service);
+        let plan = catalog.plan(&service.plan);
+        Birth {
+            program: self.program(place),
+            name: self.name(),
+            engines: catalog.engines(service).map(Into::into),
+            // A plan that the operator took out of the catalog bounds its services all the same.
+            cpu_percent: plan.map(|p| p.cpu_percent),
+            disk_mib: plan.map(|p| p.disk_mib),
+        }
+    }
+
+    /// In its maintenance window the release that waits is the service's.
+    fn take_release(&mut self) -> anyhow::Result<()> {
+        let next = self.service.next_release.clone();
+        let open = self.service.window.is_open(now_ms());
+        if next.is_empty() || !open || self.service.wanted != Wanted::On {
+            return Ok(());
+        }
+        self.console
+            .store
+            .set_release(&self.service.id, &next, true)?;
+        let from = std::mem::replace(&mut self.service.release, next);
+        self.service.next_release.clear();
+        let to = &self.service.release;
+        self.note(
+            "upgrade",
+            format!("from {from} to {to}, in the maintenance window"),
+        );
+        Ok(())
+    }
+
+    /// Follows the nodes of a place by what they say.
+    fn follow(&mut self, place: Option<&Place>) -> anyhow::Result<()> {
+        let place = place.filter(|p| p.supervised && !p.nodes.is_empty() && !p.cluster.is_empty());
+        let Some(place) = place else {
+            self.watch = None;
+            self.served = false;
+            return Ok(());
+        };
+        if self.watch.as_ref().is_none_or(|(c, _)| *c != place.cluster) {
+            let credentials = Credentials::open(&place.cluster, place.operator.clone())?;
+            let nodes = place.nodes.iter().map(|n| (n.id, n.address.clone()));
+            let watch = Watch::start(credentials, nodes.collect(), false);
+            self.watch = Some((place.cluster.clone(), watch));
+        }
+        Ok(())
+    }
+
+    /// Asks the primary for its figures, now and then.
+    async fn sample(&mut self, place: Option<&Place>, observed: &Observed) {
+        let primary = place.and_then(|p| {
+            let node = p.nodes.iter().find(|n| Some(n.id) == observed.primary)?;
+            Some((p, node))
+        });
+        let Some((place, node)) = primary else {
+            return;
+        };
+        let lags = observed.nodes.iter().filter(|n| !n.witness && n.voter);
+        let lag = lags.map(|n| n.lag).max().unwrap_or(0);
+        if let Some(sample) = self.sampler.take(place, node, lag).await {
+            self.console.board.sample(&self.service.id, sample);
+        }
+        for text in self.sampler.unapplied.take_events() {
+            self.note("problem", text);
+        }
+    }
+
+    fn note_primary(&mut self, place: Option<&Place>, observed: &Observed, view: &View) {
+        let Some(now) = observed.primary else { return };
+        let status = view.nodes.get(&now).and_then(|o| o.status.as_ref());
+        // Of note after a restore: they were there at the moment that was restored.
+        let expired = match status.map_or(0, |s| s.expired_before) {
+            0 => String::new(),
+            n => format!("; {n} keys had expired before"),
+        };
+        match self.primary {
+            None => self.note("serving", format!("node {now} serves as primary{expired}")),
+            Some(before) if before != now => {
+                let why = why_succeeded(before, place, view);
+                let text =
+                    format!("node {now} serves as primary in the place of node {before}, {why}");
+                self.note("failover", text);
+            }
+            Some(_) => {}
+        }
+        (self.primary, self.served) = (Some(now), true);
+        self.rest = restore_backoff::Rest::default();
+    }
+
+    async fn act(
+        &mut self,
+        action: Action,
+        view: &View,
+        place: Option<&Place>,
+    ) -> anyhow::Result<()> {
+        let (console, id) = (self.console.clone(), self.service.id.clone());
+        let provider = &console.provider;
+        match action {
+            Action::Start => {
+                self.stand_in = None;
+                provider.start(&self.service, &self.birth(place)).await?;
+                self.note("start", "its processes were started".into());
+            }
+            Action::Stop => {
+                // An import that has nothing to carry over would not notice, and of a service that is gone nobody can end it.
+                let _ = console.stop_import(&id);
+                console.refresh_rules(&id).await;
+                provider.stop(&id).await?;
+                (self.watch, self.primary) = (None, None);
+                if provider
+                    .place(&id)?
+                    .is_some_and(|p| p.nodes.iter().any(|n| n.running))
+                {
+                    let why = "a host does not answer, and what it has of this may run on: it is ended once the host answers, \
+                               or left to you once that is out of the file of engines";
+                    self.complain(why.into());
+                    self.wait(END_AGAIN).await;
+                    return Ok(());
+                }
+                self.note("stop", "all its processes have ended".into());
+            }
+            Action::Delete => {
+                self.stand_in = None;
+                provider.delete(&id).await?;
+                let kept = match console.store.timelines(&id)?.first() {
+                    None => String::new(),
+                    Some((of, _)) => format!("; its backups are kept for seven days, as {of}"),
+                };
+                let name = &self.service.name;
+                self.note("delete", format!("{name} and its data are deleted{kept}"));
+                console.store.forget(&id, now_ms() + GRACE_MS)?;
+            }
+            Action::HandOver(to) => {
+                let mut leader = self.leader(view).await?;
+                answer(leader.transfer(NodeRequest { id: to }))
+                    .await
+                    .map_err(refused)?;
+                let why =
+                    "the primary was asked to hand over: it is to be begun anew, or taken out";
+                self.note("hand-over", why.into());
+            }
+            Action::Restore => {
+                console.refresh_rules(&id).await;
+                provider.stop(&id).await?;
+                (self.watch, self.primary, self.admitted) = (None, None, None);
+                // It takes a while, in which it does not serve.
+                let (now, none) = (provider.place(&id)?, View::default());
+                let seen = observe(
+                    &self.service,
+                    &self.program(now.as_ref()),
+                    now.as_ref(),
+                    &none,
+                );
+                self.show(now.as_ref(), &none, &seen, Some(&Action::Restore));
+                match provider.stand_in(&id).await {
+                    Ok(stand_in) => self.stand_in = Some(stand_in),
+                    Err(error) => {
+                        tracing::warn!(%error, id, "clients are not told that it is restored");
+                    }
+                }
+                let restored = console.restore_now(&self.service).await;
+                // What cannot be restored is not tried for ever: it goes on with what it has.
+                console.store.end_restore(&id, &self.service.restore)?;
+                if let Err(error) = &restored {
+                    self.rest.begin(format!("{error:#}"), Instant::now());
+                }
+                self.note("restore", restored?);
+            }
+            Action::SetPlan => {
+                provider.set_plan(&self.service, &self.birth(place)).await?;
+                let (plan, memory) = (&self.service.plan, self.service.memory_mib);
+                let release = &self.service.release;
+                let text =
+                    format!("nodes are begun as {plan} with {memory} MiB, release {release}");
+                self.note("plan", text);
+            }
+            Action::AddNode { witness, lost } => {
+                provider.add_node(&id, witness).await?;
+                let what = if witness { "a witness" } else { "a node" };
+                match lost {
+                    Some(old) => {
+                        let why = why_replaced(old, place, view);
+                        self.note("replacement", format!("{why}: {what} takes its place"));
+                    }
+                    None => self.note("plan", format!("{what} is added")),
+                }
+                self.replaced = lost.map(|_| Instant::now()).or(self.replaced);
+            }
+            Action::Join(new) => self.join(new, view, place).await?,
+            Action::Restart(node) => {
+                self.restarting = console.board.restarting(&id);
+                if self.restarting.is_none() {
+                    // Somebody has another one begun anew: the next look sees it.
+                    return Ok(());
+                }
+                provider.restart_node(&id, node).await?;
+                let (memory, release) = (self.service.memory_mib, &self.service.release);
+                self.note(
+                    "plan",
+                    format!("node {node} was begun anew with {memory} MiB, release {release}"),
+                );
+            }
+            Action::Revive(node) => self.revive(node).await?,
+            Action::Leave(node) => {
+                let mut leader = self.leader(view).await?;
+                answer(leader.remove(NodeRequest { id: node }))
+                    .await
+                    .map_err(refused)?;
+                provider.remove_node(&id, node).await?;
+                self.note("plan", format!("node {node} was taken out"));
+            }
+            Action::Replace { old, new } => {
+                let node = self.request_for(new, place)?;
+                let mut leader = self.leader(view).await?;
+                let request = ReplaceRequest {
+                    old_id: old,
+                    node: Some(node),
+                    timeout_ms: u64::try_from(CATCH_UP.as_millis())?,
+                };
+                if let Err(why) = answer(leader.replace(request)).await {
+                    return match why.code() {
+                        tonic::Code::DeadlineExceeded => Ok(()),
+                        _ => Err(refused(why)),
+                    };
+                }
+                self.note(
+                    "replacement",
+                    format!("node {new} holds all data and votes in the place of node {old}"),
+                );
+                provider.remove_node(&id, old).await?;
+            }
+            Action::RemoveNode(node) => {
+                provider.remove_node(&id, node).await?;
+                self.note(
+                    "replacement",
+                    format!("node {node}, which is no member, was removed"),
+                );
+            }
+            Action::Alarm(why) => self.complain(why),
+        }
+        Ok(())
+    }
+
+    /// How a node is named to the primary.
+    fn request_for(&self, node: u64, place: Option<&Place>) -> anyhow::Result<AddRequest> {
+        let placed = place.and_then(|p| p.nodes.iter().find(|n| n.id == node));
+        let placed = placed.context("the new node is not there yet")?;
+        let address = placed.address.clone();
+        Ok(AddRequest {
+            id: node,
+            peer_addr: address.peer,
+            announced: placed.announced.clone(),
+            client_addr: address.client,
+            witness: placed.witness,
+        })
+    }
+
+    /// Makes a node a learner, and a voter once it has caught up: the next look tries again where it has not.
+    async fn join(&self, new: u64, view: &View, place: Option<&Place>) -> anyhow::Result<()> {
+        let mut leader = self.leader(view).await?;
+        let status = answer(leader.status(Empty {})).await.map_err(refused)?;
+        let status = status.into_inner();
+        if status.members.iter().all(|m| m.id != new) {
+            let request = self.request_for(new, place)?;
+            answer(leader.add_learner(request)).await.map_err(refused)?;
+        }
+        let promote = PromoteRequest {
+            id: new,
+            lag_max: 0,
+        };
+        match answer(leader.promote(promote)).await {
+            Ok(_) => self.note("plan", format!("node {new} has caught up and votes")),
+            Err(why) => tracing::debug!("node {new} is not promoted yet: {}", why.message()),
+        }
+        Ok(())
+    }
+
+    /// The primary's Admin service.
+    async fn leader(&self, view: &View) -> anyhow::Result<grpc::Client> {
+        let (id, _) = view.target().context("no primary serves")?;
+        self.console.operator(&self.service.id, view, id).await
+    }
+
+    fn note(&self, kind: &str, text: String) {
+        self.console.note(Some(&self.service.id), kind, &text);
+    }
+
+    /// Notes what is wrong, once for as long as it stays the same.
+    fn complain(&mut self, why: String) {
+        if self.said != why {
+            self.note("problem", why.clone());
+            self.said = why;
+        }
+    }
+
+    /// Puts what is known on the board.
+    fn show(
+        &self,
+        place: Option<&Place>,
+        view: &View,
+        observed: &Observed,
+        action: Option<&Action>,
+    ) {
+        let (data, witnesses) = planner::shape_of(&self.service.plan);
+        let sound = observed.nodes.iter().all(|n| n.answers && !n.lost);
+        let whole = observed.planned
+            && observed.nodes.iter().filter(|n| !n.witness).count() == data
+            && observed.nodes.iter().filter(|n| n.witness).count() == witnesses
+            && observed.nodes.iter().all(|n| n.voter && !n.outdated);
+        let health = match (self.service.wanted, observed.primary) {
+            (Wanted::Gone, _) => Health::Deleting,
+            (Wanted::Off, _) => Health::Off,
+            (Wanted::On, Some(_)) if sound && whole => Health::Running,
+            // A node that is being added does not answer yet.
+            (Wanted::On, Some(_)) if sound || planned_work(action) => Health::Changing,
+            (Wanted::On, Some(_)) => Health::Degraded,
+            (Wanted::On, None) if self.served => Health::Down,
+            (Wanted::On, None) => Health::Starting,
+        };
+        let committed = committed(view);
+        let nodes = place.map_or_else(Vec::new, |p| {
+            let node = |n: &super::provider::Placed| {
+                let seen = observed.nodes.iter().find(|s| s.id == n.id);
+                let said = view.nodes.get(&n.id).and_then(|o| o.status.clone());
+                node_of(
+                    n,
+                    seen,
+                    &said.unwrap_or_default(),
+                    role_of(view, n.id),
+                    committed,
+                    self.sick.get(&n.id),
+                )
+            };
+            p.nodes.iter().map(node).collect()
+        });
+        let overview = Overview {
+            service: self.service.clone(),
+            health,
+            doing: action.map_or(String::new(), planner::doing),
+            connection: place
+                .and_then(|p| p.connection.clone())
+                .map(|c| connection_of(c, &nodes, place.map_or("", |p| &p.name))),
+            nodes,
+            limits: limits_of(&self.console, place, observed),
+            // What is restored by itself nobody chooses.
+            left: match action {
+                Some(Action::Alarm(_)) => self.left.clone(),
+                _ => Vec::new(),
+            },
+            // Those that there are are added where it is read.
+            forks: Vec::new(),
+            archive_due: says(view, |s| s.archive_due),
+            segment_due: says(view, |s| s.segment_due),
+        };
+        let changed = {
+            let mut board = self.console.board.overviews.write();
+            board.insert(self.service.id.clone(), overview.clone()) != Some(overview)
+        };
+        if changed {
+            self.console.changed.send_modify(|n| *n += 1);
+        }
+    }
+}
+
+/// Whether a step brings a sound service to what its plan has.
+fn planned_work(action: Option<&Action>) -> bool {
+    matches!(
+        action,
+        Some(
+            Action::SetPlan
+                | Action::AddNode { lost: None, .. }
+                | Action::Join(_)
+                | Action::Restart(_)
+                | Action::Leave(_)
+        )
+    )
+}
+
+/// What a primary answers, if it does in time: without a majority a change of members has no end.
+async fn answer<T>(
+    asked: impl Future<Output = Result<T, tonic::Status>>,
+) -> Result<T, tonic::Status> {
+    let late = |_| tonic::Status::deadline_exceeded("it did not answer in time");
+    tokio::time::timeout(ANSWER, asked).await.map_err(late)?
+}
+
+fn refused(status: tonic::Status) -> anyhow::Error {
+    anyhow::anyhow!("the primary refused: {}", status.message())
+}
+
+/// Rung whenever the board or the events change.
+pub type Changed = watch::Sender<u64>;
+
+pub(super) async fn connect(
+    place: &Place,
+    view_peer: &str,
+    id: u64,
+) -> anyhow::Result<grpc::Client> {
+    let credentials = Credentials::open(&place.cluster, place.operator.clone())?;
+    Ok(grpc::connect(&credentials, view_peer, Some(id), CONNECT).await?)
+}

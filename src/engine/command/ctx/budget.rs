@@ -1,0 +1,89 @@
+//! Asks the memory budget before a command's changes grow large.
+//!
+//! A small request can change a lot (SETRANGE far beyond the end, COPY, SUNIONSTORE, a script), so
+//! the check is made where data changes, once per `memory::STEP` bytes.
+//!
+//! Invariant: a refused mutation has changed nothing. The caller undoes the rest of the request.
+
+use pontoon_common::memory::{self, STEP};
+use pontoon_keyspace::Entry;
+use pontoon_keyspace::mutation::Mutation;
+
+use super::Ctx;
+use crate::command::Fail;
+
+/// The length of what a mutation carries, where that can be long.
+#[inline]
+fn payload_len(m: &Mutation<'_>) -> usize {
+    use Mutation::*;
+    match *m {
+        StrSet { key, value, .. }
+        | ListPush { key, value, .. }
+        | ListSet { key, value, .. }
+        | ListInsert { key, value, .. } => key.len() + value.len(),
+        StrRange { key, bytes, .. } => key.len() + bytes.len(),
+        HashSet {
+            key, field, value, ..
+        } => key.len() + field.len() + value.len(),
+        SetAdd { key, member, .. } | ZSetAdd { key, member, .. } => key.len() + member.len(),
+        StreamAdd { key, fields, .. } => key.len() + fields.len(),
+        Rename { to, .. } | Copy { to, .. } => to.len(),
+        SystemPut { value, .. } => value.len(),
+        _ => 0,
+    }
+}
+
+impl Ctx<'_> {
+    /// Fails if applying `m` would take more memory than is free.
+    #[inline]
+    pub(super) fn afford(&mut self, m: &Mutation<'_>) -> Result<(), Fail> {
+        let Some(check_at) = self.turn.mutations.check_at else {
+            return Ok(());
+        };
+        let (held, cost) = (self.turn.bytes(), self.cost_of(m));
+        match held.saturating_add(cost) > check_at {
+            true => self.ask_budget(m, held, cost),
+            false => Ok(()),
+        }
+    }
+
+    /// Roughly the bytes that `m` allocates: in the keyspace, the log entry and the store's rows.
+    #[inline]
+    fn cost_of(&self, m: &Mutation<'_>) -> usize {
+        let len = payload_len(m);
+        let size = |db, key| self.ks.entry(db, key).map_or(0, Entry::bytes) as usize;
+        match *m {
+            // The rows of a large string share its bytes.
+            Mutation::StrSet { .. } => 2 * len,
+            Mutation::StrRange {
+                db, key, offset, ..
+            } => {
+                let end = (offset as usize).saturating_add(len);
+                let moves = end >= STEP && end > size(db, key);
+                (3 * len).saturating_add(if moves { end } else { 0 })
+            }
+            Mutation::Copy { db, key, .. } => 3 * len + 2 * size(db, key),
+            _ => 3 * len,
+        }
+    }
+
+    #[cold]
+    fn ask_budget(&mut self, m: &Mutation<'_>, held: usize, cost: usize) -> Result<(), Fail> {
+        // Deleting keys frees memory, and a followed Redis has already made its change.
+        if self.source || matches!(m, Mutation::Del { .. } | Mutation::FlushDb { .. }) {
+            return Ok(());
+        }
+        let (log, room) = (&mut self.turn.mutations, payload_len(m) + STEP);
+        // A buffer that grows is copied, one at a time.
+        let copied = log.copied_by(room).max(self.turn.effects.weight());
+        // A mutation that is smaller than a step got here because many like it came before.
+        if !memory::draw(cost.max(3 * STEP)) && !memory::fits(cost.saturating_add(copied + STEP)) {
+            return Err(Fail::NO_MEMORY);
+        }
+        if log.copied_by(room) > 0 || log.is_empty() {
+            log.reserve(room + STEP);
+        }
+        log.check_at = Some(held + STEP);
+        Ok(())
+    }
+}

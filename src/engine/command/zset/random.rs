@@ -1,0 +1,54 @@
+//! ZRANDMEMBER.
+
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+
+use pontoon_resp::Out;
+
+use super::{Shape, emit, range};
+use crate::command::random::{self, Count};
+use crate::command::{Args, Ctx, Fail};
+
+/// ZRANDMEMBER key [count [WITHSCORES]]
+pub fn zrandmember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+    // A generator of its own, since the set is borrowed from the context.
+    let mut rng = SmallRng::from_rng(&mut *ctx.rng);
+    if args.len() == 2 {
+        let member = ctx.zset(args[1])?.and_then(|zset| zset.random(&mut rng));
+        out.bulk_or_null(member.map(|(member, _)| member));
+        return Ok(());
+    }
+    let (count, with_scores) = Count::with_option(args, "withscores")?;
+    let Some(zset) = ctx.zset(args[1])? else {
+        out.array(0);
+        return Ok(());
+    };
+    let (len, shape) = (zset.len(), Shape::scores(with_scores, out));
+    match count {
+        // Redis walks from the highest member down.
+        Count::Distinct(count) if count >= len => {
+            emit(out, len, range::members(zset, 0..len, true), shape);
+        }
+        // And from the lowest up where it leaves out some of a small set.
+        Count::Distinct(count) => {
+            shape.begin(out, count);
+            random::distinct(
+                &mut rng,
+                len,
+                count,
+                zset.iter(),
+                |rng| zset.random(rng),
+                |member, score| shape.member(out, member, score),
+            );
+        }
+        Count::Repeated(count) => {
+            shape.begin(out, count);
+            random::repeated(out, count, |out| {
+                if let Some((member, score)) = zset.random(&mut rng) {
+                    shape.member(out, member, score);
+                }
+            })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! The versions of the vocabulary: since which one a kind of mutation is there, and what a service says of the one in force.
+//!
+//! Always: a kind is written only while a version is in force that has it, and a version comes into force only once
+//! every member knows it (`raft/vocabulary.rs`). A service that says nothing is at version 1.
+
+use pontoon_common::fault_injection::staged;
+
+/// The newest version that this build knows. Each has all kinds of the one before.
+const NEWEST: u32 = 1;
+/// The name of the entry that says which version is in force, in a table of its own beside the databases.
+pub const NAME: &[u8] = b"in force";
+/// A staged next version, for tests: COPY is new in it.
+const NEXT: &str = "next-vocabulary";
+
+/// The newest version that this node knows.
+pub fn known() -> u32 {
+    NEWEST + u32::from(staged(NEXT))
+}
+
+/// Since which version a kind is there. One that is not named here is in none, and never written.
+#[inline]
+pub(super) fn since(kind: u8) -> u32 {
+    match kind {
+        6 if staged(NEXT) => NEWEST + 1,
+        1..=29 => 1,
+        // The version in force is itself written by these.
+        100 | 101 => 0,
+        _ => u32::MAX,
+    }
+}
+
+/// The entry that puts a version in force: its number, and which build raised it, for people.
+pub fn entry(version: u32) -> String {
+    format!("{version} {}", env!("CARGO_PKG_VERSION"))
+}
+
+/// The version that an entry says, and the build; one that cannot be read is newer than all.
+fn parts(entry: &[u8]) -> (u32, String) {
+    let text = String::from_utf8_lossy(entry);
+    let mut words = text.split(' ');
+    let version = words.next().and_then(|word| word.parse().ok());
+    (
+        version.unwrap_or(u32::MAX),
+        words.next().unwrap_or("?").into(),
+    )
+}
+
+/// The version that an entry puts in force.
+pub fn of_entry(entry: &[u8]) -> u32 {
+    parts(entry).0
+}
+
+/// A service whose version in force this node does not know: it must not start on its data, nor go on.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+#[error(
+    "version {version} of the mutations is in force in this service, by build {build}; this build, {}, knows them up to version \
+     {}: start this node with that build or a later one",
+    env!("CARGO_PKG_VERSION"),
+    known()
+)]
+pub struct TooOld {
+    version: u32,
+    build: String,
+}
+
+/// Refuses an entry with a version that this node does not know.
+///
+/// # Errors
+/// Which build is needed.
+pub fn check(entry: &[u8]) -> Result<(), TooOld> {
+    match parts(entry) {
+        (version, _) if version <= known() => Ok(()),
+        (version, build) => Err(TooOld { version, build }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutation::codec::{Error, Reader};
+
+    #[test]
+    fn every_kind_has_a_version_and_version_1_gets_no_more() {
+        for kind in 0..0x80 {
+            let unknown = Some(Err(Error::UnknownKind(kind)));
+            let read = Reader::new(&[kind]).next() != unknown;
+            assert_eq!(read, since(kind) <= known(), "kind {kind}");
+        }
+        let first = (0..0x80).filter(|kind| since(*kind) <= 1);
+        assert_eq!(first.count(), 31, "a new kind belongs to a new version");
+    }
+
+    #[test]
+    fn a_build_that_is_too_old_is_told_which_one_is_needed() {
+        assert_eq!(check(entry(known()).as_bytes()), Ok(()));
+        let why = check(b"7 2.5.0").unwrap_err().to_string();
+        assert!(
+            why.contains("version 7 ") && why.contains("build 2.5.0;"),
+            "{why}"
+        );
+        assert!(check(b"?").is_err());
+    }
+}

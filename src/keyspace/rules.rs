@@ -1,0 +1,205 @@
+//! A service's rules: its users with their passwords, and its settings, the allow-list included.
+//!
+//! Rules are rows of the data set, so a backup or a lagging disk holds old ones. This file
+//! replaces them in a keyspace. Always: their values never appear in a message, because they
+//! include secrets.
+
+use std::collections::BTreeMap;
+
+use pontoon_common::ids::LogId;
+
+use crate::mutation::Mutation;
+use crate::system::Table;
+use crate::{Effects, Keyspace};
+
+const ALLOW_LIST: &[u8] = b"allow-list";
+const DATABASES: &[u8] = b"databases";
+/// The setting that names the Redis server that the service replicates from.
+const REPLICAOF: &[u8] = b"replicaof";
+/// The entry of `Table::Source` that marks the data as an unfinished copy of that server.
+const COPYING: &[u8] = b"copying";
+/// In a user's row, stands for the password in the node's configuration.
+const CONFIGURED_PASSWORD: &[u8] = b"operator-password";
+
+/// The rows of one table, by name.
+pub type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// Users and settings, as they are stored.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Rules {
+    pub users: Entries,
+    pub settings: Entries,
+    /// `settings` has only some of them: a node of an earlier release cannot list them all.
+    pub partial: bool,
+}
+
+/// The rules that a restored or recovered node must start with.
+#[derive(Clone, Default)]
+pub struct Replacement {
+    /// The current rules. Without them, the data keeps its own.
+    pub current: Option<Rules>,
+    /// The log entry at which `current` was read, if it belongs to the same log as the data. Data
+    /// that reaches further has newer rules, and keeps them.
+    pub read_at: Option<LogId>,
+    /// The `default` user accepts only the password in the new node's configuration.
+    pub new_password: bool,
+}
+
+/// The rules that a restored or recovered node starts with.
+#[derive(Clone, Default)]
+pub struct Installed {
+    pub rules: Rules,
+    /// False if they came with the data.
+    pub is_current: bool,
+    /// Adjustments that the operator should know about.
+    pub notes: Vec<String>,
+}
+
+impl Rules {
+    fn in_keyspace(ks: &Keyspace) -> Rules {
+        let table = |table| {
+            let entries = ks.system.iter(table);
+            entries.map(|(k, v)| (k.to_vec(), v.to_vec())).collect()
+        };
+        Rules {
+            users: table(Table::Users),
+            settings: table(Table::Settings),
+            partial: false,
+        }
+    }
+
+    /// The allow-list; empty if every address may connect.
+    pub fn allow_list(&self) -> String {
+        let list = self.settings.get(ALLOW_LIST);
+        list.map_or_else(String::new, |list| String::from_utf8_lossy(list).into())
+    }
+
+    /// Applies a mutation, if it concerns users or settings.
+    pub fn apply(&mut self, mutation: &Mutation<'_>) {
+        let (table, name, value) = match *mutation {
+            Mutation::SystemPut { table, name, value } => (table, name, Some(value)),
+            Mutation::SystemDel { table, name } => (table, name, None),
+            _ => return,
+        };
+        let entries = match table {
+            _ if table == Table::Users as u8 => &mut self.users,
+            _ if table == Table::Settings as u8 => &mut self.settings,
+            _ => return,
+        };
+        match value {
+            Some(value) => entries.insert(name.to_vec(), value.to_vec()),
+            None => entries.remove(name),
+        };
+    }
+
+    /// Makes these the rules of `ks`.
+    pub fn write(&self, ks: &mut Keyspace, fx: &mut Effects) -> anyhow::Result<()> {
+        write_table(ks, fx, Table::Users, &self.users)?;
+        write_table(ks, fx, Table::Settings, &self.settings)
+    }
+
+    fn reset_default_password(&mut self) {
+        let Some(row) = self.users.get_mut(&b"default"[..]) else {
+            return;
+        };
+        let is_password = |rule: &[u8]| {
+            rule.starts_with(b"#") || rule == b"nopass" || rule == CONFIGURED_PASSWORD
+        };
+        let mut rules = vec![CONFIGURED_PASSWORD];
+        rules.extend(row.split(|&b| b == b' ').filter(|rule| !is_password(rule)));
+        *row = rules.join(&b' ');
+    }
+}
+
+impl Replacement {
+    /// The current rules, unless data that ends at `last` has newer ones.
+    pub fn applicable(&self, last: LogId) -> Option<&Rules> {
+        let is_outdated = |at: LogId| (at.term, at.index) < (last.term, last.index);
+        let current = self.current.as_ref();
+        current.filter(|_| !self.read_at.is_some_and(is_outdated))
+    }
+
+    /// Replaces the rules of `ks`, whose data ends at the log entry `last`.
+    pub fn install(
+        &self,
+        ks: &mut Keyspace,
+        fx: &mut Effects,
+        last: LogId,
+    ) -> anyhow::Result<Installed> {
+        let old = Rules::in_keyspace(ks);
+        let is_current = self.applicable(last).is_some() || self.current.as_ref() == Some(&old);
+        let mut rules = self.applicable(last).unwrap_or(&old).clone();
+        let mut notes = Vec::new();
+        if std::mem::take(&mut rules.partial) {
+            let listed = std::mem::replace(&mut rules.settings, old.settings.clone());
+            rules.settings.extend(listed);
+            let is_unset = |name: &[u8], value: &[u8]| name == REPLICAOF && value.is_empty();
+            rules.settings.retain(|name, value| !is_unset(name, value));
+            notes.push(
+                "settings that the console does not offer came with the data, because the \
+                 service's release cannot list them"
+                    .to_string(),
+            );
+        }
+        if self.new_password {
+            rules.reset_default_password();
+        }
+        if rules.settings.get(REPLICAOF) != old.settings.get(REPLICAOF) {
+            notes.extend(forget_source(ks, fx)?);
+        }
+        rules.write(ks, fx)?;
+        // Otherwise no client could reach these keys.
+        let last_used = (0..ks.databases()).rfind(|db| !ks.db(*db).is_empty());
+        if let Some(db) = last_used.filter(|db| *db >= ks.selectable()) {
+            let count = (db + 1).to_string();
+            notes.push(format!(
+                "the setting databases was raised to {count}, because database {db} has keys"
+            ));
+            rules.settings.insert(DATABASES.into(), count.into());
+            rules.write(ks, fx)?;
+        }
+        Ok(Installed {
+            rules,
+            is_current,
+            notes,
+        })
+    }
+}
+
+/// Does what `REPLICAOF NO ONE` does: forgets the replication offset and drops an unfinished copy.
+fn forget_source(ks: &mut Keyspace, fx: &mut Effects) -> anyhow::Result<Option<String>> {
+    let was_copying = ks.system.get(Table::Source, COPYING).is_some();
+    write_table(ks, fx, Table::Source, &Entries::new())?;
+    if !was_copying {
+        return Ok(None);
+    }
+    for db in 0..ks.databases() {
+        if !ks.db(db).is_empty() {
+            ks.apply(&Mutation::FlushDb { db }, fx)?;
+        }
+    }
+    write_table(ks, fx, Table::Libraries, &Entries::new())?;
+    let note = "the data is empty, because it was an unfinished copy of a Redis server";
+    Ok(Some(note.into()))
+}
+
+fn write_table(
+    ks: &mut Keyspace,
+    fx: &mut Effects,
+    table: Table,
+    entries: &Entries,
+) -> anyhow::Result<()> {
+    let names = ks.system.iter(table).map(|(name, _)| name.to_vec());
+    let removed: Vec<_> = names.filter(|name| !entries.contains_key(name)).collect();
+    let table = table as u8;
+    for name in &removed {
+        ks.apply(&Mutation::SystemDel { table, name }, fx)?;
+    }
+    for (name, value) in entries {
+        ks.apply(&Mutation::SystemPut { table, name, value }, fx)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

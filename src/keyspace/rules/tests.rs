@@ -1,0 +1,105 @@
+//! Tests of replacing rules in a keyspace.
+
+use super::*;
+use crate::types::Seed;
+
+const END: LogId = LogId { term: 2, index: 50 };
+
+fn entries(pairs: &[(&str, &str)]) -> Entries {
+    let pair = |(name, value): &(&str, &str)| (name.as_bytes().into(), value.as_bytes().into());
+    pairs.iter().map(pair).collect()
+}
+
+fn rules(users: &[(&str, &str)], settings: &[(&str, &str)]) -> Rules {
+    Rules {
+        users: entries(users),
+        settings: entries(settings),
+        partial: false,
+    }
+}
+
+/// A keyspace with these rules and one key in database `db`.
+fn keyspace(rules: &Rules, db: u32) -> Keyspace {
+    let (mut ks, mut fx) = (Keyspace::new(16, Seed::default()), Effects::default());
+    rules.write(&mut ks, &mut fx).unwrap();
+    let set = Mutation::StrSet {
+        db,
+        key: b"key",
+        value: b"value",
+        expire_at: 0,
+    };
+    ks.apply(&set, &mut fx).unwrap();
+    ks
+}
+
+fn install(ks: &mut Keyspace, current: &Rules, read_at: Option<LogId>) -> Installed {
+    let replacement = Replacement {
+        current: Some(current.clone()),
+        read_at,
+        new_password: false,
+    };
+    let installed = replacement.install(ks, &mut Effects::default(), END);
+    let installed = installed.unwrap();
+    assert!(Rules::in_keyspace(ks) == installed.rules);
+    installed
+}
+
+#[test]
+fn the_newer_of_two_sets_of_rules_wins() {
+    let old = rules(&[("removed", "on")], &[("timeout", "1")]);
+    let current = rules(&[("added", "on")], &[("allow-list", "10.0.0.0/8")]);
+    let at = |term, index| Some(LogId { term, index });
+    for (read_at, wins) in [
+        (None, true),
+        (at(2, 50), true),
+        (at(3, 40), true),
+        (at(2, 49), false),
+    ] {
+        let installed = install(&mut keyspace(&old, 0), &current, read_at);
+        assert_eq!(installed.is_current, wins, "{read_at:?}");
+        assert!(installed.rules == *if wins { &current } else { &old });
+    }
+    assert!(install(&mut keyspace(&old, 0), &old, at(2, 49)).is_current);
+}
+
+#[test]
+fn a_partial_copy_keeps_the_settings_that_it_does_not_list() {
+    let old = rules(&[], &[("hz", "20"), ("timeout", "1"), ("replicaof", "a 1")]);
+    let current = Rules {
+        partial: true,
+        ..rules(&[], &[("timeout", "2"), ("replicaof", "")])
+    };
+    let installed = install(&mut keyspace(&old, 0), &current, None);
+    assert!(installed.rules == rules(&[], &[("hz", "20"), ("timeout", "2")]));
+    assert_eq!(installed.notes.len(), 1);
+}
+
+#[test]
+fn restored_keys_stay_reachable() {
+    let mut ks = keyspace(&Rules::default(), 9);
+    let installed = install(&mut ks, &rules(&[], &[("databases", "2")]), None);
+    assert_eq!(ks.selectable(), 10);
+    assert!(installed.notes[0].contains("raised to 10"));
+}
+
+#[test]
+fn a_service_that_stopped_replicating_forgets_its_source() {
+    for (mark, keys) in [("place", 1), ("copying", 0)] {
+        let mut ks = keyspace(&rules(&[], &[("replicaof", "a 1")]), 0);
+        let source = entries(&[(mark, "x")]);
+        write_table(&mut ks, &mut Effects::default(), Table::Source, &source).unwrap();
+        install(&mut ks, &Rules::default(), None);
+        assert_eq!((ks.len(), ks.system.size(Table::Source).0), (keys, 0));
+    }
+}
+
+#[test]
+fn a_new_password_replaces_those_of_the_default_user_only() {
+    let mut fork = rules(
+        &[("default", "on #ab nopass ~a* +get"), ("app", "on #cd")],
+        &[],
+    );
+    fork.reset_default_password();
+    let default = ("default", "operator-password on ~a* +get");
+    assert!(fork == rules(&[default, ("app", "on #cd")], &[]));
+}

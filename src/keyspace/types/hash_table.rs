@@ -1,0 +1,683 @@
+//! The hash table of everything large: extendible hashing over small buckets.
+//!
+//! A directory, indexed by the top bits of the hash, leads to buckets of at most [`BUCKET_MAX`]
+//! items. A full bucket is split in two; two small neighbours become one. So no insert ever pays
+//! for more than one bucket (and, rarely, for a copy of the directory, a four-byte word for about
+//! fifty items), and the items can be walked in the order of their hashes.
+//!
+//! **Invariants.** A bucket of depth `d` and prefix `p` holds exactly the items whose top `d` bits
+//! are `p`; the directory of depth `g >= d` has `2^(g-d)` neighbouring slots for it. `tags[i]` is
+//! the low half-word of the hash of `items[i]`. A *position* is the top 31 bits of a hash, so a
+//! cursor fits a signed 32-bit integer and survives Lua's `tostring(tonumber(cursor))`.
+//!
+//! A walk that goes on from its last position meets every item that is there from its beginning to
+//! its end, whatever is inserted, removed, split or merged between two steps, and at whichever
+//! replica: the order depends on the replicated seed alone.
+
+use rand::RngCore;
+use smallvec::SmallVec;
+
+use pontoon_common::background;
+
+use super::Seed;
+use super::chunked::Chunked;
+use super::size::{reserve_class, shrink_class, vec_bytes};
+
+/// Items of a bucket, at most, unless too many hashes have a long prefix in common.
+const BUCKET_MAX: usize = 96;
+/// Two neighbours that hold no more than this together become one.
+const MERGE_MAX: usize = BUCKET_MAX / 3;
+/// Bits of a hash that are not part of a position.
+const POSITION_SHIFT: u32 = 33;
+/// The same in the 48-bit cursors of release 382cf59, which a client may hold during an upgrade.
+const WIDE_POSITION_SHIFT: u32 = 16;
+/// Longest prefix, bits. Items that share a position are always in one bucket.
+const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;
+/// Parts that a table is built from, by the top bits of the hashes: sorting one stays within a processor's cache.
+pub const PARTS: usize = 1 << PARTS_BITS;
+const PARTS_BITS: u32 = 6;
+/// Tags in a cache line.
+const TAGS_OF_LINE: usize = 32;
+/// Tags compared at once.
+const TAGS_AT_ONCE: usize = 16;
+
+/// What can be found in a [`Table`].
+pub trait Keyed {
+    /// The bytes that identify the item. They never change while it is in a table.
+    fn key(&self) -> &[u8];
+}
+
+impl<T: Keyed + ?Sized> Keyed for Box<T> {
+    fn key(&self) -> &[u8] {
+        (**self).key()
+    }
+}
+
+/// The place of a hash in a walk: [`Table::scan`]'s cursor.
+pub fn position(hash: u64) -> u64 {
+    hash >> POSITION_SHIFT
+}
+
+/// A number below `bound` (not zero), evenly chosen but for a bias of `bound / 2^64`.
+pub fn below(rng: &mut (impl RngCore + ?Sized), bound: usize) -> usize {
+    ((u128::from(rng.next_u64()) * bound as u128) >> 64) as usize
+}
+
+/// Where an item lies: good until the table changes.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    bucket: u32,
+    index: u32,
+}
+
+/// A hash table of items that carry their keys. The caller hashes, with the same seed always.
+#[derive(Clone, Debug)]
+pub struct Table<T> {
+    raw: Raw<T>,
+}
+
+impl<T> Default for Table<T> {
+    fn default() -> Self {
+        Self {
+            raw: Raw::default(),
+        }
+    }
+}
+
+impl<T: Keyed> Table<T> {
+    /// An empty table; allocates nothing.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// How many items there are.
+    pub fn len(&self) -> usize {
+        self.raw.len()
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.raw.len() == 0
+    }
+
+    /// The item with this key.
+    pub fn find(&self, hash: u64, key: &[u8]) -> Option<&T> {
+        self.raw.find(hash, |item| item.key() == key)
+    }
+
+    /// Where the item with this key lies.
+    pub fn place(&self, hash: u64, key: &[u8]) -> Option<Place> {
+        self.raw.place(hash, |item| item.key() == key)
+    }
+
+    /// Where items with these hashes most likely lie, found without looking at any: what is not there may be left out,
+    /// or another item stand for it. Each step asks for the memory that the next one needs, of all hashes at once.
+    pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
+        let raw = &self.raw;
+        let mut buckets = SmallVec::<[u32; 16]>::new();
+        for hash in hashes {
+            buckets.extend(raw.directory.get(raw.slot(*hash)).copied());
+        }
+        let mut seen = 0;
+        for &bucket in &buckets {
+            let tags = &raw.buckets.at(bucket as usize).tags;
+            seen ^= tags.iter().step_by(TAGS_OF_LINE).fold(0, |a, b| a ^ b);
+        }
+        std::hint::black_box(seen);
+        let mut places = SmallVec::new();
+        for (hash, &bucket) in hashes.iter().zip(&buckets) {
+            let index = raw
+                .buckets
+                .at(bucket as usize)
+                .index(*hash as u16, |_| true);
+            places.extend(index.map(|index| Place {
+                bucket,
+                index: index as u32,
+            }));
+        }
+        places
+    }
+
+    /// The item at a place.
+    pub fn at(&self, place: Place) -> &T {
+        &self.raw.buckets.at(place.bucket as usize).items[place.index as usize]
+    }
+
+    /// The item at a place, to change; its key must stay as it is.
+    pub fn at_mut(&mut self, place: Place) -> &mut T {
+        &mut self.raw.buckets.at_mut(place.bucket as usize).items[place.index as usize]
+    }
+
+    /// The item with this key, to change; its key must stay as it is.
+    pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut T> {
+        self.raw.find_mut(hash, |item| item.key() == key)
+    }
+
+    /// Puts an item in, in place of the one with the same key, which is returned.
+    pub fn insert(&mut self, hash: u64, item: T, seed: &Seed) -> Option<T> {
+        if let Some(old) = self.raw.find_mut(hash, |other| other.key() == item.key()) {
+            return Some(std::mem::replace(old, item));
+        }
+        self.insert_new(hash, item, seed);
+        None
+    }
+
+    /// Puts an item in whose key is known not to be there.
+    pub fn insert_new(&mut self, hash: u64, item: T, seed: &Seed) {
+        debug_assert_eq!(hash, seed.hash(item.key()));
+        self.raw.insert(hash, item, |item| seed.hash(item.key()));
+    }
+
+    /// A table of items whose keys differ, each with its hash, spread by [`Table::part`]: several times as quick as one insert
+    /// after the other.
+    pub fn of_parts(parts: Vec<Vec<(u64, T)>>) -> Self {
+        let raw = Raw::of_parts(parts);
+        Self { raw }
+    }
+
+    /// Which of the [`PARTS`] of [`Table::of_parts`] a hash belongs to.
+    pub fn part(hash: u64) -> usize {
+        (hash >> (u64::BITS - PARTS_BITS)) as usize
+    }
+
+    /// Takes the item with this key out.
+    pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<T> {
+        self.raw.remove(hash, |item| item.key() == key)
+    }
+
+    /// All items, in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.raw.iter()
+    }
+
+    /// All items, to change; their keys must stay as they are.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.raw.iter_mut()
+    }
+
+    /// Visits items in the order of their hashes from `cursor` on (0 to begin): about `count`, at
+    /// least one if there is one, and all that share a position together. Returns the cursor to go
+    /// on with, or 0 at the end.
+    pub fn scan(&self, seed: &Seed, cursor: u64, count: usize, f: impl FnMut(&T)) -> u64 {
+        self.raw
+            .scan(cursor, count, |item| seed.hash(item.key()), f)
+    }
+
+    /// An item by chance, all equally likely; `None` if there are none.
+    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
+        self.raw.random(rng)
+    }
+
+    /// Heap bytes of the table, without what items own.
+    pub fn heap_bytes(&self) -> usize {
+        self.raw.heap_bytes()
+    }
+}
+
+/// The table itself, for items of which it knows nothing: the caller compares and hashes.
+#[derive(Debug)]
+pub(super) struct Raw<T> {
+    /// Slots, `2^depth` of them: which bucket. Empty as long as there is none.
+    directory: Vec<u32>,
+    depth: u32,
+    buckets: Chunked<Bucket<T>>,
+    /// Buckets whose depth is the directory's: when there is none, it can be halved.
+    deepest: u32,
+    len: usize,
+    /// The most items a bucket has held: the bound for choosing by chance.
+    bucket_max: usize,
+    /// Heap bytes of all buckets' vectors.
+    bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Bucket<T> {
+    items: Vec<T>,
+    tags: Vec<u16>,
+    prefix: u32,
+    depth: u32,
+}
+
+impl<T> Default for Raw<T> {
+    fn default() -> Self {
+        Self {
+            directory: Vec::new(),
+            depth: 0,
+            buckets: Chunked::default(),
+            deepest: 0,
+            len: 0,
+            bucket_max: BUCKET_MAX,
+            bytes: 0,
+        }
+    }
+}
+
+impl<T: Clone> Clone for Raw<T> {
+    /// A copy without the slack that the original's buckets may have.
+    fn clone(&self) -> Self {
+        let buckets = self.buckets.clone();
+        let bytes = buckets.iter().map(Bucket::heap_bytes).sum();
+        Self {
+            directory: self.directory.clone(),
+            buckets,
+            bytes,
+            ..*self
+        }
+    }
+}
+
+impl<T> Bucket<T> {
+    fn new(prefix: u32, depth: u32) -> Self {
+        Self {
+            items: Vec::new(),
+            tags: Vec::new(),
+            prefix,
+            depth,
+        }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        vec_bytes(&self.items) + vec_bytes(&self.tags)
+    }
+
+    fn push(&mut self, item: T, tag: u16) {
+        // A sixteenth of slack: far fewer reallocations for hardly more memory.
+        let extra = 1 + self.items.len() / 16;
+        if self.items.len() == self.items.capacity() {
+            reserve_class(&mut self.items, extra);
+        }
+        if self.tags.len() == self.tags.capacity() {
+            reserve_class(&mut self.tags, extra);
+        }
+        self.items.push(item);
+        self.tags.push(tag);
+    }
+
+    fn swap_remove(&mut self, index: usize) -> T {
+        self.tags.swap_remove(index);
+        self.items.swap_remove(index)
+    }
+
+    fn shrink(&mut self) {
+        shrink_class(&mut self.items);
+        shrink_class(&mut self.tags);
+    }
+
+    fn index(&self, tag: u16, mut eq: impl FnMut(&T) -> bool) -> Option<usize> {
+        let mut chunks = self.tags.chunks_exact(TAGS_AT_ONCE);
+        let mut base = 0;
+        for chunk in &mut chunks {
+            // Written so that the compiler compares them all at once.
+            let mut matches = 0u32;
+            for (i, &other) in chunk.iter().enumerate() {
+                matches |= u32::from(other == tag) << i;
+            }
+            while matches != 0 {
+                let index = base + matches.trailing_zeros() as usize;
+                if eq(&self.items[index]) {
+                    return Some(index);
+                }
+                matches &= matches - 1;
+            }
+            base += TAGS_AT_ONCE;
+        }
+        for (i, &other) in chunks.remainder().iter().enumerate() {
+            if other == tag && eq(&self.items[base + i]) {
+                return Some(base + i);
+            }
+        }
+        None
+    }
+}
+
+impl<T> Raw<T> {
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    fn place(&self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<Place> {
+        let bucket = *self.directory.get(self.slot(hash))?;
+        let index = self.buckets.at(bucket as usize).index(hash as u16, eq)?;
+        Some(Place {
+            bucket,
+            index: index as u32,
+        })
+    }
+
+    pub fn find(&self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&T> {
+        let bucket = self
+            .buckets
+            .at(*self.directory.get(self.slot(hash))? as usize);
+        bucket
+            .index(hash as u16, eq)
+            .map(|index| &bucket.items[index])
+    }
+
+    pub fn find_mut(&mut self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<&mut T> {
+        let slot = self.slot(hash);
+        let bucket = self.buckets.at_mut(*self.directory.get(slot)? as usize);
+        bucket
+            .index(hash as u16, eq)
+            .map(|index| &mut bucket.items[index])
+    }
+
+    /// Puts an item in; the caller knows that it is not there.
+    pub fn insert(&mut self, hash: u64, item: T, rehash: impl Fn(&T) -> u64) {
+        if self.directory.is_empty() {
+            self.directory.push(0);
+            self.buckets.push(Bucket::new(0, 0));
+            self.deepest = 1;
+        }
+        let mut id = self.directory[self.slot(hash)];
+        while self.buckets.at(id as usize).items.len() >= BUCKET_MAX && self.split(id, &rehash) {
+            id = self.directory[self.slot(hash)];
+        }
+        let bucket = self.buckets.at_mut(id as usize);
+        let before = bucket.heap_bytes();
+        bucket.push(item, hash as u16);
+        self.bytes = self.bytes + bucket.heap_bytes() - before;
+        self.bucket_max = self.bucket_max.max(bucket.items.len());
+        self.len += 1;
+    }
+
+    /// See [`Table::of_parts`].
+    fn of_parts(mut parts: Vec<Vec<(u64, T)>>) -> Self {
+        let mut raw = Self::default();
+        let len: usize = parts.iter().map(Vec::len).sum();
+        if len == 0 {
+            return raw;
+        }
+        let mut first_depth = PARTS_BITS;
+        if len < PARTS * BUCKET_MAX {
+            parts = vec![parts.into_iter().flatten().collect()];
+            first_depth = 0;
+        }
+        // As `split` would refuse.
+        let depth_max = (64 + 8 * (len / BUCKET_MAX)).ilog2().min(DEPTH_MAX);
+        for (prefix, mut items) in parts.into_iter().enumerate() {
+            items.sort_unstable_by_key(|(hash, _)| *hash);
+            let mut plan = Vec::new();
+            divide(&items, (prefix as u32, first_depth), depth_max, &mut plan);
+            let mut items = items.into_iter();
+            for (prefix, depth, count) in plan {
+                background::give_way();
+                let mut bucket = Bucket::new(prefix, depth);
+                // As much slack as one has that grew.
+                reserve_class(&mut bucket.items, count + count / 16);
+                reserve_class(&mut bucket.tags, count + count / 16);
+                for (hash, item) in items.by_ref().take(count) {
+                    bucket.push(item, hash as u16);
+                }
+                raw.bytes += bucket.heap_bytes();
+                raw.bucket_max = raw.bucket_max.max(count);
+                raw.depth = raw.depth.max(depth);
+                raw.buckets.push(bucket);
+            }
+        }
+        raw.len = len;
+        raw.directory.reserve_exact(1 << raw.depth);
+        for (id, bucket) in raw.buckets.iter().enumerate() {
+            let slots = 1 << (raw.depth - bucket.depth);
+            raw.directory.extend(std::iter::repeat_n(id as u32, slots));
+            raw.deepest += u32::from(bucket.depth == raw.depth);
+        }
+        raw
+    }
+
+    pub fn remove(&mut self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<T> {
+        let slot = self.slot(hash);
+        let id = *self.directory.get(slot)?;
+        let bucket = self.buckets.at_mut(id as usize);
+        let index = bucket.index(hash as u16, eq)?;
+        let before = bucket.heap_bytes();
+        let item = bucket.swap_remove(index);
+        bucket.shrink();
+        self.bytes = self.bytes + bucket.heap_bytes() - before;
+        self.len -= 1;
+        if self.len == 0 {
+            *self = Self::default();
+        } else if bucket.items.len() <= MERGE_MAX {
+            self.merge(slot);
+        }
+        Some(item)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.buckets.iter().flat_map(|bucket| &bucket.items)
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.buckets.iter_mut().flat_map(|bucket| &mut bucket.items)
+    }
+
+    pub fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        rehash: impl Fn(&T) -> u64,
+        mut f: impl FnMut(&T),
+    ) -> u64 {
+        if self.len == 0 || cursor > u64::MAX >> WIDE_POSITION_SHIFT {
+            return 0;
+        }
+        // Rounding a wide cursor down may repeat an item, which SCAN allows, and skips none.
+        let cursor = if cursor > position(u64::MAX) {
+            position(cursor << WIDE_POSITION_SHIFT)
+        } else {
+            cursor
+        };
+        let count = count.max(1);
+        let mut seen = 0;
+        let mut slot = self.slot(cursor << POSITION_SHIFT);
+        let mut found: Vec<(u64, &T)> = Vec::new();
+        loop {
+            let bucket = self.buckets.at(self.directory[slot] as usize);
+            found.clear();
+            for item in &bucket.items {
+                let position = position(rehash(item));
+                if position >= cursor {
+                    found.push((position, item));
+                }
+            }
+            found.sort_unstable_by_key(|(position, _)| *position);
+            let mut last = None;
+            for &(position, item) in &found {
+                if seen >= count && last != Some(position) {
+                    return position;
+                }
+                f(item);
+                seen += 1;
+                last = Some(position);
+            }
+            let next = u64::from(bucket.prefix) + 1;
+            if next >> bucket.depth != 0 {
+                return 0;
+            }
+            if seen >= count {
+                return next << (64 - bucket.depth - POSITION_SHIFT);
+            }
+            slot = (next << (self.depth - bucket.depth)) as usize;
+        }
+    }
+
+    pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
+        if self.len == 0 {
+            return None;
+        }
+        // A bucket and a place in it, again until there is an item: all are equally likely. The
+        // merging keeps a fair share of places occupied, so this ends soon.
+        for _ in 0..1000 {
+            let bucket = self.buckets.at(below(rng, self.buckets.len()));
+            if let Some(item) = bucket.items.get(below(rng, self.bucket_max)) {
+                return Some(item);
+            }
+        }
+        let at = below(rng, self.len);
+        self.iter().nth(at)
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        self.bytes + self.buckets.heap_bytes() + vec_bytes(&self.directory)
+    }
+
+    fn slot(&self, hash: u64) -> usize {
+        // Two shifts, because one by 64 would overflow.
+        (hash >> 1 >> (63 - self.depth)) as usize
+    }
+
+    /// Splits a bucket in two by the next bit of the hash. Refuses, so that the bucket grows beyond
+    /// its bound instead, when the directory would be far too large for what it leads to.
+    fn split(&mut self, id: u32, rehash: &impl Fn(&T) -> u64) -> bool {
+        let depth = self.buckets.at(id as usize).depth;
+        if depth == self.depth {
+            if depth == DEPTH_MAX || self.directory.len() > 64 + 8 * self.buckets.len() {
+                return false;
+            }
+            let mut doubled = Vec::with_capacity(self.directory.len() * 2);
+            doubled.extend(self.directory.iter().flat_map(|&id| [id, id]));
+            self.directory = doubled;
+            self.depth += 1;
+            self.deepest = 0;
+        }
+        let bucket = self.buckets.at_mut(id as usize);
+        let before = bucket.heap_bytes();
+        bucket.depth += 1;
+        bucket.prefix <<= 1;
+        let mut upper = Bucket::new(bucket.prefix | 1, bucket.depth);
+        let mut index = 0;
+        while index < bucket.items.len() {
+            let hash = rehash(&bucket.items[index]);
+            if (hash >> (64 - bucket.depth)) & 1 == 1 {
+                upper.push(bucket.swap_remove(index), hash as u16);
+            } else {
+                index += 1;
+            }
+        }
+        bucket.shrink();
+        self.bytes = self.bytes + bucket.heap_bytes() + upper.heap_bytes() - before;
+        if bucket.depth == self.depth {
+            self.deepest += 2;
+        }
+        let new = self.buckets.len() as u32;
+        self.direct(upper.prefix, upper.depth, new);
+        self.buckets.push(upper);
+        true
+    }
+
+    /// Merges the bucket at `slot` with its neighbour while both are small.
+    fn merge(&mut self, slot: usize) {
+        let mut id = self.directory[slot];
+        loop {
+            let bucket = self.buckets.at(id as usize);
+            let (prefix, depth) = (bucket.prefix, bucket.depth);
+            if depth == 0 {
+                return;
+            }
+            let other = self.directory[((prefix ^ 1) as usize) << (self.depth - depth)];
+            let neighbour = self.buckets.at(other as usize);
+            if neighbour.depth != depth || bucket.items.len() + neighbour.items.len() > MERGE_MAX {
+                return;
+            }
+            let mut gone = self.buckets.swap_remove(other as usize);
+            if (other as usize) < self.buckets.len() {
+                let moved = self.buckets.at(other as usize);
+                let (prefix, depth) = (moved.prefix, moved.depth);
+                self.direct(prefix, depth, other);
+            }
+            if id as usize == self.buckets.len() {
+                id = other;
+            }
+            let bucket = self.buckets.at_mut(id as usize);
+            let before = bucket.heap_bytes() + gone.heap_bytes();
+            reserve_class(&mut bucket.items, gone.items.len());
+            reserve_class(&mut bucket.tags, gone.tags.len());
+            bucket.items.append(&mut gone.items);
+            bucket.tags.append(&mut gone.tags);
+            bucket.prefix >>= 1;
+            bucket.depth -= 1;
+            let (prefix, depth) = (bucket.prefix, bucket.depth);
+            self.bytes = self.bytes + bucket.heap_bytes() - before;
+            self.direct(prefix, depth, id);
+            if depth + 1 == self.depth {
+                self.deepest -= 2;
+                self.halve();
+            }
+        }
+    }
+
+    /// Halves the directory while no bucket needs it and it is much larger than it must be.
+    fn halve(&mut self) {
+        while self.deepest == 0 && self.depth > 0 && self.directory.len() > 2 * self.buckets.len() {
+            self.directory = self.directory.iter().step_by(2).copied().collect();
+            self.depth -= 1;
+            self.deepest = self
+                .buckets
+                .iter()
+                .filter(|b| b.depth == self.depth)
+                .count() as u32;
+        }
+    }
+
+    /// Points all slots of a prefix at a bucket.
+    fn direct(&mut self, prefix: u32, depth: u32, id: u32) {
+        let shift = self.depth - depth;
+        let start = (prefix as usize) << shift;
+        self.directory[start..start + (1 << shift)].fill(id);
+    }
+
+    #[cfg(test)]
+    fn check(&self, rehash: impl Fn(&T) -> u64) {
+        if self.len == 0 {
+            assert!(self.directory.is_empty() && self.bytes == 0);
+            return;
+        }
+        assert_eq!(self.directory.len(), 1 << self.depth);
+        assert_eq!(
+            self.len,
+            self.buckets.iter().map(|b| b.items.len()).sum::<usize>()
+        );
+        assert_eq!(
+            self.bytes,
+            self.buckets.iter().map(Bucket::heap_bytes).sum::<usize>()
+        );
+        let deepest = self
+            .buckets
+            .iter()
+            .filter(|b| b.depth == self.depth)
+            .count();
+        assert_eq!(self.deepest as usize, deepest);
+        for (slot, &id) in self.directory.iter().enumerate() {
+            let bucket = self.buckets.at(id as usize);
+            assert_eq!(slot >> (self.depth - bucket.depth), bucket.prefix as usize);
+            for (item, &tag) in bucket.items.iter().zip(&bucket.tags) {
+                let hash = rehash(item);
+                assert_eq!(hash as u16, tag);
+                assert_eq!(hash >> 1 >> (63 - bucket.depth), u64::from(bucket.prefix));
+            }
+        }
+    }
+}
+
+/// Divides sorted items with the same prefix into buckets, ascending: prefix, depth and number of each.
+fn divide<T>(
+    items: &[(u64, T)],
+    (prefix, depth): (u32, u32),
+    depth_max: u32,
+    plan: &mut Vec<(u32, u32, usize)>,
+) {
+    if items.len() <= BUCKET_MAX || depth >= depth_max {
+        plan.push((prefix, depth, items.len()));
+        return;
+    }
+    let upper = items.partition_point(|(hash, _)| (hash >> (63 - depth)) & 1 == 0);
+    divide(&items[..upper], (prefix << 1, depth + 1), depth_max, plan);
+    divide(
+        &items[upper..],
+        (prefix << 1 | 1, depth + 1),
+        depth_max,
+        plan,
+    );
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,9 @@
+//! The network layer: TLS, sockets, the transport between nodes, the allow-list and HTTP serving.
+
+pub mod allowlist;
+pub mod fd_passing;
+pub mod http;
+pub mod limits;
+pub mod socket;
+pub mod tls;
+pub mod transport;

@@ -1,0 +1,367 @@
+//! Makes a node's disk from an archive: the newest base before the target, and the log from there up to it.
+//!
+//! Always: every part is held against its manifest before it is opened; what is made is marked as a node last of all.
+
+use std::fs::File;
+use std::io::{BufReader, Read};
+use std::path::Path;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use pontoon_backup::key::DataKey;
+use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::rules::{Installed, Replacement};
+use pontoon_backup::{Error, Vault, format, object, time_of};
+use pontoon_raft::force_recover::{found_with, shift_after};
+use pontoon_raft::types::{Member, NodeId};
+use pontoon_wal::{Entry, Id};
+
+/// How far a restore goes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    /// All that the archive has.
+    Newest,
+    /// Up to that log index.
+    Index(u64),
+    /// Up to that service time, Unix milliseconds: entries of that millisecond included.
+    Time(u64),
+}
+
+impl Target {
+    /// Whether it ends before an entry of that log index and service time.
+    fn is_before(self, index: u64, time_ms: u64) -> bool {
+        match self {
+            Target::Newest => false,
+            Target::Index(last) => index > last,
+            Target::Time(last) => time_ms > last,
+        }
+    }
+
+    /// Whether a part does not go beyond it.
+    fn has_all_of(self, m: &Manifest) -> bool {
+        !self.is_before(m.part.last.index, m.part.last_time_ms)
+    }
+}
+
+/// Bytes of parts, as stored, for which one entry shifts the keys' expiry: what one changes is in memory at once.
+const SHIFT_LEN: u64 = 4 * 1024 * 1024;
+/// Such entries, at most.
+const SHIFTS_MAX: u64 = 256;
+
+/// Decrypted entries that wait to be applied. Beyond: decryption waits.
+const ENTRIES_QUEUED_MAX: usize = 64;
+
+/// What was restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restored {
+    /// The last entry.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// Its service time, Unix milliseconds.
+    pub time_ms: u64,
+    /// The last entry of the base that it begins with.
+    pub base: u64,
+    /// By how much later keys expire than they did, where that was asked for, milliseconds.
+    pub shifted_ms: Option<u64>,
+}
+
+/// Restores the archive to `target` as the disk of node `id`, in the new folder `data_dir`, the only voter of `cluster`. Keys expire
+/// when they did, or, where `shift_expiry` is given, with as much time left as they had at the target.
+///
+/// # Errors
+/// When the archive does not reach the target, a part is not what was written, or the disk fails.
+pub async fn restore(
+    vault: &Vault,
+    target: (Target, bool),
+    data_dir: &Path,
+    node: (NodeId, Member),
+    cluster: &str,
+) -> Result<Restored, Error> {
+    let rules = Replacement::default();
+    let (restored, _) = restore_with(vault, target, data_dir, node, cluster, &rules).await?;
+    Ok(restored)
+}
+
+/// The same, with other rules than those in the backup.
+pub async fn restore_with(
+    vault: &Vault,
+    target: (Target, bool),
+    data_dir: &Path,
+    node: (NodeId, Member),
+    cluster: &str,
+    rules: &Replacement,
+) -> Result<(Restored, Installed), Error> {
+    if let Target::Time(ms) = target.0 {
+        pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
+    }
+    let mut chain = vault.chain(0).await?;
+    let mut attempts = 1;
+    loop {
+        let new = (node.clone(), cluster, rules);
+        match attempt(vault, &chain, target, data_dir, new).await {
+            Err(error) => chain = vault.after_pruning(error, 0, &mut attempts).await?,
+            done => return done,
+        }
+    }
+}
+
+/// Restores from the backup files that `chain` lists. After a failure it can be repeated in the
+/// same directory.
+async fn attempt(
+    vault: &Vault,
+    chain: &[Manifest],
+    (target, shift_expiry): (Target, bool),
+    data_dir: &Path,
+    (node, cluster, rules): ((NodeId, Member), &str, &Replacement),
+) -> Result<(Restored, Installed), Error> {
+    let base = newest_base(chain, target)?;
+    let logs = logs_after(chain, base.part.last.index).filter(|m| target.has_all_of(m));
+    let needed = base.part.len + logs.map(|m| m.part.len).sum::<u64>();
+    vault.expect(needed);
+    std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
+    let scratch =
+        tempfile::tempdir_in(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
+    let sealed = scratch.path().join("sealed");
+    let unpacked = scratch.path().join("base");
+
+    unpack(vault, base, chain, &sealed, &unpacked).await?;
+
+    // Entries are applied on another thread as they are decrypted.
+    let at = Id {
+        term: base.part.last.term,
+        index: base.part.last.index,
+    };
+    let (out, entries) = sync_channel::<anyhow::Result<Entry>>(ENTRIES_QUEUED_MAX);
+    let (dir, cluster, rules) = (data_dir.to_path_buf(), cluster.to_string(), rules.clone());
+    let making = tokio::task::spawn_blocking(move || {
+        found_with(
+            &dir,
+            (&unpacked, at),
+            entries.into_iter(),
+            node,
+            &cluster,
+            &rules,
+        )
+    });
+    let begun = Restored {
+        index: at.index,
+        term: at.term,
+        time_ms: base.part.last_time_ms,
+        base: at.index,
+        shifted_ms: None,
+    };
+    let replayed = replay(vault, chain, target, &sealed, begun, &out).await;
+    let (mut last, read) = match replayed {
+        Ok(replayed) => replayed,
+        Err(error) => {
+            // Whoever writes the log hears of it, and marks nothing as a node.
+            let why = anyhow::anyhow!("{error}");
+            let told = tokio::task::spawn_blocking(move || out.send(Err(why)).is_ok()).await;
+            return Err(match (told, making.await) {
+                // It had failed before, on a full disk say: all else came of that.
+                (Ok(false), Ok(Err(cause))) => Error::Content(format!("{cause:#}")),
+                _ => error,
+            });
+        }
+    };
+    if shift_expiry {
+        last.shifted_ms = Some(shift(&last, base.part.len + read, out).await?);
+    } else {
+        drop(out);
+    }
+    let made = making.await.map_err(|e| Error::Content(e.to_string()))?;
+    let (_, installed) = made.map_err(|e| Error::Content(format!("{e:#}")))?;
+    Ok((last, installed))
+}
+
+/// The last entry of an archive.
+fn end_of(chain: &[Manifest]) -> u64 {
+    chain.iter().map(|m| m.part.last.index).max().unwrap_or(0)
+}
+
+/// The parts of the log that have entries behind an index.
+fn logs_after(chain: &[Manifest], index: u64) -> impl Iterator<Item = &Manifest> {
+    let logs = chain.iter().filter(|m| m.part.kind == Kind::Log);
+    logs.filter(move |m| m.part.last.index > index)
+}
+
+/// The base that a restore begins with.
+fn newest_base(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
+    let bases = || chain.iter().filter(|m| m.part.kind == Kind::Base);
+    let within = bases().filter(|m| target.has_all_of(m));
+    let Some(base) = within.max_by_key(|m| m.part.last.index) else {
+        return Err(Error::Reach(match bases().next() {
+            Some(m) => format!(
+                "the oldest base ends at log index {} and time {}: nothing before it can be restored",
+                m.part.last.index, m.part.last_time_ms
+            ),
+            None => "the archive has no base".into(),
+        }));
+    };
+    match (target, end_of(chain)) {
+        (Target::Index(index), end) if index > end => Err(Error::Reach(format!(
+            "the archive ends at log index {end}, before {index}"
+        ))),
+        _ => Ok(base),
+    }
+}
+
+/// Gives the log behind `last` to `out`, up to the target, by way of the file `sealed`. Says what is restored then, and how long the parts
+/// were, bytes.
+async fn replay(
+    vault: &Vault,
+    chain: &[Manifest],
+    target: Target,
+    sealed: &Path,
+    mut last: Restored,
+    out: &SyncSender<anyhow::Result<Entry>>,
+) -> Result<(Restored, u64), Error> {
+    let (mut read, mut stopped) = (0, false);
+    for log in logs_after(chain, last.index) {
+        // Time never goes back from one entry to the next.
+        if target.is_before(log.part.first.index, last.time_ms) {
+            stopped = true;
+            break;
+        }
+        if log.part.first.index > last.index + 1 {
+            // What is in between is in no part.
+            break;
+        }
+        read += log.part.len;
+        vault.fetch(&log.part, chain, sealed).await?;
+        let (key, name, from) = (vault.key.clone(), log.part.name.clone(), sealed.to_owned());
+        let (out, so_far) = (out.clone(), last);
+        let reading = tokio::task::spawn_blocking(move || {
+            replay_part((&key, &name, &from), target, so_far, &out)
+        });
+        (last, stopped) = reading.await.map_err(|e| Error::Content(e.to_string()))??;
+        if stopped {
+            break;
+        }
+    }
+    let end = end_of(chain);
+    let reached = match target {
+        Target::Index(index) => last.index == index,
+        Target::Newest | Target::Time(_) => stopped || last.index >= end,
+    };
+    if reached {
+        return Ok((last, read));
+    }
+    let later = chain.iter().filter(|m| m.part.last.index > last.index);
+    let next = later.min_by_key(|m| m.part.first.index).map(|m| &m.part);
+    Err(Error::Reach(format!(
+        "the archive lacks the log behind index {} and time {}, up to index {}: nothing in between can be restored",
+        last.index,
+        pontoon_common::time::stamp(last.time_ms),
+        next.map_or(end, |part| part.first.index)
+    )))
+}
+
+/// The same for one part. Says what is restored then, and whether it has more than the target.
+fn replay_part(
+    (key, name, sealed): (&DataKey, &str, &Path),
+    target: Target,
+    mut last: Restored,
+    out: &SyncSender<anyhow::Result<Entry>>,
+) -> Result<(Restored, bool), Error> {
+    let mut stopped = false;
+    let io = |e| Error::Io(name.to_string(), e);
+    opened(key, name, sealed, |part| {
+        while let Some(entry) = format::read_entry(part).map_err(io)? {
+            let time = time_of(&entry).map_err(|e| Error::Content(e.to_string()))?;
+            let time = time.unwrap_or(last.time_ms);
+            if target.is_before(entry.id.index, time) {
+                // The rest is read, so that all of the part is authenticated.
+                std::io::copy(part, &mut std::io::sink()).map_err(io)?;
+                stopped = true;
+                break;
+            }
+            // A standby's base may end within a part.
+            if entry.id.index <= last.index {
+                continue;
+            }
+            (last.index, last.term, last.time_ms) = (entry.id.index, entry.id.term, time);
+            if out.send(Ok(entry)).is_err() {
+                break;
+            }
+        }
+        Ok(())
+    })?;
+    Ok((last, stopped))
+}
+
+/// Ends the log with entries by which keys expire later, by as much as its last one is ago: so many milliseconds. `stored`: the bytes of
+/// the parts that were restored.
+async fn shift(
+    last: &Restored,
+    stored: u64,
+    out: SyncSender<anyhow::Result<Entry>>,
+) -> Result<u64, Error> {
+    let by_ms = pontoon_backup::now_ms().saturating_sub(last.time_ms);
+    let mut end = Id {
+        term: last.term,
+        index: last.index,
+    };
+    let of = (stored / SHIFT_LEN).clamp(1, SHIFTS_MAX);
+    let shifts = (0..of).map(move |slice| {
+        let entry = shift_after(end, by_ms, (slice, of));
+        end = entry.id;
+        entry
+    });
+    // Where nobody takes them the log failed, and its writer says so.
+    let sent = tokio::task::spawn_blocking(move || {
+        for entry in shifts {
+            if out.send(Ok(entry)).is_err() {
+                break;
+            }
+        }
+    });
+    sent.await.map_err(|e| Error::Content(e.to_string()))?;
+    Ok(by_ms)
+}
+
+/// Brings the checkpoint of a base into the folder `to`, by way of the file `sealed`.
+pub(super) async fn unpack(
+    vault: &Vault,
+    base: &Manifest,
+    chain: &[Manifest],
+    sealed: &Path,
+    to: &Path,
+) -> Result<(), Error> {
+    vault.fetch(&base.part, chain, sealed).await?;
+    let (key, name) = (vault.key.clone(), base.part.name.clone());
+    let (from, to) = (sealed.to_path_buf(), to.to_path_buf());
+    let done = tokio::task::spawn_blocking(move || {
+        opened(&key, &name, &from, |plain| {
+            format::unpack(&mut *plain, &to).map_err(|e| Error::Io(name.clone(), e))
+        })?;
+        std::fs::remove_file(&from).map_err(|e| Error::Io(from.display().to_string(), e))
+    });
+    done.await.map_err(|e| Error::Content(e.to_string()))?
+}
+
+/// Opens a sealed part and gives its plain content to `take`, which reads all of it.
+fn opened(
+    key: &DataKey,
+    name: &str,
+    sealed: &Path,
+    take: impl FnOnce(&mut dyn Read) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let io = |e| Error::Io(name.to_string(), e);
+    let (mut plain, out) = std::io::pipe().map_err(io)?;
+    let from = BufReader::new(File::open(sealed).map_err(io)?);
+    std::thread::scope(|scope| {
+        let opening = scope.spawn(move || object::open(key, name, from, out));
+        let taken = take(&mut plain);
+        // Where nothing is read any more the other side fails to write, which is not the cause.
+        drop(plain);
+        let opened = opening
+            .join()
+            .unwrap_or_else(|_| Err(Error::Content(format!("{name} could not be opened"))));
+        match (opened, taken) {
+            (Err(error @ (Error::Tampered(_) | Error::Truncated(_))), _) => Err(error),
+            (_, Err(error)) => Err(error),
+            (opened, Ok(())) => opened,
+        }
+    })
+}

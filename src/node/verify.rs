@@ -1,0 +1,60 @@
+//! The proof of a base: it is brought back, loaded as a node would load it, and its data has the digest that was recorded
+//! when it was taken.
+
+use std::path::Path;
+
+use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::{Error, Vault, scratch};
+use pontoon_raft::state_machine;
+
+use super::restore;
+
+/// Proves the newest base of the archive, or the one of manifest `number`, in a scratch folder below `place`. The base, and
+/// how many keys it has.
+///
+/// # Errors
+/// When there is none, a part is not what was written, or the data is not what was recorded.
+pub async fn prove(
+    vault: &Vault,
+    seen: u64,
+    number: Option<u64>,
+    place: &Path,
+) -> Result<(Manifest, u64), Error> {
+    let mut chain = vault.chain(seen).await?;
+    let mut attempts = 1;
+    loop {
+        match attempt(vault, &chain, number, place).await {
+            Err(error) => chain = vault.after_pruning(error, seen, &mut attempts).await?,
+            done => return done,
+        }
+    }
+}
+
+async fn attempt(
+    vault: &Vault,
+    chain: &[Manifest],
+    number: Option<u64>,
+    place: &Path,
+) -> Result<(Manifest, u64), Error> {
+    let mut bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
+    let base = match number {
+        Some(number) => bases.find(|m| m.number == number),
+        None => bases.next_back(),
+    };
+    let base = base.ok_or_else(|| Error::Reach("the archive has no such base".into()))?;
+    let dir = scratch::below(place, base.part.len)?;
+    let (sealed, unpacked) = (dir.path().join("sealed"), dir.path().join("base"));
+    restore::unpack(vault, base, chain, &sealed, &unpacked).await?;
+    let inside = dir.path().to_path_buf();
+    let loaded = tokio::task::spawn_blocking(move || state_machine::prove(&inside, &unpacked));
+    let loaded = loaded.await.map_err(|e| Error::Content(e.to_string()))?;
+    let name = &base.part.name;
+    let (digest, keys) = loaded.map_err(|e| Error::Content(format!("{name}: {e:#}")))?;
+    let recorded = base.part.digest.as_deref().unwrap_or("");
+    if recorded != hex::encode(digest.to_be_bytes()) {
+        return Err(Error::Content(format!(
+            "{name}: what is loaded has the digest {digest:032x}, and {recorded} was recorded"
+        )));
+    }
+    Ok((base.clone(), keys))
+}

@@ -1,0 +1,89 @@
+//! Applies log entries to the store of a stopped node, and then replaces its rules.
+//!
+//! The node then starts from the store alone and never passes through earlier rules. The data is
+//! loaded into memory for this, because the store's digest covers keys and rules together.
+//! Always: entries go through the same state machine as in a running node.
+
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{self, Poll};
+
+use anyhow::{Context, anyhow};
+use futures_util::stream;
+use openraft::storage::RaftStateMachine;
+
+use pontoon_engine::command::Settings;
+use pontoon_engine::{Engine, unparks};
+use pontoon_keyspace::rules::{Installed, Replacement};
+use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_store::{Position, Store};
+use pontoon_wal as wal;
+
+use crate::state_machine::StateMachine;
+use crate::types::Entry;
+
+/// Applies `entries` to the store of `data_dir`, which is at `position`, installs the rules, and
+/// closes the store. Returns the last entry that the store holds. Blocks.
+///
+/// The caller must purge the log up to that entry. The rules change without a log entry, so a node
+/// that joins later must get a new snapshot instead of the log.
+pub(super) fn replay(
+    data_dir: &Path,
+    (store, position): (Store, Option<Position>),
+    databases: u32,
+    entries: impl Iterator<Item = anyhow::Result<Entry>>,
+    rules: &Replacement,
+) -> anyhow::Result<(wal::Id, Installed)> {
+    let store = Arc::new(store);
+    let empty = Keyspace::new(databases, Seed::default());
+    let engine = Engine::new(empty, Settings::default());
+    let snapshots = data_dir.join("snapshots");
+    let mut machine = StateMachine::open(
+        engine.clone(),
+        store.clone(),
+        position,
+        &snapshots,
+        databases,
+        1,
+        false,
+    )?;
+    machine.drop_snapshots_before(u64::MAX)?;
+    for entry in entries {
+        let entry = entry?;
+        let index = entry.log_id.index;
+        let applied = block_on(machine.apply(stream::iter([Ok((entry, None))])));
+        applied.map_err(|error| anyhow!("cannot apply log entry {index}: {error}"))?;
+    }
+    let applied = machine.applied().context("the node has no data")?;
+    let last = wal::Id {
+        term: applied.leader_id.term,
+        index: applied.index,
+    };
+    // This is before `last` if the entries end within a batch, which then never takes effect.
+    let position = store.flush_blocking()?.context("the node has no data")?;
+    let mut core = engine.lock();
+    let mut effects = Effects::default();
+    let installed = rules.install(&mut core.ks, &mut effects, last)?;
+    let position = Position {
+        term: last.term,
+        index: last.index,
+        digest: core.ks.digest(),
+        ..position
+    };
+    store.submit(effects.rows, position);
+    store.close()?;
+    Ok((last, installed))
+}
+
+/// Applying waits for nothing but room in the store's queue, so it needs no runtime.
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let (mut future, waker) = (pin!(future), unparks());
+    loop {
+        match future.as_mut().poll(&mut task::Context::from_waker(&waker)) {
+            Poll::Ready(done) => return done,
+            Poll::Pending => std::thread::park(),
+        }
+    }
+}

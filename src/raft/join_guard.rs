@@ -1,0 +1,210 @@
+//! Whether a node with an empty log may take part: ids are never used twice.
+//!
+//! An empty log is that of a new node, or of one that lost its disk. The latter has forgotten whom it voted for and which
+//! writes it acknowledged: it would elect a node that lacks them. So who has an empty log takes no entries, grants no vote
+//! and does not stand ([`VoteGate`](super::peer_service::VoteGate) is shut) until one of these is known:
+//! - The cluster is being made, and the disks of all its members are empty: where nothing was, nothing is lost. The node that
+//!   makes it asks them all, and tells them all before the first vote is asked for.
+//! - A leader does not count it among the voters, nor ever had a word of its log: it is new.
+//!
+//! Members that its configuration does not name cannot be asked. They say that it was one with what they send: votes are asked of
+//! voters alone, and a heartbeat has [`REMEMBERED`](super::peer_service::REMEMBERED) beside it. So a node that makes a cluster of
+//! itself alone listens for a while before it does.
+//!
+//! Always: who is admitted has a vote on its disk, at first that of term 0, which Raft begins with anyway. So every voter has
+//! something on its disk from before it was one, and who is a voter and has nothing there lost it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use futures_util::future::join_all;
+use openraft::ServerState;
+use openraft::rt::WatchReceiver as _;
+use openraft::storage::RaftLogStorage as _;
+
+use pontoon_proto::ExtentReply;
+
+use super::codec;
+use super::group::Group;
+use super::log_storage::LogStorage;
+use super::types::{Member, NodeId, Vote};
+use super::witness::{EXTENT_TIME, ask};
+
+/// The pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(50);
+/// For how many election timeouts who makes a cluster of itself alone listens for others. Those that lost their leader stand after
+/// two. Of those that were begun when it was, who led before and the witness stand after three, and a machine may be slower.
+const LISTENS: u32 = 6;
+/// Rounds with the same answers before an operator is told to empty folders: a node that was begun just now knows of no member yet.
+const SURE: u32 = 100;
+
+/// Whether a cluster was begun and came to nothing: all others answer, some of them voted, and none holds anything.
+fn came_to_nothing(replies: &[Option<ExtentReply>]) -> bool {
+    let holds_nothing = |r: &ExtentReply| r.blank || (r.durable == 0 && r.first == 0);
+    let all = |r: &Option<ExtentReply>| r.as_ref().is_some_and(holds_nothing);
+    replies.iter().all(all) && replies.iter().flatten().any(|r| !r.blank)
+}
+
+impl Group {
+    /// Waits until this node may take part, and makes the cluster out of `members` where it `makes` it. Returns at once where its
+    /// log is not empty. Who makes one of itself alone listens first, unless it is known that it `is_new`.
+    ///
+    /// # Errors
+    /// When it was a voter: its disk was lost, and its id must not come back.
+    pub async fn enter(
+        &self,
+        members: BTreeMap<NodeId, Member>,
+        makes: bool,
+        is_new: bool,
+    ) -> anyhow::Result<()> {
+        let others = members.iter().filter(|(id, _)| **id != self.id);
+        let others: Vec<_> = others.map(|(id, m)| (*id, m.peer_addr.clone())).collect();
+        let (mut admits, mut said, mut in_vain) = (false, None, 0);
+        while self.gate.is_shut() {
+            let asked = others
+                .iter()
+                .map(|(id, addr)| ask(&self.peers, *id, addr, admits));
+            let replies = join_all(asked).await;
+            for ((id, _), reply) in others.iter().zip(&replies) {
+                if reply.as_ref().is_some_and(|r| r.voter || r.matched > 0) {
+                    return Err(self.lost(*id));
+                }
+            }
+            if let Some(id) = self.gate.remembered_by() {
+                return Err(self.lost(id));
+            }
+            if replies.iter().flatten().any(|r| r.leads) {
+                return self.admit().await;
+            }
+            let all =
+                |is: fn(&ExtentReply) -> bool| replies.iter().all(|r| r.as_ref().is_some_and(is));
+            // Others may have been added since.
+            let listens = !is_new
+                && others.is_empty()
+                && self.started.elapsed() < self.options.election_timeout_max * LISTENS;
+            if makes && !listens && all(|r| r.blank && r.admitted) {
+                self.bootstrap(members).await?;
+                // openraft before 0.10.2 returns before the first entry is on disk.
+                return self.flush_log().await;
+            }
+            admits = makes && all(|r| r.blank);
+            let silent = others.iter().zip(&replies).filter(|(_, r)| r.is_none());
+            let silent: Vec<NodeId> = silent.map(|((id, _), _)| *id).collect();
+            if !admits && said.as_ref() != Some(&silent) {
+                tracing::info!(
+                    ?silent,
+                    "the log is empty: this node takes no part until all members of a new cluster are there, or a leader says that it is new"
+                );
+                said = Some(silent);
+            }
+            in_vain = match makes && came_to_nothing(&replies) {
+                true => in_vain + 1,
+                false => 0,
+            };
+            if in_vain == SURE {
+                tracing::warn!(
+                    "the cluster cannot be made: other members have voted already, and none knows of an entry. So it is where this node \
+                     made it and lost its disk before anything was written. If `pontoon admin status` shows 0 as the last entry of each, \
+                     stop the others, empty their data folders and start them again"
+                );
+            }
+            tokio::select! {
+                () = self.admitted.notified() => return self.admit().await,
+                () = tokio::time::sleep(PAUSE) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until everything given to the log so far is on disk.
+    async fn flush_log(&self) -> anyhow::Result<()> {
+        let (done, flushed) = tokio::sync::oneshot::channel();
+        self.log.flush(Box::new(|result| drop(done.send(result))))?;
+        Ok(flushed.await??)
+    }
+
+    /// Why this node ends: node `by` knows that its log was not empty.
+    fn lost(&self, by: NodeId) -> anyhow::Error {
+        anyhow!(
+            "node {own} is a member of this cluster, says node {by}, and nothing of its log is on its disk. If that was lost, it has \
+             forgotten writes that it acknowledged, and its id must not come back: start a node with a new id on an empty \
+             folder, then pontoon admin replace --old {own} --id NEW --peer-addr HOST:PORT --client-addr HOST:PORT. \
+             If it is only not mounted, mount it",
+            own = self.id
+        )
+    }
+
+    /// Writes the vote that Raft begins with, then takes part. Called by [`Group::enter`] alone: Raft writes nothing meanwhile.
+    async fn admit(&self) -> anyhow::Result<()> {
+        let mut storage = LogStorage::new(self.log.clone());
+        storage.save_vote(&Vote::new(0, self.id)).await?;
+        self.gate.open_now();
+        tracing::info!("this node is new, and takes part from now on");
+        Ok(())
+    }
+
+    /// Whether the log has nothing that could be lost: no entry, and no vote of an election.
+    pub(super) fn blank(&self) -> bool {
+        let vote = self.log.vote().map(|v| codec::decode_vote(&mut &v[..]));
+        self.log.last().is_none() && vote.is_none_or(|v| v.is_ok_and(|v| v.leader_id.term == 0))
+    }
+
+    /// As leader: tells learners of whose log it never had a word that they are new. They may know of no node to ask.
+    pub(super) async fn welcome(self: Arc<Self>) {
+        let mut seldom = self.raft.server_metrics();
+        loop {
+            let learners: Vec<(NodeId, String)> = {
+                let m = seldom.borrow_watched();
+                let membership = m.membership_config.membership();
+                let addr = |id| Some((id, membership.get_node(&id)?.peer_addr.clone()));
+                match m.state {
+                    ServerState::Leader => membership.learner_ids().filter_map(addr).collect(),
+                    _ => Vec::new(),
+                }
+            };
+            let heard = self.raft.metrics().borrow_watched().replication.clone();
+            let heard = heard.unwrap_or_default();
+            let unheard = learners
+                .iter()
+                .filter(|(id, _)| heard.get(id).is_none_or(Option::is_none));
+            let told: Vec<_> = unheard
+                .map(|(id, addr)| ask(&self.peers, *id, addr, true))
+                .collect();
+            if told.is_empty() {
+                if seldom.changed().await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            if self.lease.valid() {
+                join_all(told).await;
+            }
+            tokio::time::sleep(EXTENT_TIME).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_came_to_nothing_is_told_from_one_that_is_made_and_one_that_works() {
+        let answer = |blank, durable| {
+            Some(ExtentReply {
+                blank,
+                durable,
+                ..ExtentReply::default()
+            })
+        };
+        let (new, voted, works) = (answer(true, 0), answer(false, 0), answer(false, 7));
+        assert!(came_to_nothing(&[voted, voted]));
+        assert!(came_to_nothing(&[voted, new]));
+        assert!(!came_to_nothing(&[new, new]), "it is being made");
+        assert!(!came_to_nothing(&[voted, works]));
+        assert!(!came_to_nothing(&[voted, None]), "one may know more");
+        assert!(!came_to_nothing(&[]));
+    }
+}

@@ -1,0 +1,243 @@
+//! How fast what moves much is sent beside the entries of clients: a snapshot, a base for a backup, the log that a follower lacks.
+//!
+//! Always: nothing is slowed down where no client writes; and each of the three ends, whatever the load.
+
+use crate::limits;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often the rate is set anew.
+const EVERY: Duration = Duration::from_millis(100);
+/// What is not sent in this time, since the disk was slow to read, is not made up for.
+const CREDIT: Duration = Duration::from_millis(10);
+/// Followers that take so many times as long as usual are held up.
+const SLOWER: f64 = 1.5;
+/// Nor is a difference of less than this worth waiting for, seconds.
+const LEAST: f64 = 0.000_5;
+/// So many entries between two looks at the log are clients'; an idle leader writes two marks a second.
+const BUSY_ENTRIES: u64 = 2;
+/// A follower that lacks fewer committed entries is merely the slower of two.
+const FAR: u64 = 64;
+
+/// Whether clients write, and how long followers take to answer their entries.
+#[derive(Default)]
+pub struct Load(Mutex<Seen>);
+
+#[derive(Default)]
+struct Seen {
+    /// Averages over some ten answers, and over some thousands while no snapshot was sent; seconds.
+    now: f64,
+    usual: f64,
+    answered: Option<Instant>,
+    /// Snapshots that are being sent.
+    sending: u32,
+    /// Where the log ended at the last look, and whether clients had written since the one before.
+    last_index: u64,
+    is_busy: bool,
+}
+
+impl Load {
+    /// A follower answered at `now` what was sent at `sent`.
+    pub fn note_answer(&self, sent: Instant, now: Instant) {
+        let took = now.duration_since(sent).as_secs_f64();
+        let mut seen = self.0.lock();
+        if seen.answered.replace(now).is_none() {
+            (seen.now, seen.usual) = (took, took);
+        }
+        seen.now += (took - seen.now) / 16.0;
+        if seen.sending == 0 {
+            seen.usual += (took - seen.usual) / 4096.0;
+        }
+    }
+
+    /// This node's log ends there. To be told some ten times a second.
+    pub fn note_log(&self, last_index: u64) {
+        let mut seen = self.0.lock();
+        seen.is_busy = last_index.saturating_sub(seen.last_index) >= BUSY_ENTRIES;
+        seen.last_index = last_index;
+    }
+}
+
+/// The pace of one transfer of files.
+pub struct Pace {
+    load: Arc<Load>,
+    /// Bytes a second: at present, and at most while clients write.
+    rate: f64,
+    busy_max: f64,
+    /// When what was sent should have been.
+    due: Instant,
+    set: Instant,
+}
+
+impl Pace {
+    /// Of a snapshot for another node, which begins now: the group is a member short until it has arrived.
+    pub fn of_snapshot(load: Arc<Load>) -> Pace {
+        Pace::new(load, limits::SNAPSHOT_RATE_BUSY)
+    }
+
+    /// Of a base of so many bytes, which begins now. Nobody waits for it but the log that is to be archived next.
+    pub fn of_base(load: Arc<Load>, bytes: u64) -> Pace {
+        let in_time = bytes as f64 / limits::BASE_TIME.as_secs_f64();
+        let (least, most) = (limits::SNAPSHOT_RATE_MIN, limits::SNAPSHOT_RATE_MAX);
+        Pace::new(load, in_time.clamp(least, most))
+    }
+
+    fn new(load: Arc<Load>, busy_max: f64) -> Pace {
+        let now = Instant::now();
+        let mut seen = load.0.lock();
+        seen.sending += 1;
+        let rate = match seen.is_busy {
+            true => busy_max,
+            false => limits::SNAPSHOT_RATE_MAX,
+        };
+        drop(seen);
+        Pace {
+            load,
+            rate,
+            busy_max,
+            due: now,
+            set: now,
+        }
+    }
+
+    /// How long to wait at `now`, when so many bytes were sent.
+    pub fn pause(&mut self, bytes: usize, now: Instant) -> Duration {
+        if now.duration_since(self.set) >= EVERY {
+            self.set = now;
+            self.rate = self.next_rate(now);
+        }
+        let behind = now.checked_sub(CREDIT).unwrap_or(now);
+        self.due = self.due.max(behind) + Duration::from_secs_f64(bytes as f64 / self.rate);
+        self.due.saturating_duration_since(now)
+    }
+
+    /// Less where followers take longer than they do without a transfer under way.
+    fn next_rate(&self, now: Instant) -> f64 {
+        let seen = self.load.0.lock();
+        if !seen.is_busy {
+            return limits::SNAPSHOT_RATE_MAX;
+        }
+        let is_recent = |at| now.duration_since(at) < 2 * EVERY;
+        let are_slow =
+            seen.answered.is_some_and(is_recent) && seen.now > seen.usual * SLOWER + LEAST;
+        let factor = if are_slow { 0.5 } else { 1.25 };
+        (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, self.busy_max)
+    }
+}
+
+impl Drop for Pace {
+    fn drop(&mut self) {
+        self.load.0.lock().sending -= 1;
+    }
+}
+
+/// Whether a follower that lacks much of the log may take its time. All at once would take its cores and disk, and its leader's, for
+/// seconds.
+#[derive(Default)]
+pub struct CatchUp {
+    /// What was committed, and the last entry that it was sent, when it was found far behind.
+    began: Option<(u64, u64)>,
+    /// What was committed at the request before.
+    committed: u64,
+}
+
+impl CatchUp {
+    /// Whether a request that ends with the entry `last` may go at [`limits::CATCH_UP_RATE`]: while entries are committed without this
+    /// follower, and it gets two for each of them. Where none is, nobody writes, or the others wait for this one.
+    pub fn has_time(&mut self, last: u64, committed: u64) -> bool {
+        let before = std::mem::replace(&mut self.committed, committed);
+        if committed < last.saturating_add(FAR) {
+            self.began = None;
+            return false;
+        }
+        let (committed_then, last_then) = *self.began.get_or_insert((committed, last));
+        let gains = last.saturating_sub(last_then) / 2 >= committed.saturating_sub(committed_then);
+        committed > before && gains
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const MIB: usize = 1 << 20;
+
+    /// How many seconds `mib` take where so many entries come between two parts, and followers answer them after `ms`.
+    fn sent(mut pace: Pace, mib: usize, (entries, ms): (u64, u32)) -> f64 {
+        let (load, began) = (pace.load.clone(), pace.due);
+        let mut now = began;
+        for _ in 0..mib * 4 {
+            for _ in 0..entries {
+                load.note_answer(now, now + MS * ms);
+            }
+            let last = load.0.lock().last_index;
+            load.note_log(last + entries);
+            now += pace.pause(MIB / 4, now);
+        }
+        now.duration_since(began).as_secs_f64()
+    }
+
+    /// Followers usually answer after 2 ms.
+    fn usual() -> Arc<Load> {
+        let (load, now) = (Arc::new(Load::default()), Instant::now());
+        load.note_answer(now, now + 2 * MS);
+        load.note_log(100);
+        load
+    }
+
+    #[test]
+    fn a_snapshot_takes_what_entries_leave() {
+        let load = usual();
+        let pace = || Pace::of_snapshot(load.clone());
+        let busy = sent(pace(), 320, (20, 2));
+        assert!((9.5..10.5).contains(&busy), "{busy} s at 32 MiB/s");
+        let slow = sent(pace(), 64, (20, 9));
+        assert!((6.5..8.5).contains(&slow), "{slow} s at 8 MiB/s");
+        let after = sent(pace(), 320, (20, 2));
+        assert!(after < 10.5, "what was slow is not usual: {after} s");
+        let idle = sent(pace(), 640, (0, 0));
+        assert!((9.5..10.5).contains(&idle), "{idle} s at 64 MiB/s");
+    }
+
+    #[test]
+    fn a_base_takes_its_time_while_clients_write_and_no_more_than_it_has() {
+        let base = |mib: usize, entries| {
+            let pace = Pace::of_base(usual(), (mib * MIB) as u64);
+            sent(pace, mib, (entries, 2))
+        };
+        let (busy, idle, large) = (base(80, 20), base(640, 0), base(4800, 20));
+        assert!((9.5..10.5).contains(&busy), "{busy} s at 8 MiB/s");
+        assert!((9.5..10.5).contains(&idle), "{idle} s at 64 MiB/s");
+        assert!((235.0..245.0).contains(&large), "{large} s at 20 MiB/s");
+    }
+
+    /// Of a follower that lacks 10,000 entries and gets 100 a request, where so many are committed during one that takes its time and
+    /// during one that does not: how many of each it needs.
+    fn caught_up((slowly, quickly): (u64, u64)) -> (u32, u32) {
+        let (mut catch_up, mut last, mut committed) = (CatchUp::default(), 0, 10_000);
+        let mut requests = (0, 0);
+        while last < committed {
+            assert!(requests.0 + requests.1 < 1000, "it never catches up");
+            last += 100;
+            match catch_up.has_time(last, committed) {
+                true => (requests.0, committed) = (requests.0 + 1, committed + slowly),
+                false => (requests.1, committed) = (requests.1 + 1, committed + quickly),
+            }
+        }
+        requests
+    }
+
+    #[test]
+    fn a_follower_has_time_while_it_gains_on_the_others_and_they_do_not_wait() {
+        let (slowly, quickly) = caught_up((10, 1));
+        assert!(slowly > 100 && quickly <= 2, "{slowly} and {quickly}");
+        // More is written than its pace would make up for.
+        let (slowly, quickly) = caught_up((400, 1));
+        assert!(slowly + quickly <= 210, "{slowly} and {quickly}");
+        // Nothing is committed without it.
+        assert_eq!(caught_up((0, 0)), (1, 99));
+    }
+}

@@ -1,0 +1,39 @@
+//! Who may connect, by the service's allow-list. Always: whoever a new list excludes is disconnected, by whichever way they
+//! came; an operator, known by certificate, is not.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pontoon_keyspace::rules::Rules;
+use pontoon_keyspace::types::Seed;
+use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_net::allowlist::Allow;
+
+use super::Server;
+
+impl Server {
+    /// Enforces the allow-list and the users of `rules` while the data is still loading.
+    pub fn enforce_while_loading(&self, rules: &Rules) -> anyhow::Result<()> {
+        let allow = Allow::parse(&rules.allow_list()).unwrap_or_default();
+        self.live.allow.store(Arc::new(allow));
+        let mut tables = Keyspace::new(0, Seed::default());
+        rules.write(&mut tables, &mut Effects::default())?;
+        self.engine.lock().users.read(&tables.system);
+        Ok(())
+    }
+
+    /// Whether someone from there may connect.
+    pub fn lets_in(&self, addr: IpAddr) -> bool {
+        self.live.allow.load().holds(addr)
+    }
+
+    /// Disconnects clients that the allow-list does not hold any more, those whom this node relays too.
+    pub fn cut_off(&self) {
+        let allow = self.live.allow.load();
+        for client in self.clients.list() {
+            if !client.operator && !allow.holds_client(&client.addr) {
+                client.kill();
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Clients whose buffers hold too much are disconnected: subscribers that leave messages unread for too long, and the largest of all
+//! while together they exceed `maxmemory-clients` (Redis documentation, "Client Eviction").
+//! The same happens to clients with large buffers when the node is about to exceed its memory.
+//!
+//! Always: looked at by a task of its own, so that no request pays for it; between two looks each client has its own bounds.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use pontoon_common::{background, memory};
+use pontoon_engine::command::Settings;
+
+use super::Server;
+use super::clients::{Client, Clients};
+use crate::limits::CLIENTS_MEMORY_LEAST;
+
+/// How often clients are looked at, and how often while `maxmemory-clients` is set.
+const LOOK: Duration = Duration::from_secs(1);
+const LOOK_BOUNDED: Duration = Duration::from_millis(100);
+
+/// Looks at the clients for as long as there is the server.
+pub async fn watch(server: Weak<Server>) {
+    if memory::is_planned() {
+        tokio::spawn(watch_memory(server.clone()));
+    }
+    let mut most = None;
+    loop {
+        tokio::time::sleep(most.map_or(LOOK, |_| LOOK_BOUNDED)).await;
+        let Some(server) = server.upgrade() else {
+            return;
+        };
+        server.clients.end_late();
+        // While a script has the engine the setting is what it was.
+        if let Some(core) = server.engine.locked_soon().await {
+            most = bound(&core.settings);
+        }
+        let evicted = most.map_or(0, |most| evict(&server.clients, most));
+        server.counters.evicted.fetch_add(evicted, Relaxed);
+    }
+}
+
+/// Keeps the process within its memory budget where data grew after clients had filled their buffers.
+async fn watch_memory(server: Weak<Server>) {
+    loop {
+        tokio::time::sleep(LOOK_BOUNDED).await;
+        // Releasing pages takes milliseconds, and this thread also sends Raft's heartbeats.
+        let excess = background::blocking(memory::relieve).await.unwrap_or(0);
+        let Some(server) = server.upgrade() else {
+            return;
+        };
+        if excess > 0 {
+            let evicted = shed(&server.clients, excess);
+            server.counters.evicted.fetch_add(evicted, Relaxed);
+        }
+    }
+}
+
+/// Disconnects clients with large buffers, the largest first, to free `excess` bytes. Returns how many.
+fn shed(clients: &Clients, mut excess: usize) -> u64 {
+    let (_, mut candidates) = candidates(clients);
+    let mut evicted = 0;
+    while excess > 0
+        && let Some((bytes, client)) = candidates.pop().filter(|(bytes, _)| *bytes >= memory::STEP)
+    {
+        let (id, addr) = (client.id, &client.addr);
+        tracing::warn!(id, addr, bytes, "client evicted: the node is out of memory");
+        clients.end(&client);
+        excess = excess.saturating_sub(bytes);
+        evicted += 1;
+    }
+    evicted
+}
+
+/// What all clients together must stay below, bytes; none where that is not set, or is a share of a maxmemory that is not.
+pub fn bound(settings: &Settings) -> Option<usize> {
+    let text = settings.shown.get("maxmemory-clients")?;
+    let bytes = match text.strip_suffix('%') {
+        Some(percent) => settings.maxmemory.saturating_mul(percent.parse().ok()?) / 100,
+        None => text.parse().ok()?,
+    };
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    (bytes > 0).then_some(bytes.max(CLIENTS_MEMORY_LEAST))
+}
+
+/// The bytes that all clients hold, and the clients that may be evicted, the largest last.
+fn candidates(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
+    let (mut held, mut may_go) = (0, Vec::new());
+    for client in clients.list() {
+        let about = client.about.lock();
+        let (is_apart, stays) = (about.replica || client.operator, about.no_evict);
+        drop(about);
+        if is_apart || client.killed() {
+            continue;
+        }
+        let bytes = client.memory();
+        held += bytes;
+        if !stays {
+            may_go.push((bytes, client));
+        }
+    }
+    may_go.sort_by_key(|(bytes, _)| *bytes);
+    (held, may_go)
+}
+
+/// Disconnects clients, the largest first, until all hold less than `most` bytes. How many.
+fn evict(clients: &Clients, most: usize) -> u64 {
+    let (mut held, mut may_go) = candidates(clients);
+    let mut evicted = 0;
+    while held >= most
+        && let Some((bytes, client)) = may_go.pop()
+    {
+        let (id, addr) = (client.id, &client.addr);
+        tracing::info!(id, addr, bytes, "a client is evicted: maxmemory-clients");
+        clients.end(&client);
+        held -= bytes;
+        evicted += 1;
+    }
+    evicted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn the_bound_is_bytes_or_a_share_of_maxmemory() {
+        let of = |text: &str, maxmemory| {
+            let mut settings = Settings {
+                maxmemory,
+                ..Settings::default()
+            };
+            settings
+                .shown
+                .insert("maxmemory-clients".into(), text.into());
+            bound(&settings)
+        };
+        assert_eq!(bound(&Settings::default()), None);
+        assert_eq!(
+            [of("0", 1 << 30), of("50%", 0), of("0%", 1 << 30)],
+            [None; 3]
+        );
+        assert_eq!(of("1048576", 0), Some(MIB));
+        assert_eq!(of("25%", 8 << 20), Some(2 * MIB));
+        assert_eq!(of("1", 0), Some(CLIENTS_MEMORY_LEAST));
+    }
+
+    #[test]
+    fn only_clients_with_large_buffers_are_evicted_for_the_nodes_memory() {
+        let clients = Clients::new(1);
+        let [small, middle, large] = [0, 2, 8].map(|mib| {
+            let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
+            client.about.lock().output = mib * MIB;
+            client
+        });
+        assert_eq!(shed(&clients, 5 * MIB), 1);
+        assert!(large.killed() && !middle.killed());
+        assert_eq!(shed(&clients, 100 * MIB), 1);
+        assert!(middle.killed() && !small.killed());
+    }
+
+    #[test]
+    fn the_largest_go_until_the_rest_is_below_the_bound() {
+        let clients = Clients::new(1);
+        let [small, middle, large, spared, replica] = [1, 2, 3, 4, 50].map(|mib| {
+            let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
+            client.about.lock().input = mib * MIB;
+            client
+        });
+        spared.about.lock().no_evict = true;
+        replica.about.lock().replica = true;
+        assert_eq!(evict(&clients, 11 * MIB), 0);
+        assert_eq!(evict(&clients, 8 * MIB), 1);
+        assert!(large.killed() && !middle.killed() && !small.killed());
+        assert_eq!(evict(&clients, MIB), 2);
+        assert!(small.killed() && !spared.killed() && !replica.killed());
+    }
+}

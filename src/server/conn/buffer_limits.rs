@@ -1,0 +1,70 @@
+//! How much a connection holds for its client: requests that cannot run yet, and replies that are not read.
+//!
+//! Always: little for who has not logged in, and not for long. Anybody can open as many connections as there may be.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use super::Conn;
+use crate::limits::{LOGIN_MAX, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX};
+
+impl<S> Conn<S> {
+    /// Reply bytes above which no further request is run.
+    pub(super) fn backlog_max(&self) -> usize {
+        match self.is_stranger() {
+            true => UNAUTHENTICATED_BACKLOG_MAX,
+            false => REPLY_BACKLOG_MAX,
+        }
+    }
+
+    /// How much is read ahead of what can run, bytes.
+    pub(super) fn pipeline_len_max(&self) -> usize {
+        match self.is_stranger() {
+            true => UNAUTHENTICATED_BACKLOG_MAX,
+            false => self.server.live.request_len_max.load(Relaxed),
+        }
+    }
+
+    /// Until when the client may go on without logging in; none where it has.
+    pub(super) fn login_until(&mut self) -> Option<Instant> {
+        if !self.is_stranger() {
+            self.session.stranger_since = None;
+            return None;
+        }
+        let since = self.session.stranger_since.get_or_insert_with(Instant::now);
+        Some(*since + LOGIN_MAX)
+    }
+
+    /// Whether the client has yet to log in. One whose session the thread of long scripts has did.
+    fn is_stranger(&self) -> bool {
+        !self.session.authenticated && self.long.is_none() && !self.server.users.load().open()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+    use crate::Session;
+    use crate::testing::server;
+    use crate::tests::run;
+
+    #[test]
+    fn who_has_not_logged_in_for_long_is_disconnected_where_that_takes_a_password() {
+        run(async {
+            for (password, asked, answer) in [("secret", "", ""), ("", "PING\r\n", "+PONG\r\n")] {
+                let server = server(|o| o.password = password.into());
+                let client = server.clients.add("test".into(), "test".into(), -1, 10);
+                let mut session = Session::new(client.unwrap());
+                session.stranger_since = Instant::now().checked_sub(LOGIN_MAX);
+                let (mut near, far) = tokio::io::duplex(1 << 10);
+                tokio::task::spawn_local(Conn::new(far, server, session).run());
+                near.write_all(asked.as_bytes()).await.unwrap();
+                let mut said = [0; 16];
+                let len = near.read(&mut said).await.unwrap();
+                assert_eq!(&said[..len], answer.as_bytes());
+            }
+        });
+    }
+}

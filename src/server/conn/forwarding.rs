@@ -1,0 +1,289 @@
+//! A connection and the primary: forwarding its session there, taking it back, and closing it.
+//!
+//! Always: a session that has lost its primary either continues at the next one or is disconnected.
+//! It never gets an error about the failover, because drivers take an error for the final answer.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::time::Sleep;
+
+use pontoon_net::transport::Stream;
+use pontoon_resp::{Parser, Proto};
+
+use super::{Again, Conn, Event, Need};
+use crate::forward::{self, Primary};
+use crate::invalidation;
+use crate::limits::{RELAY_TAIL_MAX, REPLY_BACKLOG_MAX};
+
+/// How often in a row a session is forwarded again after a primary was lost without answering it.
+/// Beyond: it is disconnected, so that a request that crashes a node is not repeated for ever.
+const RETRIES_MAX: u32 = 3;
+/// How long a session is idle without a primary before it is forwarded to the new one.
+const REJOIN_DELAY: Duration = Duration::from_millis(100);
+/// The additional delay per client of this node, which spreads the TLS handshakes over time.
+const REJOIN_SPACING: Duration = Duration::from_millis(1);
+
+const NO_PRIMARY: &str = "CLUSTERDOWN no primary is known at this moment: try again";
+
+/// What a connection remembers from one primary to the next.
+#[derive(Default)]
+pub(super) struct State {
+    /// The session has been at a primary: this node or another.
+    had_primary: bool,
+    /// Consecutive primaries that were lost before they answered anything.
+    retries: u32,
+    /// The session was returned to the node that forwarded it here.
+    handed_back: bool,
+    /// When the idle session is forwarded.
+    rejoin: Option<Pin<Box<Sleep>>>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
+    /// Serves the client until the connection closes or needs another node.
+    pub(super) fn next_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+        self.forwarding.had_primary |= self.server.engine.leading();
+        match self.drive(cx) {
+            Poll::Pending => self.poll_rejoin(cx),
+            event => event,
+        }
+    }
+
+    /// An idle session follows the primary without waiting for its next request. Otherwise CLIENT
+    /// LIST, CLIENT KILL and maxclients would miss it there.
+    fn poll_rejoin(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
+        if self.server.engine.leading() || !self.may_rejoin() {
+            self.forwarding.rejoin = None;
+            return Poll::Pending;
+        }
+        let timer = self.forwarding.rejoin.get_or_insert_with(|| {
+            let turn = self.session.client.id % self.server.clients.len().max(1) as u64;
+            let delay = REJOIN_DELAY + REJOIN_SPACING * turn as u32;
+            Box::pin(tokio::time::sleep(delay))
+        });
+        std::task::ready!(timer.as_mut().poll(cx));
+        self.forwarding.rejoin = None;
+        Poll::Ready(Event::Needs(Need::Rejoin))
+    }
+
+    fn may_rejoin(&self) -> bool {
+        let session = &self.session;
+        let is_waiting = self.blocked.is_some() || self.long.is_some() || self.again.is_some();
+        let is_sending = !self.held.is_empty() || self.held.is_cut() || self.flushing;
+        self.has_lost_primary()
+            && self.teller.is_none()
+            && self.stuck.is_none()
+            && session.authenticated
+            && !(session.readonly || session.closing || session.stays())
+            && !(is_waiting || is_sending || self.eof)
+    }
+
+    /// Whether this is an ordinary client that has been at a primary. Operators and the cluster
+    /// drivers of redirect mode expect CLUSTERDOWN, and stay at the node that they chose.
+    fn has_lost_primary(&self) -> bool {
+        (self.forwarding.had_primary || self.teller.is_some())
+            && !self.session.operator
+            && !self.server.live.redirects()
+    }
+
+    /// Takes the session to the node that `need` calls for. Returns whether it continues here.
+    pub(super) async fn reach_primary(&mut self, need: Need) -> bool {
+        let primary = match need {
+            Need::Relay => return self.hand_back(),
+            Need::Primary => forward::primary(&self.server).await,
+            _ => forward::primary_now(&self.server).await,
+        };
+        // A blocked request waits at the next primary for what is left of its timeout.
+        if let Some(again) = self.again.take() {
+            self.wait_on(again);
+        }
+        if self.left_while_blocked().await {
+            return false;
+        }
+        self.stuck = None;
+        match primary {
+            Primary::Here => self.session.leave_unless_welcome(&self.server),
+            _ if self.has_missed_messages() => return false,
+            Primary::At(..) if self.hands_back() => return self.hand_back(),
+            Primary::At(node, stream) => return self.relay(node, stream).await,
+            Primary::None => match need {
+                Need::Primary if self.has_lost_primary() => return self.input.is_empty(),
+                Need::Primary => self.refuse_next(NO_PRIMARY),
+                Need::PrimaryOrHere => self.session.alone = true,
+                _ => {}
+            },
+        }
+        true
+    }
+
+    /// Whether the client closed its side while its blocking request was between two primaries.
+    /// It must not be served: the element that it pops would be lost.
+    async fn left_while_blocked(&mut self) -> bool {
+        if !self.forwarding.had_primary || !forward::starts_with_blocking(&self.input) {
+            return false;
+        }
+        while !self.eof && self.input.len() < REPLY_BACKLOG_MAX {
+            match poll_fn(|cx| Poll::Ready(self.read(cx))).await {
+                Poll::Ready(read) => self.eof = !matches!(read, Ok(1..)),
+                Poll::Pending => break,
+            }
+        }
+        self.eof
+    }
+
+    /// Whether this is a subscriber to disconnect after a failover, so that its driver knows that
+    /// messages may be lost.
+    fn has_missed_messages(&self) -> bool {
+        self.session.subscriptions() > 0 && self.server.live.closes_subscribers()
+    }
+
+    /// Whether the node that forwards the session here can continue it.
+    fn hands_back(&self) -> bool {
+        self.teller.is_some() && self.input.len() <= RELAY_TAIL_MAX && !self.session.stays()
+    }
+
+    /// Whether a blocked request that was not served can keep waiting at another primary.
+    pub(super) fn may_wait_on(&self) -> bool {
+        let returns = |teller: &forward::Teller| teller.takes_back && !self.session.stays();
+        self.teller.as_ref().is_none_or(returns)
+    }
+
+    /// Returns the session to the node that forwards it. Always false: it does not continue here.
+    fn hand_back(&mut self) -> bool {
+        if let Some(teller) = &self.teller {
+            let len = self.again.as_ref().map_or(0, |again| again.len);
+            teller.back(&self.input[..len]);
+            self.forwarding.handed_back = true;
+        }
+        false
+    }
+
+    /// Puts a blocked request back in front of what the client sent after it.
+    pub(super) fn wait_on(&mut self, mut again: Again) {
+        let left = |until: tokio::time::Instant| until.duration_since(tokio::time::Instant::now());
+        let request = again.request.request(again.until.map(left));
+        let behind = std::mem::replace(&mut self.input, BytesMut::from(&request[..]));
+        self.input.extend_from_slice(&behind[again.len..]);
+        (self.parser, self.asked) = (Parser::new(), (0, 0));
+        again.len = request.len();
+        self.again = Some(again);
+    }
+
+    /// Whether the client has just sent READONLY, and the standby that forwards it can take over.
+    pub(super) fn reads_there(&self) -> bool {
+        let session = &self.session;
+        let is_free =
+            || session.multi.is_none() && session.watch.keys.is_empty() && !session.tied();
+        self.hands_back() && session.last_command == "readonly" && is_free()
+    }
+
+    /// Reports the session's progress to the node that forwards it, if no reply is outstanding.
+    /// The note is sent with the next flush.
+    pub(super) fn note(&mut self) {
+        // A refused request is half discarded, or a pushed message half sent.
+        let mid_message = self.intake.is_discarding() || !self.pushing.is_empty();
+        let proto = self.held.out.proto();
+        if let Some(teller) = &mut self.teller
+            && !mid_message
+            && self.held.is_empty()
+            && !self.held.is_cut()
+            && self.long.is_none()
+        {
+            let again = self.again.as_ref().map_or(0, |again| again.len);
+            let done = self.taken - (self.input.len() - again) as u64;
+            let far = (done, self.blocked.is_some() || again > 0);
+            self.flushing |= teller.tell(far, &self.session, proto, self.unnoted);
+            self.unnoted = false;
+        }
+    }
+
+    /// Forwards the session to the primary. Returns whether the session came back.
+    async fn relay(&mut self, node: u64, stream: Stream) -> bool {
+        let preamble = forward::Preamble::of(&self.session, self.held.out.proto());
+        if self.session.tracking.on {
+            self.session
+                .track(&mut *self.server.engine.locked().await, None);
+        }
+        self.session.unsubscribe_all(&self.server.hub);
+        // The primary does not track the keys that the client read here.
+        if self.invalidate_all(&preamble).await.is_err() {
+            return false;
+        }
+        self.server.counters.relayed.fetch_add(1, Relaxed);
+        let client = self.session.client.clone();
+        client.about.lock().relayed = true;
+        let input = std::mem::take(&mut self.input);
+        self.intake.release();
+        self.again = None;
+        let socket = (&mut self.stream, &client);
+        let (after, unanswered) =
+            forward::forward(&self.server, socket, node, stream, (preamble, input)).await;
+        client.about.lock().relayed = false;
+        let forward::After::Back(returned) = after else {
+            return false;
+        };
+        let state = &mut self.forwarding;
+        state.had_primary = true;
+        state.retries = if unanswered { state.retries + 1 } else { 0 };
+        // A node that forwards the session here does not know what was answered in the meantime,
+        // and would send all of it again.
+        if state.retries > RETRIES_MAX || self.teller.is_some() {
+            return false;
+        }
+        self.resume(*returned).await
+    }
+
+    /// Continues a session that came back from a primary. Returns false if it must be closed.
+    async fn resume(&mut self, returned: forward::Returned) -> bool {
+        self.server.counters.returned.fetch_add(1, Relaxed);
+        let forward::Returned { session, input, .. } = returned;
+        self.held.out.set_proto(match session.resp3 {
+            true => Proto::Resp3,
+            false => Proto::Resp2,
+        });
+        if self.invalidate_all(&session).await.is_err() {
+            return false;
+        }
+        self.session.become_that_of(&self.server, session).await;
+        self.taken += input.len() as u64;
+        (self.input, self.parser) = (input, Parser::new());
+        (self.asked, self.stuck) = ((0, 0), None);
+        // A half-close is read again after the input has run.
+        (self.eof, self.active) = (false, true);
+        !self.has_missed_messages()
+    }
+
+    /// Tells a client that caches to drop everything: for a moment no node tracked its keys.
+    async fn invalidate_all(&mut self, session: &forward::Preamble) -> std::io::Result<()> {
+        if session.resp3 && session.tracking.as_ref().is_some_and(|o| o.redirect == 0) {
+            let all = invalidation::forget_all(Proto::Resp3);
+            self.stream.write_all(&all).await?;
+            self.stream.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Closes the connection to the client, or to the node that forwards its session.
+    pub(super) async fn close(&mut self) {
+        let Some(teller) = &self.teller else {
+            let _ = tokio::time::timeout(forward::CLOSE_TIMEOUT, self.stream.shutdown()).await;
+            return;
+        };
+        let client = &self.session.client;
+        match self.held.is_cut() && !client.killed() {
+            true => teller.abandon(),
+            false => teller.bye(),
+        }
+        let noticed = forward::close(&mut self.stream).await;
+        // After QUIT or a half-close the client may take its time to read the last replies.
+        let is_forced = client.killed() || !(self.session.closing || self.eof);
+        if !noticed && is_forced && !self.forwarding.handed_back && self.server.engine.leading() {
+            forward::disconnect(&self.server, client).await;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Requests that are read ahead of being run, so that the memory of their keys is fetched together.
+//!
+//! A pipeline's keys lie anywhere in memory, and one request after the other would wait for each of them by itself.
+//!
+//! Always: what was read and not run is read anew, by the rules of then.
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use pontoon_keyspace::Keyspace;
+use pontoon_resp::{Parser, ProtocolError, Span};
+
+/// Requests read at once.
+const REQUESTS_MAX: usize = 16;
+
+/// Requests that lie one behind the other in the buffer.
+#[derive(Default)]
+pub struct Ahead {
+    requests: SmallVec<[Read; REQUESTS_MAX]>,
+    spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
+    /// Which of them is the one that runs.
+    now: usize,
+    /// The bytes of the buffer up to the end of the last one.
+    end: usize,
+}
+
+struct Read {
+    len: usize,
+    spans: Range<usize>,
+    /// The arguments of an inline command.
+    unquoted: Option<Box<[u8]>>,
+}
+
+impl Ahead {
+    /// Goes to the request that begins at `at` of the buffer. Says whether there is a whole one.
+    ///
+    /// # Errors
+    /// As [`Parser::next`].
+    pub fn step(
+        &mut self,
+        parser: &mut Parser,
+        (buffer, at): (&[u8], usize),
+        authenticated: bool,
+        keys: (&Keyspace, u32),
+    ) -> Result<bool, ProtocolError> {
+        self.now += 1;
+        if self.now >= self.requests.len() {
+            self.read(parser, &buffer[at..], authenticated)?;
+            if self.requests.len() > 1 {
+                self.fetch(&buffer[at..], keys);
+            }
+        }
+        Ok(!self.requests.is_empty())
+    }
+
+    fn read(
+        &mut self,
+        parser: &mut Parser,
+        buffer: &[u8],
+        authenticated: bool,
+    ) -> Result<(), ProtocolError> {
+        self.requests.clear();
+        self.spans.clear();
+        self.now = 0;
+        let mut at = 0;
+        while self.requests.len() < REQUESTS_MAX {
+            let request = match parser.next(&buffer[at..], authenticated) {
+                Ok(Some(request)) => request,
+                Ok(None) => break,
+                Err(e) if self.requests.is_empty() => return Err(e),
+                // What is before it runs first, and may change the rules.
+                Err(_) => {
+                    parser.restart();
+                    break;
+                }
+            };
+            let from = self.spans.len();
+            self.spans.extend_from_slice(request.args);
+            self.requests.push(Read {
+                len: request.consumed,
+                spans: from..self.spans.len(),
+                unquoted: request.unquoted.map(Into::into),
+            });
+            at += request.consumed;
+        }
+        self.end += at;
+        Ok(())
+    }
+
+    /// Has the memory of what is likely each request's key come, all at once.
+    fn fetch(&self, buffer: &[u8], (keyspace, db): (&Keyspace, u32)) {
+        let mut at = 0;
+        let mut hashes = SmallVec::<[u64; REQUESTS_MAX]>::new();
+        for request in &self.requests {
+            if let Some(key) = self.spans[request.spans.clone()].get(1)
+                && request.unquoted.is_none()
+            {
+                hashes.push(keyspace.seed.hash(&buffer[at..][key.range()]));
+            }
+            at += request.len;
+        }
+        keyspace.fetch(db, &hashes);
+    }
+
+    /// The bytes that the request takes.
+    pub fn len(&self) -> usize {
+        self.requests[self.now].len
+    }
+
+    /// Its arguments; `buffer` begins with it. None at all for an empty line.
+    pub fn words<'b>(&'b self, buffer: &'b [u8]) -> SmallVec<[&'b [u8]; 16]> {
+        let request = &self.requests[self.now];
+        let bytes = request.unquoted.as_deref().unwrap_or(buffer);
+        let spans = &self.spans[request.spans.clone()];
+        spans.iter().map(|span| &bytes[span.range()]).collect()
+    }
+
+    /// The buffer's first `done` bytes ran: has the parser begin anew where more was read.
+    pub fn leave(self, parser: &mut Parser, done: usize) {
+        if done < self.end {
+            parser.restart();
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Closing a forwarded session so that the other node learns of it.
+//!
+//! Always: each step is bounded in time, and failing it only delays the other node's cleanup.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+
+use crate::Server;
+use crate::clients::Client;
+
+/// How long each step of closing a connection may take. Beyond: the socket is dropped.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Closes this side of a stream and discards input until the other node closes its side: dropping
+/// a socket with unread input resets it, which loses what is still on its way. Returns false if the
+/// other node kept its side open.
+pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) -> bool {
+    let (mut reading, mut writing) = tokio::io::split(stream);
+    let mut discard = tokio::io::sink();
+    let both = async {
+        let drain = tokio::io::copy(&mut reading, &mut discard);
+        let _ = tokio::join!(writing.shutdown(), drain);
+    };
+    tokio::time::timeout(CLOSE_TIMEOUT, both).await.is_ok()
+}
+
+/// Sent in place of a preamble: the primary has disconnected this client. A node that does not
+/// know the message takes it for an unauthenticated session that closes at once.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Disconnect {
+    /// The client's id.
+    disconnect: u64,
+    /// Its address, because a restarted node reuses ids.
+    addr: String,
+}
+
+impl Disconnect {
+    pub(super) fn apply(&self, server: &Server) {
+        let client = server.clients.get(self.disconnect);
+        if let Some(client) = client.filter(|client| client.addr == self.addr) {
+            client.kill();
+        }
+    }
+}
+
+/// Asks the node that holds a client's socket to close it. While the client reads nothing, that
+/// node reads nothing either and cannot see the session's stream end.
+pub(crate) async fn disconnect(server: &Server, client: &Client) {
+    // The high bits of an id are the node that accepted the client.
+    let node = client.id >> 40;
+    let message = super::length_prefixed(&Disconnect {
+        disconnect: client.id,
+        addr: client.addr.clone(),
+    });
+    let send = async {
+        let mut stream = server.relay.dial(node).await?;
+        stream.write_all(&message).await?;
+        std::io::Result::Ok(stream)
+    };
+    match tokio::time::timeout(CLOSE_TIMEOUT, send).await {
+        Ok(Ok(mut stream)) => {
+            close(&mut stream).await;
+        }
+        _ => tracing::debug!(
+            node,
+            id = client.id,
+            "could not disconnect a forwarded client"
+        ),
+    }
+}

@@ -1,0 +1,142 @@
+//! Which unanswered requests of a forwarded session may be sent again after its primary was lost.
+//!
+//! Always: a request is repeated only if running it twice cannot be told from running it once.
+//! Anything unknown or unparsable counts as a write.
+
+use std::time::{Duration, Instant};
+
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
+use pontoon_engine::command::{Args, blocking};
+use pontoon_resp::{Parser, put_request};
+
+/// Calls `visit` with the arguments of each complete request while it returns true. Returns false
+/// if `visit` did, or on a protocol error.
+fn all_requests(mut input: &[u8], mut visit: impl FnMut(Args<'_>) -> bool) -> bool {
+    let mut parser = Parser::new();
+    loop {
+        let request = match parser.next(input, true) {
+            Ok(Some(request)) => request,
+            Ok(None) => return true,
+            Err(_) => return false,
+        };
+        let args = request.words(input);
+        if !args.is_empty() && !visit(&args) {
+            return false;
+        }
+        input = &input[request.consumed..];
+    }
+}
+
+/// Whether the first request of `input` is one that can block.
+pub(crate) fn starts_with_blocking(input: &[u8]) -> bool {
+    let mut blocks = false;
+    all_requests(input, |args| {
+        blocks = table::resolve(args).is_ok_and(|spec| spec.has(Flags::BLOCKING));
+        false
+    });
+    blocks
+}
+
+/// Whether all of `input` may be sent again. An incomplete request at its end has not run.
+/// `in_multi`: a transaction was open before it, and its queue may hold writes.
+pub(super) fn is_repeatable(input: &[u8], in_multi: bool) -> bool {
+    all_requests(input, |args| {
+        table::resolve(args).is_ok_and(|spec| match spec.id {
+            CommandId::Exec => !in_multi,
+            CommandId::Xread => !reads_from_now(args),
+            _ => spec.has(Flags::READONLY) || changes_only_the_session(spec),
+        })
+    })
+}
+
+/// Whether an XREAD has the id `$`. Repeating it would skip the entries added in between.
+fn reads_from_now(args: Args<'_>) -> bool {
+    args.iter().any(|arg| *arg == b"$")
+}
+
+/// Commands without the READONLY flag that change nothing but the session, which is restored to
+/// its state before them.
+fn changes_only_the_session(spec: &Spec) -> bool {
+    let container = spec.container.map_or(spec, |id| id.spec());
+    matches!(container.full_name, "command" | "pubsub")
+        || matches!(
+            spec.full_name,
+            "acl|cat"
+                | "acl|dryrun"
+                | "acl|getuser"
+                | "acl|list"
+                | "acl|users"
+                | "acl|whoami"
+                | "auth"
+                | "client|getname"
+                | "client|getredir"
+                | "client|id"
+                | "client|info"
+                | "client|list"
+                | "client|setinfo"
+                | "client|setname"
+                | "client|trackinginfo"
+                | "config|get"
+                | "discard"
+                | "echo"
+                | "function|dump"
+                | "function|list"
+                | "hello"
+                | "info"
+                | "lastsave"
+                | "memory|stats"
+                | "multi"
+                | "ping"
+                | "readonly"
+                | "readwrite"
+                | "role"
+                | "script|exists"
+                | "select"
+                | "slowlog|get"
+                | "slowlog|len"
+                | "time"
+                | "unwatch"
+                | "watch"
+        )
+}
+
+/// An XREAD BLOCK that is waiting at the primary: the only blocking command that takes nothing.
+pub(super) struct BlockedRead {
+    args: Vec<Vec<u8>>,
+    since: Instant,
+}
+
+impl BlockedRead {
+    /// The last request of `input`, which has just blocked, if it may be sent again.
+    pub(super) fn last_of(input: &[u8]) -> Option<BlockedRead> {
+        let mut last = None;
+        let parsed = all_requests(input, |args| {
+            let repeatable = is(args[0], "xread") && !reads_from_now(args);
+            last = repeatable.then(|| args.iter().map(|arg| arg.to_vec()).collect());
+            true
+        });
+        last.filter(|_| parsed).map(|args| BlockedRead {
+            args,
+            since: Instant::now(),
+        })
+    }
+
+    /// The request with what is left of its timeout at `now`.
+    pub(super) fn request(mut self, now: Instant) -> Vec<u8> {
+        // Every option before STREAMS has one value.
+        let options = self.args[1..].chunks_exact_mut(2);
+        for option in options.take_while(|option| !is(&option[0], "streams")) {
+            if is(&option[0], "block")
+                && let Ok(timeout @ 1..) = blocking::timeout_ms(&option[1])
+            {
+                let left = Duration::from_millis(timeout).saturating_sub(now - self.since);
+                // A timeout of zero would wait for ever.
+                option[1] = left.as_millis().max(1).to_string().into_bytes();
+            }
+        }
+        let mut request = Vec::new();
+        put_request(&mut request, &self.args);
+        request
+    }
+}

@@ -1,0 +1,78 @@
+//! Clients whose connections a gateway of this machine hands over: they are served as those that came by themselves, at their
+//! own addresses, and no byte of theirs passes through the gateway.
+//!
+//! Always: the gateway is told when a connection has ended, since it keeps a descriptor of it, by which it ends those of a node that
+//! hangs. A gateway that is gone ends none.
+
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::sync::mpsc;
+
+use pontoon_net::fd_passing;
+
+use super::listener::{Job, Pool};
+
+/// A connection's place at the gateway that handed it over. Given back when dropped.
+pub struct Place {
+    number: u64,
+    // Unbounded: it holds a number for each connection that ended, and those are counted.
+    ended: mpsc::UnboundedSender<u64>,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let _ = self.ended.send(self.number);
+    }
+}
+
+/// Takes what gateways hand over until the task is dropped.
+pub async fn accept(pool: Pool, listener: UnixListener) {
+    loop {
+        match fd_passing::accept(&listener).await {
+            Ok(gateway) => drop(tokio::spawn(take(gateway, pool.clone()))),
+            Err(e) => {
+                tracing::warn!("accepting a gateway of this machine failed: {e}");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        }
+    }
+}
+
+/// One gateway's, for as long as it is there.
+async fn take(mut gateway: UnixStream, pool: Pool) {
+    let (ended, mut numbers) = mpsc::unbounded_channel();
+    loop {
+        tokio::select! {
+            received = fd_passing::receive(&gateway) => {
+                let (number, socket) = match received {
+                    Ok(Some(received)) => received,
+                    Ok(None) => return,
+                    Err(e) => return tracing::warn!("a gateway of this machine was cut off: {e}"),
+                };
+                let place = Place { number, ended: ended.clone() };
+                let Some(room) = pool.room() else {
+                    tracing::warn!("clients have all the files that they may have open: one more is closed");
+                    continue;
+                };
+                match client(socket) {
+                    Ok((tcp, addr)) => pool.hand(Job::Client(tcp, addr, (room, Some(place)))),
+                    Err(e) => tracing::debug!("a client that was handed over is gone: {e}"),
+                }
+            }
+            Some(number) = numbers.recv() => {
+                if gateway.write_all(&number.to_le_bytes()).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+fn client(socket: OwnedFd) -> std::io::Result<(TcpStream, std::net::SocketAddr)> {
+    let tcp = std::net::TcpStream::from(socket);
+    let addr = tcp.peer_addr()?;
+    Ok((TcpStream::from_std(tcp)?, addr))
+}

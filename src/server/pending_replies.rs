@@ -1,0 +1,299 @@
+//! Replies that wait for their commit.
+//!
+//! Replies stand in one buffer in the order of their requests, each stretch marked with the batch
+//! that it waits for. A stretch leaves when its batch is committed and everything before it has left. What became of a batch
+//! whose era ended is not known: nothing leaves from there on, and the connection ends as that of a primary that is gone.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf, BytesMut};
+
+use pontoon_common::memory::STEP;
+use pontoon_engine::Outcome;
+use pontoon_resp::{Out, Proto};
+
+/// Room for replies that a connection keeps, bytes: at least, once it has asked for something, and at most.
+const ROOM_MIN: usize = 1024;
+const ROOM_MAX: usize = 16 * 1024;
+
+/// A stretch of replies of one era and batch.
+#[derive(Debug)]
+struct Stretch {
+    len: usize,
+    era: u64,
+    batch: u64,
+}
+
+/// The held replies of one connection.
+pub struct Held {
+    /// Where commands write their replies.
+    pub out: Out,
+    stretches: VecDeque<Stretch>,
+    marked: usize,
+    /// The next reply begins a stretch of its own.
+    apart: bool,
+    /// Replies that may leave.
+    pub ready: BytesMut,
+    cut: bool,
+}
+
+impl Held {
+    pub fn new(proto: Proto) -> Held {
+        Held {
+            out: Out::new(proto).budgeted(),
+            stretches: VecDeque::new(),
+            marked: 0,
+            apart: false,
+            ready: BytesMut::new(),
+            cut: false,
+        }
+    }
+
+    /// What was written to `out` since the last call is one reply that waits for a batch (0: for none).
+    pub fn mark(&mut self, era: u64, batch: u64) {
+        if self.cut {
+            return self.drop_all();
+        }
+        let len = self.out.len() - self.marked;
+        self.marked = self.out.len();
+        match self.stretches.back_mut() {
+            // A later batch includes the earlier one: replies behind it can only leave after it anyway.
+            Some(s) if s.era == era && s.batch >= batch && !self.apart => {
+                s.len += len;
+            }
+            _ => self.stretches.push_back(Stretch { len, era, batch }),
+        }
+        self.apart = false;
+    }
+
+    /// Begins a run of replies that [`Held::unproven`] and [`Held::hold_back`] are asked about; answers its start.
+    pub fn begin_run(&mut self) -> usize {
+        self.apart = true;
+        if self.out.buffer_mut().capacity() == 0 {
+            self.out.buffer_mut().reserve(ROOM_MIN);
+        }
+        self.stretches.len()
+    }
+
+    /// Replies of the run that began at `from` shall wait for a batch at least: there is no lease.
+    pub fn hold_back(&mut self, from: usize, era: u64, batch: u64) {
+        for s in self.stretches.iter_mut().skip(from) {
+            (s.era, s.batch) = (era, s.batch.max(batch));
+        }
+    }
+
+    /// Whether a reply of the run that began at `from` waits for no batch as late as `batch`, the one that is forming.
+    /// The commit of an earlier batch proves nothing about now: another leader may have committed it, and more.
+    pub fn unproven(&self, from: usize, batch: u64) -> bool {
+        self.stretches.iter().skip(from).any(|s| s.batch < batch)
+    }
+
+    /// Moves what may leave to `ready`.
+    pub fn release(&mut self, outcome: impl Fn(u64, u64) -> Outcome) {
+        if self.defers() {
+            return;
+        }
+        let mut free = 0;
+        while let Some(s) = self.stretches.pop_front() {
+            match outcome(s.era, s.batch) {
+                Outcome::Pending => {
+                    self.stretches.push_front(s);
+                    break;
+                }
+                Outcome::Committed => free += s.len,
+                // What CLIENT REPLY keeps back is no reply, whatever becomes of its batch.
+                Outcome::Unknown if s.len == 0 => {}
+                Outcome::Unknown => {
+                    self.cut = true;
+                    break;
+                }
+            }
+        }
+        self.move_ready(free);
+        if self.cut {
+            self.drop_all();
+        }
+    }
+
+    /// Whether a large reply waits until `ready` is empty: to append it there would copy it.
+    pub(super) fn defers(&self) -> bool {
+        self.out.len() > 2 * STEP && !self.ready.is_empty()
+    }
+
+    /// Whether a reply is missing: after what is `ready` the client gets nothing more.
+    pub fn is_cut(&self) -> bool {
+        self.cut
+    }
+
+    fn drop_all(&mut self) {
+        self.stretches.clear();
+        self.out.buffer_mut().clear();
+        self.marked = 0;
+    }
+
+    fn move_ready(&mut self, len: usize) {
+        if len == 0 {
+            return;
+        }
+        self.marked -= len;
+        let buffer = self.out.buffer_mut();
+        if self.ready.is_empty() && len == buffer.len() {
+            std::mem::swap(&mut self.ready, buffer);
+        } else if self.ready.is_empty() {
+            self.ready = buffer.split_to(len);
+            // The replies behind a large one must not keep its buffer alive.
+            if len > STEP.max(buffer.len()) {
+                *buffer = BytesMut::from(&buffer[..]);
+            }
+        } else {
+            self.ready.extend_from_slice(&buffer[..len]);
+            buffer.advance(len);
+        }
+    }
+
+    /// All that might leave has left. Its room is for the replies to come, but no large one's: who gets such replies has the
+    /// most that is kept, at once.
+    pub fn sent(&mut self) {
+        let mut room = std::mem::take(&mut self.ready);
+        // Makes what was sent room again, unless replies that are held stand behind it.
+        if !room.try_reclaim(room.capacity() + 1) {
+            return;
+        }
+        if room.capacity() > ROOM_MAX {
+            room = BytesMut::with_capacity(ROOM_MAX);
+        }
+        let next = self.out.buffer_mut();
+        if !next.is_empty() {
+            self.ready = room;
+        } else if next.capacity() < room.capacity() {
+            *next = room;
+        }
+    }
+
+    /// Bytes of room that are kept for replies.
+    pub fn room(&mut self) -> usize {
+        self.out.buffer_mut().capacity().clamp(ROOM_MIN, ROOM_MAX)
+    }
+
+    /// Bytes held or on their way.
+    pub fn len(&self) -> usize {
+        self.out.len() + self.ready.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The batches of an era that something here waits for.
+    pub fn waits_for(&self, era: u64) -> impl Iterator<Item = u64> {
+        self.stretches
+            .iter()
+            .filter(move |s| s.batch != 0 && s.era == era)
+            .map(|s| s.batch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(h: &Held) -> String {
+        String::from_utf8_lossy(&h.ready).into_owned()
+    }
+
+    #[test]
+    fn only_the_run_is_held_back() {
+        let mut h = Held::new(Proto::Resp2);
+        let from = h.begin_run();
+        h.out.int(1);
+        h.mark(1, 5);
+        assert!(!h.unproven(from, 5) && h.unproven(from, 6));
+        let from = h.begin_run();
+        for (reply, batch) in [(2, 0), (3, 5), (4, 7)] {
+            h.out.int(reply);
+            h.mark(1, batch);
+        }
+        assert!(h.unproven(from, 6));
+        h.hold_back(from, 1, 6);
+        assert!(!h.unproven(from, 6));
+        let upto = |n| {
+            move |_, b| match b <= n {
+                true => Outcome::Committed,
+                false => Outcome::Pending,
+            }
+        };
+        h.release(upto(5));
+        assert_eq!(text(&h), ":1\r\n");
+        h.release(upto(6));
+        assert_eq!(text(&h), ":1\r\n:2\r\n:3\r\n");
+    }
+
+    #[test]
+    fn keeps_little_room() {
+        let mut h = Held::new(Proto::Resp2);
+        for (len, kept) in [(1, 1024), (1 << 20, 16 * 1024), (1, 16 * 1024)] {
+            for _ in 0..3 {
+                h.begin_run();
+                h.out.bulk(&vec![b'x'; len]);
+                h.mark(1, 0);
+                assert_eq!(h.room(), kept);
+                h.release(|_, _| Outcome::Committed);
+                while !h.ready.is_empty() {
+                    let part = h.ready.len().min(1000);
+                    h.ready.advance(part);
+                }
+                h.sent();
+                let both = h.out.buffer_mut().capacity() + h.ready.capacity();
+                assert!(both <= kept, "{both} after {len}");
+            }
+        }
+    }
+
+    #[test]
+    fn leaves_in_order_at_commit() {
+        let mut h = Held::new(Proto::Resp2);
+        h.out.int(1);
+        h.mark(1, 5);
+        h.out.int(2);
+        h.mark(1, 0);
+        h.out.int(3);
+        h.mark(1, 6);
+        h.release(|_, b| {
+            if b <= 4 {
+                Outcome::Committed
+            } else {
+                Outcome::Pending
+            }
+        });
+        assert_eq!(text(&h), "");
+        h.release(|_, b| {
+            if b <= 5 {
+                Outcome::Committed
+            } else {
+                Outcome::Pending
+            }
+        });
+        assert_eq!(text(&h), ":1\r\n:2\r\n");
+        h.release(|_, _| Outcome::Unknown);
+        assert!(h.is_cut());
+        // Nothing may be taken for the missing reply.
+        h.out.int(4);
+        h.mark(2, 0);
+        h.release(|_, _| Outcome::Committed);
+        assert_eq!(text(&h), ":1\r\n:2\r\n");
+        assert_eq!(h.out.len(), 0);
+    }
+
+    #[test]
+    fn what_has_no_reply_is_missed_by_nobody() {
+        let mut h = Held::new(Proto::Resp2);
+        // As after CLIENT REPLY SKIP.
+        h.mark(1, 5);
+        h.release(|_, _| Outcome::Unknown);
+        assert!(!h.is_cut());
+        h.out.int(1);
+        h.mark(1, 6);
+        h.release(|_, _| Outcome::Unknown);
+        assert!(h.is_cut() && text(&h).is_empty());
+    }
+}

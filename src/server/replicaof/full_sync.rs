@@ -1,0 +1,213 @@
+//! The copy of a source's data: received whole and read through first, then loaded in place of what the service has.
+//!
+//! **Invariants.** What cannot be kept here, or is damaged, is found before anything is given up for it. While the data
+//! are loaded they are marked as a part, which the last batch ends together with the place in the source's history: who
+//! leads next, should this node not come to that, begins anew.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use anyhow::{Context, anyhow, bail, ensure};
+
+use pontoon_engine::command::batch::Mark;
+use pontoon_engine::command::generic;
+use pontoon_engine::{Core, Guard};
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::rdb::{Reader, Record};
+use pontoon_keyspace::types::Limits;
+use pontoon_psync::{Change, Source};
+
+use super::State;
+use super::follower::{Follower, keep, keep_copying};
+use super::guard::{Hold, failed};
+use crate::limits::FOLLOW_PIECE_LEN;
+
+/// Bytes between disk and reader.
+const BUFFER: usize = 1024 * 1024;
+/// Bytes of a copy after which is told how far it is, and looked whether there is room for more.
+const LOOK_EVERY: u64 = 256 * 1024;
+
+impl Follower {
+    /// Takes a copy of the source's data, which are about to come, in place of the service's.
+    pub fn copy(&mut self, source: &mut Source) -> anyhow::Result<()> {
+        let copy = source.copy_begins()?;
+        self.hold.note(|link| {
+            link.state = State::Sync;
+            link.copy = (copy.len, 0);
+        });
+        // It has no name: whatever becomes of this process, nothing of it stays.
+        let mut file = tempfile::tempfile_in(&self.folder)
+            .with_context(|| format!("a file in {}", self.folder.display()))?;
+        let db = receive(&self.hold, source, &file).context("its copy")?;
+        file.rewind()?;
+        source.copy_ends(&copy, db)?;
+        if let Err(error) = self.load(source, &file) {
+            // A part of it is of use to nobody.
+            if let Ok(mut core) = self.hold.engine() {
+                super::empty(&mut core.ctx(0)).map_err(failed)?;
+            }
+            return Err(error.context("its copy could not be loaded"));
+        }
+        source.applied()
+    }
+
+    fn load(&mut self, source: &mut Source, file: &File) -> anyhow::Result<()> {
+        let hold = self.hold.clone();
+        let limits = {
+            let mut core = hold.engine()?;
+            super::empty(&mut core.ctx(0)).map_err(failed)?;
+            keep_copying(&mut core)?;
+            // Who reads this service's own stream begins anew, too.
+            hold.server.replicas.end();
+            core.ks.limits
+        };
+        let mut reader = Reader::new(BufReader::with_capacity(BUFFER, file), limits)?;
+        let mut pen = Pen::new(&hold);
+        while let Some(record) = reader.next_record()? {
+            source.alive()?;
+            match record {
+                // Also one whose time has come: the source says when it goes.
+                Record::Key(key) => {
+                    let at = (key.db, &key.key[..]);
+                    generic::build(at, &key.value, key.expire_at, &mut |m| {
+                        source.alive()?;
+                        pen.write(&m)
+                    })?;
+                    let core = pen.core()?;
+                    generic::used(at, key.idle, key.freq, &mut core.ctx(key.db));
+                }
+                Record::Function(code) => {
+                    let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", &code];
+                    let change = Change {
+                        db: 0,
+                        words: words.map(<[u8]>::to_vec).into(),
+                        within: false,
+                    };
+                    self.change(pen.core()?, &change);
+                }
+                Record::About { .. }
+                | Record::Size { .. }
+                | Record::Skipped { .. }
+                | Record::ModuleAux(_) => {}
+            }
+        }
+        let core = pen.core()?;
+        super::forget(&mut core.ctx(0)).map_err(failed)?;
+        keep(core, source.place())?;
+        pen.end()
+    }
+}
+
+/// Writes the copy to a file as it comes, and reads it through; the database that the stream behind it begins in.
+fn receive(hold: &Hold, source: &mut Source, file: &File) -> anyhow::Result<u32> {
+    let databases = hold.engine()?.ks.selectable();
+    let mut tee = Tee {
+        hold,
+        source,
+        file: BufWriter::with_capacity(BUFFER, file),
+        len: 0,
+        looked: 0,
+    };
+    let mut reader = Reader::new(&mut tee, Limits::default())?;
+    while let Some(record) = reader.next_record()? {
+        match record {
+            Record::Key(key) => ensure!(
+                key.db < databases,
+                "it has a database {}, and the service has {databases}: CONFIG SET databases",
+                key.db
+            ),
+            Record::Skipped { db, key, why } => {
+                bail!("the key {} of database {db}: {why}", key.escape_ascii())
+            }
+            Record::ModuleAux(name) => {
+                tracing::warn!("what the module {name} wrote beside the keys is left out");
+            }
+            Record::About { .. } | Record::Size { .. } | Record::Function(_) => {}
+        }
+    }
+    let db = reader.stream_db();
+    tee.file.flush()?;
+    Ok(db)
+}
+
+/// Gives what the source sends, and writes it down.
+struct Tee<'a> {
+    hold: &'a Hold,
+    source: &'a mut Source,
+    file: BufWriter<&'a File>,
+    len: u64,
+    looked: u64,
+}
+
+impl Read for Tee<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(out)?;
+        self.file.write_all(&out[..count])?;
+        self.len += count as u64;
+        let counters = &self.hold.server.counters;
+        counters.source_bytes.fetch_add(count as u64, Relaxed);
+        if self.len - self.looked >= LOOK_EVERY {
+            self.looked = self.len;
+            let disk = self.hold.disk();
+            disk.map_err(io::Error::other)?;
+            self.hold.note(|link| {
+                link.copy.1 = self.len;
+                link.heard = Some(Instant::now());
+            });
+        }
+        Ok(count)
+    }
+}
+
+/// Writes to the engine piece by piece, each a batch of its own, while the one before is committed.
+struct Pen<'a> {
+    hold: &'a Hold,
+    core: Option<(Guard<'a>, Mark)>,
+    /// The last piece.
+    before: u64,
+}
+
+impl<'a> Pen<'a> {
+    fn new(hold: &'a Hold) -> Pen<'a> {
+        Pen {
+            hold,
+            core: None,
+            before: 0,
+        }
+    }
+
+    /// The engine, to write one thing more.
+    fn core(&mut self) -> anyhow::Result<&mut Core> {
+        if self.core.is_none() {
+            let core = self.hold.engine()?;
+            self.hold.room(&core)?;
+            let mark = core.mark();
+            self.core = Some((core, mark));
+        }
+        let (core, _) = self.core.as_mut().ok_or_else(|| anyhow!("it was taken"))?;
+        Ok(core)
+    }
+
+    fn write(&mut self, m: &Mutation<'_>) -> anyhow::Result<()> {
+        if let Some((core, mark)) = &self.core
+            && core.bytes_since(mark) >= FOLLOW_PIECE_LEN
+        {
+            let batch = core.batch();
+            self.core = None;
+            self.hold
+                .committed(std::mem::replace(&mut self.before, batch))?;
+        }
+        self.core()?.ctx(0).apply(*m).map_err(failed)
+    }
+
+    /// All is written: returns when it is committed.
+    fn end(mut self) -> anyhow::Result<()> {
+        let last = self
+            .core
+            .take()
+            .map_or(self.before, |(core, _)| core.batch());
+        self.hold.committed(last)
+    }
+}

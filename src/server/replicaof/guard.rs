@@ -1,0 +1,137 @@
+//! What a thread that follows a source may do with the service, and for how long.
+//!
+//! **Invariant**: the engine is given only while this node leads in the same era, and the service follows the same source,
+//! as when the attempt began. Both change under the engine's lock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure};
+
+use pontoon_engine::command::Fail;
+use pontoon_engine::command::table::Flags;
+use pontoon_engine::{self as engine, Core, Guard, Outcome};
+
+use super::{Aim, Link};
+use crate::limits::FOLLOW_EXCESS_PERCENT;
+use crate::{Server, dispatch};
+
+/// How long a read of the source, or between two looks at something else, may take.
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// A thread's hold on the service.
+#[derive(Clone)]
+pub struct Hold {
+    pub server: Arc<Server>,
+    pub aim: Aim,
+    /// Raised when the thread is to end.
+    pub halt: Arc<AtomicBool>,
+    /// Its number.
+    thread: u64,
+    /// In which this node leads.
+    era: u64,
+}
+
+impl Hold {
+    pub fn new(server: Arc<Server>, aim: Aim, halt: Arc<AtomicBool>) -> Hold {
+        Hold {
+            thread: server.follow.begin(),
+            server,
+            aim,
+            halt,
+            era: 0,
+        }
+    }
+
+    pub fn halted(&self) -> bool {
+        self.halt.load(Relaxed)
+    }
+
+    /// An attempt begins.
+    pub fn begin(&mut self) {
+        self.era = self.server.engine.lock().era();
+    }
+
+    /// Notes something of the connection, for those who ask.
+    pub fn note(&self, change: impl FnOnce(&mut Link)) {
+        self.server.follow.note(self.thread, change);
+    }
+
+    /// The engine, once nothing holds clients' writes back: the source's are held back as they are.
+    ///
+    /// # Errors
+    /// When this node leads no more, or the service follows somebody else.
+    pub fn engine(&self) -> anyhow::Result<Guard<'_>> {
+        loop {
+            ensure!(!self.halted(), "halted");
+            let engine = &self.server.engine;
+            let mut core = engine.lock();
+            ensure!(
+                core.leading_role()
+                    && core.era() == self.era
+                    && self.server.follow.aims_at(&self.aim),
+                "it is this node's to follow no more"
+            );
+            core.tick();
+            let asleep = self.server.live.asleep();
+            let held = asleep.or_else(|| dispatch::held_back(&core, Flags::WRITE));
+            if held.is_none() && !engine.pause.active() {
+                return Ok(core);
+            }
+            drop(core);
+            thread::park_timeout(TICK);
+        }
+    }
+
+    /// Makes sure that the service has room for more.
+    ///
+    /// # Errors
+    /// Which it lacks.
+    pub fn room(&self, core: &Core) -> anyhow::Result<()> {
+        let max = core.settings.maxmemory;
+        let most = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
+        ensure!(
+            max == 0 || core.memory() <= most,
+            "its data take {} bytes here, far more than maxmemory ({max}): raise that",
+            core.memory()
+        );
+        self.disk()
+    }
+
+    /// Makes sure that the disk has room for more.
+    ///
+    /// # Errors
+    /// When it has not.
+    pub fn disk(&self) -> anyhow::Result<()> {
+        let grows = Flags::WRITE.union(Flags::DENYOOM);
+        let none = dispatch::no_room(self.server.disk.for_commands(), grows);
+        none.map_or(Ok(()), |fail| Err(failed(fail)))
+    }
+
+    /// Waits until a batch is committed.
+    ///
+    /// # Errors
+    /// When this node leads no more before that is known.
+    pub fn committed(&self, batch: u64) -> anyhow::Result<()> {
+        let engine = &self.server.engine;
+        let waker = engine::unparks();
+        loop {
+            match engine.outcome(self.era, batch) {
+                Outcome::Committed => return Ok(()),
+                Outcome::Unknown => bail!("this node leads no more"),
+                Outcome::Pending => {}
+            }
+            ensure!(!self.halted(), "halted");
+            engine.lock().wait(batch, &waker);
+            if engine.outcome(self.era, batch) == Outcome::Pending {
+                thread::park_timeout(TICK);
+            }
+        }
+    }
+}
+
+pub fn failed(fail: Fail) -> anyhow::Error {
+    anyhow!(fail.as_str().to_string())
+}

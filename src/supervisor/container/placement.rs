@@ -1,0 +1,65 @@
+//! Engines that refuse a new node: a port of it is taken there, say, or their disk is full. Another engine gets one in its place.
+//!
+//! Always: a node is given up alone where it has nothing yet and another engine could have it; else it is tried there again. Who
+//! refused is passed over for an hour, so that nodes do not go to and fro.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bollard::errors::Error;
+
+use super::{Container, GONE};
+use crate::docker_host::{Engine, Engines};
+use crate::spec::replace;
+
+/// For how long an engine that refused a node gets none where there are others.
+const PASSED_OVER: Duration = Duration::from_secs(3600);
+
+/// The file in a cluster's folder whose age says when that engine refused a node.
+fn mark(dir: &Path, engine: &str) -> PathBuf {
+    dir.join(format!("refused-{engine}"))
+}
+
+/// Whether an engine has lately refused a new node of the cluster in `dir`.
+pub fn has_refused(dir: &Path, engine: &str) -> bool {
+    let at = std::fs::metadata(mark(dir, engine)).and_then(|m| m.modified());
+    at.is_ok_and(|at| at.elapsed().is_ok_and(|since| since < PASSED_OVER))
+}
+
+/// Those that have not; all of them where each has.
+pub fn willing(mut engines: Engines, dir: &Path) -> Engines {
+    let has = |engine: &Engine| has_refused(dir, &engine.name);
+    if !engines.all.iter().all(has) {
+        engines.all.retain(|engine| !has(engine));
+    }
+    engines
+}
+
+impl Container {
+    /// Gives the node up where its engine refused it by this, it has no data yet, and another engine could have one in its place.
+    pub(super) fn refused(&self, error: anyhow::Error, has_data: bool) -> anyhow::Error {
+        if let Some(Error::DockerResponseServerError {
+            status_code: 500.., ..
+        }) = error.downcast_ref::<Error>()
+            && !has_data
+            && let Err(why) = self.give_up()
+        {
+            tracing::warn!("it is tried there again: {why:#}");
+        }
+        error
+    }
+
+    fn give_up(&self) -> anyhow::Result<()> {
+        let (Some(home), Some(ground)) = (&self.node.home, &self.spec.engines) else {
+            return Ok(());
+        };
+        replace(&mark(&self.dir, &home.engine), b"", false)?;
+        let able = Engines::read(&ground.file)?.able(&self.spec.program)?;
+        let has_other = able.all.iter().any(|e| !has_refused(&self.dir, &e.name));
+        // One that is to make the cluster waits for its engine: the others know it by its address.
+        if self.spec.formed && has_other {
+            replace(&self.node_dir().join(GONE), b"", true)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,105 @@
+//! What every command shares: output formats, exit status, tables, progress, the shutdown signal.
+//!
+//! Always: a command's result goes to standard output, and everything else to standard error.
+
+pub mod progress;
+mod table;
+
+use clap::ValueEnum;
+
+pub use table::table;
+
+/// How an answer is printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub enum Output {
+    /// For people
+    #[default]
+    Text,
+    /// One JSON document
+    Json,
+}
+
+/// How log lines are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub enum LogFormat {
+    /// For people
+    #[default]
+    Text,
+    /// One JSON object a line
+    Json,
+}
+
+impl From<LogFormat> for pontoon_common::telemetry::Format {
+    fn from(format: LogFormat) -> Self {
+        match format {
+            LogFormat::Text => Self::Text,
+            LogFormat::Json => Self::Json,
+        }
+    }
+}
+
+/// What a command that was carried out says to its caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Answer {
+    /// Exit code 0.
+    Yes,
+    /// Exit code 3.
+    No,
+}
+
+/// Prints one answer. A reader that went away is no error.
+pub fn print(
+    output: Output,
+    text: impl FnOnce() -> String,
+    json: impl FnOnce() -> serde_json::Value,
+) {
+    use std::io::Write;
+    let answer = match output {
+        Output::Text => text(),
+        Output::Json => json().to_string(),
+    };
+    let _ = writeln!(std::io::stdout(), "{}", answer.trim_end());
+}
+
+/// A runtime with `threads` threads.
+pub fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
+    Ok(tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_stack_size(pontoon_common::limits::THREAD_STACK_LEN)
+        .enable_all()
+        .build()?)
+}
+
+/// Ready at SIGTERM, SIGINT (Ctrl-C), or SIGHUP (the terminal is gone) unless this process was told to ignore it. From the
+/// call on none of them ends the process by itself.
+pub fn told_to_stop() -> impl Future<Output = anyhow::Result<()>> {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (term, int) = (
+        signal(SignalKind::terminate()),
+        signal(SignalKind::interrupt()),
+    );
+    let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
+    async move {
+        let (mut term, mut int) = (term?, int?);
+        let hangup = async {
+            match hangup {
+                Some(Ok(mut hangup)) => drop(hangup.recv().await),
+                _ => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            _ = term.recv() => tracing::info!("told to stop (SIGTERM)"),
+            _ = int.recv() => tracing::info!("told to stop (SIGINT)"),
+            () = hangup => tracing::info!("told to stop (SIGHUP)"),
+        }
+        Ok(())
+    }
+}
+
+/// Whether SIGHUP was set to be ignored before this process began, as nohup does.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|l| l.strip_prefix("SigIgn:"));
+    mask.and_then(|m| u64::from_str_radix(m.trim(), 16).ok())
+        .is_some_and(|m| m & 1 != 0)
+}

@@ -1,0 +1,419 @@
+//! The keeper: makes the next segment before it is needed, deletes those that are not needed any
+//! more, and watches the space. A thread of its own, so that no reply waits for it.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+
+use pontoon_common::disk_space::Space;
+use pontoon_common::fs::sync_dir;
+
+use super::segment::{self, Header};
+use super::{Options, Shared, recover};
+
+/// How often what failed is tried again.
+const TICK: Duration = Duration::from_secs(1);
+/// How often the space is looked at, besides the looks of the writer (`limits::LOG_LOOK_LEN`) and after each segment.
+pub(super) const LOOK: Duration = Duration::from_millis(100);
+/// How long the writer waits for a segment on a full disk before it gives up.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The longest pause between two steps of making a segment: one of 64 MiB takes 6 s. Without pauses a segment's zeros took the disk
+/// for a tenth of a second, and the replies waited, of all nodes on it at the same log index; with 25 ms at most, three nodes
+/// wrote 80 MB/s for two and a half seconds, in which each made half as many syncs.
+const PAUSE_MAX: Duration = LOOK;
+/// A segment is made in this part of the time that the one before it lasted.
+const HASTE: u32 = 4;
+
+/// What the keeper and the writer share.
+pub(super) struct Keeper {
+    desk: Mutex<Desk>,
+    /// The keeper waits here.
+    wake: Condvar,
+    /// The writer waits here.
+    ready: Condvar,
+}
+
+struct Desk {
+    spare: Option<(File, Header)>,
+    /// An earlier process made it, and may have been killed before its name was synced.
+    found: bool,
+    /// The number of the segment that is made next.
+    next: u32,
+    /// Segments to delete, oldest first.
+    doomed: VecDeque<u32>,
+    /// Why there is no spare.
+    error: Option<(io::ErrorKind, String)>,
+    /// When the writer took the last one, and how long the one before had lasted.
+    taken: Instant,
+    lasted: Duration,
+    /// The writer waits.
+    awaited: bool,
+    closing: bool,
+}
+
+impl Desk {
+    fn starved(&self) -> bool {
+        matches!(self.error, Some((io::ErrorKind::StorageFull, _)))
+    }
+
+    /// Whether a segment is to be deleted before another can be made.
+    fn frees(&self) -> bool {
+        self.starved() && !self.doomed.is_empty()
+    }
+
+    /// How long to pause between two of the `steps` of making a segment: short where the writer will soon need it.
+    fn pause(&self, steps: u32, hurry: bool) -> Duration {
+        match hurry {
+            true => Duration::ZERO,
+            false => (self.lasted / HASTE / steps.max(1)).min(PAUSE_MAX),
+        }
+    }
+}
+
+impl Keeper {
+    pub fn new(spare: Option<(File, Header)>, next: u32) -> Keeper {
+        let next = spare.as_ref().map_or(next, |(_, h)| h.seq + 1);
+        let doomed = VecDeque::new();
+        let desk = Desk {
+            found: spare.is_some(),
+            spare,
+            next,
+            doomed,
+            error: None,
+            taken: Instant::now(),
+            lasted: Duration::ZERO,
+            awaited: false,
+            closing: false,
+        };
+        Keeper {
+            desk: Mutex::new(desk),
+            wake: Condvar::new(),
+            ready: Condvar::new(),
+        }
+    }
+
+    /// The next segment. Waits where it is not made yet, which counts as a stall.
+    pub fn take(&self, shared: &Shared) -> io::Result<(File, Header)> {
+        let mut desk = self.desk.lock();
+        if desk.spare.is_none() {
+            shared.counters.stalls.fetch_add(1, Ordering::Relaxed);
+            if shared.options.pace.is_some() {
+                // The keeper is a task, and cannot work while this waits.
+                let seq = desk.next;
+                drop(desk);
+                make(shared, seq, true)?;
+                desk = self.desk.lock();
+            }
+        }
+        let until = Instant::now() + PATIENCE;
+        loop {
+            if desk.spare.is_some() && desk.found {
+                // What is acknowledged in it would go with its name. Not at the start, which that would hold up.
+                sync_dir(&shared.dir)?;
+                desk.found = false;
+            }
+            if let Some(spare) = desk.spare.take() {
+                desk.awaited = false;
+                desk.lasted = desk.taken.elapsed();
+                desk.taken = Instant::now();
+                self.wake.notify_one();
+                return Ok(spare);
+            }
+            desk.awaited = true;
+            self.wake.notify_one();
+            let late = self.ready.wait_until(&mut desk, until).timed_out();
+            if late || desk.closing {
+                let (kind, why) = desk
+                    .error
+                    .clone()
+                    .unwrap_or((io::ErrorKind::TimedOut, "it took too long".into()));
+                let why = format!("no next segment could be made: {why}");
+                return Err(io::Error::new(kind, why));
+            }
+        }
+    }
+
+    /// Pauses between two of the `steps` of making a segment, but not where the writer waits for it.
+    fn pause(&self, steps: u32, hurry: bool) {
+        let mut desk = self.desk.lock();
+        let until = Instant::now() + desk.pause(steps, hurry);
+        while !desk.awaited && !desk.closing {
+            if self.wake.wait_until(&mut desk, until).timed_out() {
+                return;
+            }
+        }
+    }
+
+    /// Has these segments deleted.
+    pub fn delete(&self, seqs: Vec<u32>) {
+        if !seqs.is_empty() {
+            self.desk.lock().doomed.extend(seqs);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Whether no segment can be made for lack of space, whatever the disk says is free.
+    fn starved(&self) -> bool {
+        self.desk.lock().starved()
+    }
+
+    pub fn close(&self) {
+        self.desk.lock().closing = true;
+        self.wake.notify_all();
+        self.ready.notify_all();
+    }
+}
+
+/// What is next to do.
+enum Task {
+    /// A segment; the writer waits for it, or not yet.
+    Make(u32, bool),
+    Delete(u32),
+    Look,
+    End,
+}
+
+/// Does what waits, and what has to be done regularly; for a keeper that is a task.
+pub(super) fn once(shared: &Shared) -> io::Result<()> {
+    loop {
+        let task = {
+            let desk = shared.keeper.desk.lock();
+            match (&desk.spare, desk.doomed.front()) {
+                _ if desk.closing => Task::End,
+                (None, Some(seq)) if desk.frees() => Task::Delete(*seq),
+                (None, _) => Task::Make(desk.next, desk.awaited),
+                (Some(_), Some(seq)) => Task::Delete(*seq),
+                (Some(_), None) => Task::Look,
+            }
+        };
+        match task {
+            Task::End => return Ok(()),
+            Task::Make(seq, awaited) => make(shared, seq, awaited)?,
+            Task::Delete(seq) => delete(shared, seq)?,
+            Task::Look => {
+                check_space(shared);
+                take_ballast(shared);
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The keeper's thread.
+pub(super) fn run(shared: &Shared) {
+    let keeper = &shared.keeper;
+    let mut looked = Instant::now();
+    let mut failed_at: Option<Instant> = None;
+    loop {
+        let task = {
+            let mut desk = keeper.desk.lock();
+            loop {
+                let may_try = failed_at.is_none_or(|at| at.elapsed() >= TICK);
+                if desk.closing {
+                    break Task::End;
+                } else if desk.spare.is_none() && may_try && !desk.frees() {
+                    break Task::Make(desk.next, desk.awaited);
+                } else if let Some(seq) = desk.doomed.front().filter(|_| may_try) {
+                    break Task::Delete(*seq);
+                } else if looked.elapsed() >= LOOK {
+                    break Task::Look;
+                }
+                keeper.wake.wait_for(&mut desk, LOOK);
+            }
+        };
+        let done = match task {
+            Task::End => return,
+            Task::Make(seq, awaited) => make(shared, seq, awaited),
+            Task::Delete(seq) => delete(shared, seq),
+            Task::Look => {
+                looked = Instant::now();
+                check_space(shared);
+                take_ballast(shared);
+                continue;
+            }
+        };
+        failed_at = match done {
+            Ok(()) => None,
+            Err(error) => {
+                if failed_at.is_none() {
+                    tracing::error!(%error, "the log's keeper failed, and tries again");
+                }
+                Some(Instant::now())
+            }
+        };
+    }
+}
+
+fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
+    let (disk, len) = (&*shared.options.disk, shared.options.segment_len);
+    let create = || {
+        // Deletes take room in the store as well: a segment that is not needed yet leaves it that.
+        let left = disk.free(&shared.dir)?.saturating_sub(len.into());
+        if !awaited && left < least(&shared.options) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let mut looked = Instant::now();
+        segment::create(disk, &shared.dir, seq, len, || {
+            if shared.options.pace.is_some() {
+                return;
+            }
+            // The writer may have become quicker than it was; and where room is short, what is to be deleted waits for this thread.
+            let hurry = shared.counters.half_used.load(Ordering::Relaxed)
+                || shared.options.space.get() != Space::Ok;
+            shared.keeper.pause(len / segment::STEP, hurry);
+            if looked.elapsed() >= LOOK {
+                looked = Instant::now();
+                check_space(shared);
+            }
+        })
+    };
+    let mut made = create();
+    if made
+        .as_ref()
+        .is_err_and(|e| e.kind() == io::ErrorKind::StorageFull)
+    {
+        // The mark first: whoever sees the ballast go finds it set.
+        shared
+            .options
+            .space
+            .set(Space::Low.max(shared.options.space.get()));
+        if release_ballast(shared) {
+            made = create();
+        }
+    }
+    let mut desk = shared.keeper.desk.lock();
+    let result = match made {
+        Ok(spare) => {
+            desk.spare = Some(spare);
+            desk.next = seq + 1;
+            desk.error = None;
+            Ok(())
+        }
+        Err(e) => {
+            desk.error = Some((e.kind(), e.to_string()));
+            Err(e)
+        }
+    };
+    drop(desk);
+    shared.keeper.ready.notify_all();
+    check_space(shared);
+    result
+}
+
+fn delete(shared: &Shared, seq: u32) -> io::Result<()> {
+    recover::remove(&shared.dir, seq)?;
+    shared.keeper.desk.lock().doomed.pop_front();
+    Ok(())
+}
+
+/// Free space below which nothing that can be refused is written, bytes: what was under way needs it. Above it, the ballast is there
+/// for deletes.
+fn least(options: &Options) -> u64 {
+    match (options.space_low / 8, options.ballast_len) {
+        (part, 0) => part,
+        (part, ballast) => part.min(ballast / 4),
+    }
+}
+
+/// Free space at which what was refused is taken again, bytes: a quarter above the `mark` below which it is refused.
+fn lifted(mark: u64) -> u64 {
+    mark + mark / 4
+}
+
+/// As [`super::Log::spare`].
+pub(super) fn spare(shared: &Shared) -> u64 {
+    let free = shared.counters.free.load(Ordering::Relaxed);
+    free.saturating_sub(lifted(least(&shared.options)))
+}
+
+/// Looks at the free space, gives up the ballast where there is next to none, and says what it means.
+pub(super) fn check_space(shared: &Shared) {
+    let mark = shared.options.space_low;
+    let look = || shared.options.disk.free(&shared.dir);
+    let free = match look() {
+        Ok(free) if free < mark / 4 && release_ballast(shared) => look(),
+        other => other,
+    };
+    let free = match free {
+        Ok(free) => free,
+        Err(error) => {
+            tracing::warn!(%error, "the free space of the log's disk is not known");
+            return;
+        }
+    };
+    shared.counters.free.store(free, Ordering::Relaxed);
+    shared.options.space.set_room(free.saturating_sub(mark));
+    let was = shared.options.space.get();
+    let below = |mark: u64, set: bool| free < if set { lifted(mark) } else { mark };
+    let starved = shared.keeper.starved();
+    // The rest of the last segment is for votes, and for what was under way.
+    let ends = starved && shared.counters.half_used.load(Ordering::Relaxed);
+    let now = if below(least(&shared.options), was == Space::Full) || ends {
+        Space::Full
+    } else if below(mark, was != Space::Ok) || starved {
+        Space::Low
+    } else {
+        Space::Ok
+    };
+    if now != was {
+        shared.options.space.set(now);
+        match now {
+            Space::Full => tracing::error!(free, mark, "the disk is full; nothing is written"),
+            Space::Low => tracing::error!(free, mark, "the disk is nearly full; data may not grow"),
+            Space::Ok => tracing::info!(free, mark, "the disk has room again"),
+        }
+    }
+}
+
+/// Takes the ballast while there is room for it.
+fn take_ballast(shared: &Shared) {
+    let free = shared.counters.free.load(Ordering::Relaxed);
+    let (mark, len) = (shared.options.space_low, shared.options.ballast_len);
+    let path = shared.dir.join("ballast");
+    // One of another length was asked for by another setting, or is what a power cut left of it.
+    let there = || fs::metadata(&path).is_ok_and(|about| about.len() == len);
+    if len > 0 && free > mark + 2 * len && !there() {
+        let taken = File::create(&path).and_then(|file| {
+            shared.options.disk.allocate(&file, &path, len)?;
+            // Where nothing can be reserved it is not tried again and again.
+            file.set_len(len)
+        });
+        if let Err(error) = taken {
+            tracing::warn!(%error, "no ballast could be set aside on the log's disk");
+            let _ = fs::remove_file(&path);
+        }
+    }
+}
+
+/// True where there was one.
+fn release_ballast(shared: &Shared) -> bool {
+    let released = fs::remove_file(shared.dir.join("ballast")).is_ok();
+    if released {
+        tracing::error!("the disk is full; the log gave up its ballast to go on");
+    }
+    released
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_segment_is_made_as_slowly_as_there_is_time() {
+        let keeper = Keeper::new(None, 1);
+        let making = |lasted, hurry| {
+            let mut desk = keeper.desk.lock();
+            desk.lasted = Duration::from_secs(lasted);
+            desk.pause(64, hurry) * 64
+        };
+        assert_eq!(making(4, false), Duration::from_secs(1));
+        assert_eq!(making(20, false), Duration::from_secs(5));
+        assert_eq!(making(3600, false), PAUSE_MAX * 64);
+        assert_eq!(making(3600, true), Duration::ZERO);
+    }
+}

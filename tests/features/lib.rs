@@ -1,0 +1,1 @@
+//! An empty crate that exists for its dependencies; see its `Cargo.toml`.

@@ -1,0 +1,9 @@
+//! What the chaos tests and the simulation share: a sequential model of the data, and the checkers
+//! that compare recorded histories with it.
+
+pub mod linearizability;
+pub mod model;
+pub mod order;
+pub mod pace;
+#[cfg(test)]
+mod tests;
