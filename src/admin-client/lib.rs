@@ -10,5 +10,5 @@ mod tests;
 pub mod topology;
 pub mod watcher;
 
-pub use topology::{Address, Observed, View};
-pub use watcher::Watch;
+pub use topology::{Address, ObservedNode, Topology};
+pub use watcher::Watcher;

@@ -20,12 +20,12 @@ use super::grpc::{self, Error};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// A session.
-pub struct Talk {
+pub struct AdminSession {
     stream: TlsStream<TcpStream>,
     read: Vec<u8>,
 }
 
-impl Talk {
+impl AdminSession {
     /// Connects to node `id`, whose peer listener is at `addr` (`host:port`), within `timeout`.
     ///
     /// # Errors
@@ -35,9 +35,9 @@ impl Talk {
         addr: &str,
         id: u64,
         timeout: Duration,
-    ) -> Result<Talk, Error> {
+    ) -> Result<AdminSession, Error> {
         let stream = grpc::stream(credentials, addr, Some(id), ALPN_RELAY, timeout).await?;
-        Ok(Talk {
+        Ok(AdminSession {
             stream,
             read: Vec::new(),
         })

@@ -23,8 +23,8 @@ use pontoon_proto::{
     SnapshotChunk, SnapshotReply, StatusReply,
 };
 
-use super::topology::{Address, View};
-use super::{Watch, grpc};
+use super::topology::{Address, Topology};
+use super::{Watcher, grpc};
 
 const CLUSTER: &str = "toy";
 
@@ -229,12 +229,16 @@ fn address(node: &Node) -> Address {
 }
 
 /// Waits until the view is as wanted. A view that never is fails the test.
-async fn until(view: &mut watch::Receiver<View>, what: &str, wanted: impl FnMut(&View) -> bool) {
+async fn until(
+    view: &mut watch::Receiver<Topology>,
+    what: &str,
+    wanted: impl FnMut(&Topology) -> bool,
+) {
     let seen = tokio::time::timeout(Duration::from_secs(20), view.wait_for(wanted)).await;
     assert!(seen.is_ok(), "never seen: {what}");
 }
 
-fn primary(view: &View) -> Option<u64> {
+fn primary(view: &Topology) -> Option<u64> {
     view.primary.map(|(id, _)| id)
 }
 
@@ -245,7 +249,7 @@ async fn what_nodes_say_is_known_at_once() {
     // An address of its own: no other test takes the port meanwhile.
     let two = cluster.node(2, "127.0.0.5:0", says(2, "standby", 1)).await;
     let nodes = BTreeMap::from([(1, address(&one)), (2, address(&two))]);
-    let watch = Watch::start(cluster.credentials("admin"), nodes, true);
+    let watch = Watcher::start(cluster.credentials("admin"), nodes, true);
     let mut view = watch.view();
     until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
 
@@ -276,13 +280,13 @@ async fn a_node_that_refuses_gateways_is_asked_with_the_operators_certificate() 
     // Another CA's is refused within the handshake, as a node that knows no gateways refuses them all.
     let other = Authority::create(&cluster.dir.path().join("other"), "other").unwrap();
     let operator = Some(cluster.files("admin"));
-    let watch = Watch::for_gateway(own(&other), operator, nodes.clone());
+    let watch = Watcher::for_gateway(own(&other), operator, nodes.clone());
     let mut view = watch.view();
     until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
     drop(watch);
     // Where its own is enough the other is not even looked for.
     let nowhere = Some(cluster.files("nowhere"));
-    let watch = Watch::for_gateway(own(&cluster.authority), nowhere, nodes);
+    let watch = Watcher::for_gateway(own(&cluster.authority), nowhere, nodes);
     let mut view = watch.view();
     until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
 }
@@ -292,7 +296,7 @@ async fn members_that_the_primary_names_are_followed_and_others_are_not() {
     let cluster = Cluster::new();
     let one = cluster.node(1, "127.0.0.1:0", says(1, "standby", 1)).await;
     let four = cluster.node(4, "127.0.0.1:0", says(4, "standby", 1)).await;
-    let watch = Watch::start(
+    let watch = Watcher::start(
         cluster.credentials("admin"),
         BTreeMap::from([(1, address(&one)), (9, address(&four))]),
         false,

@@ -25,7 +25,7 @@ pub struct Address {
 
 /// What is known of one node.
 #[derive(Debug, Clone)]
-pub struct Observed {
+pub struct ObservedNode {
     /// Where it is.
     pub address: Address,
     /// Whether a stream of its status is open.
@@ -36,11 +36,11 @@ pub struct Observed {
     pub status: Option<StatusReply>,
 }
 
-impl Observed {
+impl ObservedNode {
     /// A node of which nothing is known yet.
     #[must_use]
-    pub fn new(address: Address) -> Observed {
-        Observed {
+    pub fn new(address: Address) -> ObservedNode {
+        ObservedNode {
             address,
             connected: false,
             heard: None,
@@ -77,14 +77,14 @@ impl Observed {
 
 /// All nodes, and since when which one is the primary.
 #[derive(Debug, Clone, Default)]
-pub struct View {
+pub struct Topology {
     /// By id.
-    pub nodes: BTreeMap<u64, Observed>,
+    pub nodes: BTreeMap<u64, ObservedNode>,
     /// The primary, and when it was first seen to be.
     pub primary: Option<(u64, Instant)>,
 }
 
-impl View {
+impl Topology {
     /// Works out the primary again: of the nodes that answer and say that they serve, the one with the highest term.
     /// A paused primary of an older term loses to it. True when it changed.
     pub fn settle(&mut self, now: Instant) -> bool {
@@ -125,9 +125,9 @@ impl View {
         let Some((primary, since)) = self.primary else {
             return Vec::new();
         };
-        let term = self.nodes.get(&primary).and_then(Observed::serves);
+        let term = self.nodes.get(&primary).and_then(ObservedNode::serves);
         let waited = now.saturating_duration_since(since) >= GRACE;
-        let silent = |o: &Observed| {
+        let silent = |o: &ObservedNode| {
             o.heard
                 .is_none_or(|h| now.saturating_duration_since(h) >= GRACE)
         };

@@ -17,7 +17,7 @@ use pontoon_net::tls::peer::{ALPN_GRPC, Credentials, Files};
 use pontoon_proto::{Empty, StatusReply};
 
 use super::grpc;
-use super::topology::{Address, Observed, SILENCE, View};
+use super::topology::{Address, ObservedNode, SILENCE, Topology};
 use crate::limits;
 
 /// How long a node may take to accept a connection.
@@ -44,24 +44,24 @@ struct Keys {
 }
 
 /// The watch over all nodes. Dropping it ends its tasks.
-pub struct Watch {
-    view: watch::Receiver<View>,
+pub struct Watcher {
+    view: watch::Receiver<Topology>,
     task: JoinHandle<()>,
 }
 
-impl Watch {
+impl Watcher {
     /// Begins to follow `nodes`. With `fixed`, members that the primary names beyond those are not followed.
     #[must_use]
     pub fn start(
         credentials: Arc<Credentials>,
         nodes: BTreeMap<u64, Address>,
         fixed: bool,
-    ) -> Watch {
+    ) -> Watcher {
         let keys = Keys {
             own: credentials,
             operator: None,
         };
-        Watch::with(keys, nodes, fixed)
+        Watcher::with(keys, nodes, fixed)
     }
 
     /// The same for a gateway. Nodes that refuse its certificate are asked with the one in `operator`, where it is given.
@@ -70,30 +70,30 @@ impl Watch {
         own: Arc<Credentials>,
         operator: Option<Files>,
         nodes: BTreeMap<u64, Address>,
-    ) -> Watch {
-        Watch::with(Keys { own, operator }, nodes, false)
+    ) -> Watcher {
+        Watcher::with(Keys { own, operator }, nodes, false)
     }
 
-    fn with(keys: Keys, nodes: BTreeMap<u64, Address>, fixed: bool) -> Watch {
+    fn with(keys: Keys, nodes: BTreeMap<u64, Address>, fixed: bool) -> Watcher {
         // It is in use for as long as the cluster is: what it knows itself by is renewed meanwhile.
         files::watch(&keys.own, files::POLL_EVERY);
-        let mut first = View::default();
+        let mut first = Topology::default();
         for (id, address) in &nodes {
-            first.nodes.insert(*id, Observed::new(address.clone()));
+            first.nodes.insert(*id, ObservedNode::new(address.clone()));
         }
         let (sender, view) = watch::channel(first);
         let task = tokio::spawn(follow(keys, nodes, fixed, sender));
-        Watch { view, task }
+        Watcher { view, task }
     }
 
     /// The latest view, and its changes.
     #[must_use]
-    pub fn view(&self) -> watch::Receiver<View> {
+    pub fn view(&self) -> watch::Receiver<Topology> {
         self.view.clone()
     }
 }
 
-impl Drop for Watch {
+impl Drop for Watcher {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -136,7 +136,7 @@ async fn follow(
     keys: Keys,
     seeds: BTreeMap<u64, Address>,
     fixed: bool,
-    sender: watch::Sender<View>,
+    sender: watch::Sender<Topology>,
 ) {
     let (reports, mut inbox) = mpsc::channel(limits::MEMBERS_MAX);
     let spawn = |id, address| tokio::spawn(node(keys.clone(), id, address, reports.clone()));
@@ -187,7 +187,7 @@ async fn follow(
                     for (id, address) in &known {
                         view.nodes
                             .entry(*id)
-                            .or_insert_with(|| Observed::new(address.clone()));
+                            .or_insert_with(|| ObservedNode::new(address.clone()));
                     }
                     members = Some(known);
                     changed = true;

@@ -17,9 +17,9 @@ use pontoon_proto::snapshot_chunk::Part as Chunk;
 use pontoon_proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk};
 use pontoon_wal::{Entry, Id};
 
-use super::manifest::{Hasher, Kind, LogPlace, Manifest, Part};
-use super::repository::Draft;
-use super::{Error, Vault, format, object, time_of};
+use super::manifest::{Hasher, Kind, LogPosition, Manifest, Part};
+use super::repository::PendingUpload;
+use super::{Error, Repository, format, object, time_of};
 
 /// The client of a node's Admin service.
 pub type Client = AdminClient<Channel>;
@@ -61,7 +61,7 @@ struct Pipe {
 
 impl Read for Pipe {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        background::give_way();
+        background::maybe_yield();
         loop {
             match self.rest.read(buf)? {
                 0 => match self.pieces.recv() {
@@ -78,7 +78,7 @@ impl Read for Pipe {
 struct Sealing {
     out: SyncSender<Vec<u8>>,
     done: oneshot::Receiver<io::Result<(u64, String)>>,
-    draft: Draft,
+    draft: PendingUpload,
     name: String,
 }
 
@@ -91,7 +91,7 @@ struct Counted<W> {
 
 impl<W: Write> Write for Counted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        background::give_way();
+        background::maybe_yield();
         let n = self.out.write(bytes)?;
         self.len += n as u64;
         self.hash.update(&bytes[..n]);
@@ -105,7 +105,7 @@ impl<W: Write> Write for Counted<W> {
 
 impl Sealing {
     /// Of a part that begins at a log index.
-    fn begin(vault: &Vault, index: u64, kind: &str) -> Result<Sealing, Error> {
+    fn begin(vault: &Repository, index: u64, kind: &str) -> Result<Sealing, Error> {
         let name = vault.part_name(index, kind);
         let failed = |e| Error::Io(name.clone(), e);
         let draft = vault.draft(&name).map_err(failed)?;
@@ -130,7 +130,7 @@ impl Sealing {
         let thread = std::thread::Builder::new().name("seal".into());
         // A thread of its own, since what yields its core once does so for good.
         let begun = thread.spawn(move || {
-            background::rank_lower(NICENESS);
+            background::lower_priority(NICENESS);
             let _ = tell.send(sealing());
         });
         begun.map_err(failed)?;
@@ -162,7 +162,7 @@ impl Sealing {
     /// Ends it, and adds the part that `of` describes by its name, length and hash.
     async fn finish(
         self,
-        vault: &Vault,
+        vault: &Repository,
         of: impl FnOnce(String, u64, String) -> Part,
     ) -> Result<Manifest, Error> {
         drop(self.out);
@@ -190,7 +190,7 @@ impl Sealing {
 ///
 /// # Errors
 /// When the node or the store fails, or the node is of another service.
-pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> {
+pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Error> {
     let mut chunks = client.base(Empty {}).await.map_err(node)?.into_inner();
     let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
         return Err(wrong("it has no header"));
@@ -204,7 +204,7 @@ pub async fn base(vault: &Vault, mut client: Client) -> Result<Manifest, Error> 
         sealing.discard().await;
         return Err(error);
     }
-    let place = LogPlace {
+    let place = LogPosition {
         term: header.term,
         index: header.index,
     };
@@ -234,7 +234,7 @@ async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chun
 
 /// Checks the files of a checkpoint and passes them on.
 async fn copy_files(
-    vault: &Vault,
+    vault: &Repository,
     chunks: &mut Streaming<SnapshotChunk>,
     sealing: &mut Sealing,
 ) -> Result<(), Error> {
@@ -275,7 +275,7 @@ async fn copy_files(
 
 /// The ends of an archive's log and of its newest part. The log goes on from where it ends, or from the oldest base, and not from a
 /// newer base: what was written before that one can be asked for, too.
-fn ends(chain: &[Manifest]) -> Option<(LogPlace, LogPlace)> {
+fn ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
     let of = |kind| {
         let parts = chain.iter().map(|m| &m.part);
         parts.filter(move |p| p.kind == kind).map(|p| p.last)
@@ -287,7 +287,7 @@ fn ends(chain: &[Manifest]) -> Option<(LogPlace, LogPlace)> {
 }
 
 /// Tells a node, and it the others, up to where the log is archived, so that what comes next is kept.
-async fn tell(vault: &Vault, mut client: Client) {
+async fn tell(vault: &Repository, mut client: Client) {
     let told = async {
         if let Some((log, newest)) = ends(&vault.chain(0).await?) {
             let (log, newest) = (log.index, newest.index);
@@ -319,7 +319,7 @@ async fn reaches(client: &mut Client, committed: u64) -> bool {
 ///
 /// # Errors
 /// When the archive has no base, all have purged what comes next, or node or store fail.
-pub async fn archive(vault: &Vault, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
+pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Manifest>, Error> {
     let chain = vault.chain(0).await?;
     let Some((log, newest)) = ends(&chain) else {
         return Err(Error::Reach(
@@ -374,11 +374,11 @@ pub async fn archive(vault: &Vault, nodes: &[Client]) -> Result<Option<Manifest>
 
 /// Archives the log behind `last`, where it reaches as far as `newest`.
 async fn part_from(
-    vault: &Vault,
+    vault: &Repository,
     client: &mut Client,
     chain: &[Manifest],
-    last: LogPlace,
-    newest: LogPlace,
+    last: LogPosition,
+    newest: LogPosition,
 ) -> Result<Option<Manifest>, Error> {
     let request = EntriesRequest {
         from: last.index + 1,
@@ -396,7 +396,7 @@ async fn part_from(
                     e.index, end.index
                 )));
             }
-            end = LogPlace {
+            end = LogPosition {
                 term: e.term,
                 index: e.index,
             };

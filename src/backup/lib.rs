@@ -24,7 +24,7 @@ pub use error::Error;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
-pub use repository::{Known, Vault};
+pub use repository::{ManifestCache, Repository};
 
 /// The name under which a console keeps its own database in its archive; no cluster has it.
 pub const CONSOLE: &str = "console";

@@ -12,7 +12,7 @@ use super::{Error, object};
 
 /// A place in the Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogPlace {
+pub struct LogPosition {
     /// The term in which a leader proposed it.
     pub term: u64,
     /// Its index.
@@ -37,9 +37,9 @@ pub struct Part {
     /// What it holds.
     pub kind: Kind,
     /// Its first entry; of a base, its last.
-    pub first: LogPlace,
+    pub first: LogPosition,
     /// Its last entry.
-    pub last: LogPlace,
+    pub last: LogPosition,
     /// Service time of the last entry, Unix milliseconds.
     pub last_time_ms: u64,
     /// The digest of the data set after the last entry, where it was recorded, hexadecimal.
@@ -151,7 +151,7 @@ pub fn checked(
     let mut chain: Vec<Manifest> = Vec::new();
     let mut previous_hash: Option<&String> = None;
     // A base may be of a standby that lagged, and what was archived before it reach further.
-    let mut reach: Option<LogPlace> = None;
+    let mut reach: Option<LogPosition> = None;
     for (&number, link) in links {
         let manifest = link.manifest.clone();
         let broken = |what| Err(Error::Broken { number, what });
@@ -199,7 +199,7 @@ pub fn first_kept(chain: &[Manifest], from_ms: u64) -> Option<u64> {
 }
 
 /// What is wrong where `part` follows parts that reach up to `reach`.
-fn gap(reach: Option<&LogPlace>, part: &Part) -> Option<&'static str> {
+fn gap(reach: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
     if part.last < part.first {
         return Some("its last entry is before its first");
     }
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     fn part(kind: Kind, first: u64, last: u64, stored: &[u8]) -> Part {
-        let place = |index| LogPlace { term: 1, index };
+        let place = |index| LogPosition { term: 1, index };
         Part {
             name: format!("part/{last}"),
             kind,

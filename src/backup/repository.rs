@@ -16,7 +16,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload}
 use tempfile::NamedTempFile;
 
 use pontoon_common::fs::sync_dir;
-use pontoon_common::incremental_sync::Gently;
+use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::limits;
 
 use super::Error;
@@ -38,26 +38,26 @@ const MANIFESTS_AT_ONCE: usize = 32;
 const OF_CONSOLE: &str = "-console-";
 
 /// A part that is being sealed. Dropped, it is gone.
-pub(super) enum Draft {
+pub(super) enum PendingUpload {
     /// A file in an archive that is a directory.
     Local(NamedTempFile),
     Remote(Upload),
 }
 
-impl Draft {
+impl PendingUpload {
     /// Writes its content. Writing blocks.
     pub fn writer(&self) -> io::Result<Box<dyn Write + Send>> {
         Ok(match self {
-            Draft::Local(file) => {
+            PendingUpload::Local(file) => {
                 let file = file.as_file().try_clone()?;
-                Box::new(BufWriter::new(Gently::new(file, SYNC_LEN)))
+                Box::new(BufWriter::new(IncrementalSyncWriter::new(file, SYNC_LEN)))
             }
-            Draft::Remote(upload) => Box::new(upload.clone()),
+            PendingUpload::Remote(upload) => Box::new(upload.clone()),
         })
     }
 
     pub async fn discard(self) {
-        if let Draft::Remote(upload) = self {
+        if let PendingUpload::Remote(upload) = self {
             upload.abort().await;
         }
     }
@@ -66,9 +66,9 @@ impl Draft {
 /// The manifests of an archive as they were last read, by number: a chain that was checked. Those that are there as they were are not
 /// read again: a log that is archived every few minutes has thousands.
 #[derive(Default)]
-pub struct Known(tokio::sync::Mutex<BTreeMap<u64, Link>>);
+pub struct ManifestCache(tokio::sync::Mutex<BTreeMap<u64, Link>>);
 
-impl Known {
+impl ManifestCache {
     /// The chain, as it was last read.
     pub async fn chain(&self) -> Vec<Manifest> {
         let links = self.0.lock().await;
@@ -77,14 +77,14 @@ impl Known {
 }
 
 /// The archive of a service.
-pub struct Vault {
+pub struct Repository {
     store: Arc<dyn ObjectStore>,
     /// Where it is, if that is a folder of this machine.
     folder: Option<PathBuf>,
     root: Path,
     service: String,
     pub key: DataKey,
-    known: Arc<Known>,
+    known: Arc<ManifestCache>,
     /// What the names of its parts end with.
     mark: String,
     /// Bytes of parts that were brought here, and that a restore needs; 0 while that is not known.
@@ -92,7 +92,7 @@ pub struct Vault {
     needed: AtomicU64,
 }
 
-impl Vault {
+impl Repository {
     /// Opens the archive of `service` (its cluster's id) below `url`: a folder's path, or s3://bucket/path, az://, gs:// with
     /// what the provider's own environment variables say. With `make`, a service that has none yet gets one.
     ///
@@ -103,7 +103,7 @@ impl Vault {
         master: &MasterKey,
         service: &str,
         make: bool,
-    ) -> Result<Vault, Error> {
+    ) -> Result<Repository, Error> {
         let (store, base) = store_of(url)?;
         let root = base.join(service);
         let at = root.clone().join("key");
@@ -124,7 +124,7 @@ impl Vault {
             }
             Err(error) => return Err(error.into()),
         };
-        Ok(Vault {
+        Ok(Repository {
             store,
             folder: folder_of(url).map(PathBuf::from),
             root,
@@ -139,15 +139,15 @@ impl Vault {
 
     /// The same, with what others read of its manifests.
     #[must_use]
-    pub fn knowing(self, known: Arc<Known>) -> Vault {
-        Vault { known, ..self }
+    pub fn knowing(self, known: Arc<ManifestCache>) -> Repository {
+        Repository { known, ..self }
     }
 
     /// The same for the one console that keeps this archive; `run` is another number each time that it is begun.
     #[must_use]
-    pub fn of_console(self, run: u32) -> Vault {
+    pub fn of_console(self, run: u32) -> Repository {
         let mark = format!("{OF_CONSOLE}{run:08x}");
-        Vault { mark, ..self }
+        Repository { mark, ..self }
     }
 
     /// The services that have an archive below `url`.
@@ -422,9 +422,9 @@ impl Vault {
 
     /// A file for a part that is being sealed. An archive that is a folder has it there from the start: a copy would leave all of it to one
     /// sync, which everybody who syncs on that disk would wait for.
-    pub(super) fn draft(&self, name: &str) -> io::Result<Draft> {
+    pub(super) fn draft(&self, name: &str) -> io::Result<PendingUpload> {
         let Some(folder) = &self.folder else {
-            return Ok(Draft::Remote(Upload::new(
+            return Ok(PendingUpload::Remote(Upload::new(
                 self.store.clone(),
                 self.at(name),
             )));
@@ -435,7 +435,7 @@ impl Vault {
         let open = std::fs::Permissions::from_mode(0o666);
         let mut named = tempfile::Builder::new();
         named.prefix("draft-").suffix(&self.mark).permissions(open);
-        Ok(Draft::Local(named.tempfile_in(parts)?))
+        Ok(PendingUpload::Local(named.tempfile_in(parts)?))
     }
 
     /// Checks that a file of `len` bytes leaves room in an archive that is a folder. Nodes may be on its disk, and where that is nearly
@@ -453,15 +453,15 @@ impl Vault {
         }
     }
 
-    /// Adds a part, which lies sealed in a [`Vault::draft`]: the object first, then its manifest.
-    pub(super) async fn add(&self, draft: Draft, part: Part) -> Result<Manifest, Error> {
+    /// Adds a part, which lies sealed in a [`Repository::draft`]: the object first, then its manifest.
+    pub(super) async fn add(&self, draft: PendingUpload, part: Part) -> Result<Manifest, Error> {
         let at = self.at(&part.name);
         let local = match draft {
-            Draft::Local(file) => {
+            PendingUpload::Local(file) => {
                 let folder = self.folder.as_ref();
                 folder.map(|folder| (file, folder.join(at.as_ref())))
             }
-            Draft::Remote(upload) => upload.finish().await.map(|()| None)?,
+            PendingUpload::Remote(upload) => upload.finish().await.map(|()| None)?,
         };
         // Only now: others may have added to it while that took its time.
         let (chain, previous) = self.chain_and_hash(0).await?;

@@ -13,9 +13,9 @@ use serde_json::Value as Json;
 use pontoon_common::secret;
 use pontoon_control::plan::Plan;
 use pontoon_supervisor::self_exec::ours;
-use pontoon_term::{Answer, print};
+use pontoon_term::{ExitStatus, print};
 
-use super::impact::{self, Half};
+use super::impact::{self, HalfLoad};
 use super::workdir::Scratch;
 
 /// Measures how much writes are slowed down while full backups are taken, and proves the last one
@@ -40,8 +40,8 @@ pub struct Args {
 const SLOWER_MAX: f64 = 1.5;
 
 /// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<Answer> {
-    let half = Half::measure(args.plan, &args.half).await?;
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    let half = HalfLoad::measure(args.plan, &args.half).await?;
     let (leader, keys) = (half.leader, args.half.data.keys);
     let at = |name: &str| half.scratch.path.join(name);
     let path = |name: &str| at(name).display().to_string();
@@ -97,7 +97,11 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
         },
     );
     let good = slower.median <= SLOWER_MAX && leader == leads;
-    Ok(if good { Answer::Yes } else { Answer::No })
+    Ok(if good {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 /// What `pontoon backup` answers.

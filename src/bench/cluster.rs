@@ -11,7 +11,7 @@ use pontoon_admin_client::grpc;
 use pontoon_control::plan::Plan;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::{Empty, LogStatusReply};
-use pontoon_supervisor::{self as supervisor, Service};
+use pontoon_supervisor::{self as supervisor, StatusFile};
 
 use super::client::{Target, tls_config};
 use super::process::Process;
@@ -78,7 +78,7 @@ impl Pontoon {
         let printed = dir.with_extension("printed");
         let mut process = Process::begin("pontoon dev", &program, &args, &printed)?;
         wait_whole(dir, Some(&mut process)).await?;
-        let service = Service::read(dir)?;
+        let service = StatusFile::read(dir)?;
         let credentials = Credentials::open(&service.cluster_id, supervisor::credentials(dir))?;
         Ok(Pontoon {
             dir: dir.to_path_buf(),
@@ -99,8 +99,8 @@ impl Pontoon {
     ///
     /// # Errors
     /// When its file cannot be read.
-    pub fn service(&self) -> anyhow::Result<Service> {
-        Service::read(&self.dir)
+    pub fn service(&self) -> anyhow::Result<StatusFile> {
+        StatusFile::read(&self.dir)
     }
 
     /// The stable address.
@@ -123,7 +123,7 @@ impl Pontoon {
         Ok((node.id, self.target(node.client_addr.parse()?, &service)?))
     }
 
-    fn target(&self, addr: SocketAddr, service: &Service) -> anyhow::Result<Target> {
+    fn target(&self, addr: SocketAddr, service: &StatusFile) -> anyhow::Result<Target> {
         Ok(Target {
             addr,
             tls: tls_config(&service.ca)?,
@@ -216,7 +216,7 @@ async fn wait_whole(dir: &Path, mut process: Option<&mut Process>) -> anyhow::Re
         if let Some(process) = &mut process {
             process.check()?;
         }
-        if Service::read(dir).is_ok_and(|s| serves(&s)) {
+        if StatusFile::read(dir).is_ok_and(|s| serves(&s)) {
             return Ok(());
         }
         ensure!(
@@ -229,7 +229,7 @@ async fn wait_whole(dir: &Path, mut process: Option<&mut Process>) -> anyhow::Re
     }
 }
 
-fn serves(service: &Service) -> bool {
+fn serves(service: &StatusFile) -> bool {
     let role = |name: &str| service.nodes.iter().filter(|n| n.role == name).count();
     service.running
         && service.nodes.iter().all(|n| n.pid.is_some())

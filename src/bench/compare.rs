@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use pontoon_common::limits::STORE_WINDOW_BYTES;
 use pontoon_control::plan::Plan;
 use pontoon_term::table;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::client::{CIPHER, Target};
 use super::cluster::{self, Pontoon};
@@ -18,8 +18,8 @@ use super::load::{Load, Shape};
 use super::redis::{self, Redis};
 use super::stats::{Spread, ms, rate, rounded};
 use super::syncs::Counting;
-use super::workdir::{Place, Scratch};
-use super::workload::Mix;
+use super::workdir::{Scratch, WorkDir};
+use super::workload::Workload;
 use super::{fill, noop_server, process};
 
 /// What the generator must be able to drive, as a multiple of the fastest rate of a row.
@@ -37,7 +37,7 @@ pub struct Args {
     pontoon: cluster::Wanted,
     /// What is asked
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["set", "get"])]
-    mix: Vec<Mix>,
+    mix: Vec<Workload>,
     /// Requests that a connection sends before it waits
     #[arg(long, value_name = "N", value_delimiter = ',', default_values = ["1", "16"], value_parser = clap::value_parser!(u64).range(1..=1024))]
     pipeline: Vec<u64>,
@@ -62,7 +62,7 @@ pub struct Args {
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["leader", "gateway"])]
     via: Vec<Via>,
     #[command(flatten)]
-    place: Place,
+    place: WorkDir,
     /// Redis's program
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -111,7 +111,7 @@ struct Sides {
 }
 
 /// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<Answer> {
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let widest = args.pipeline.iter().max().copied().unwrap_or(1) * u64::from(args.data.value_size);
     ensure!(
         widest <= BATCH_LEN_MAX,
@@ -184,7 +184,11 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
             })
         },
     );
-    Ok(if sound { Answer::Yes } else { Answer::No })
+    Ok(if sound {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 fn peer_text(peer: Peer) -> &'static str {

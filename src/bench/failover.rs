@@ -13,12 +13,12 @@ use serde_json::json;
 
 use pontoon_config as config;
 use pontoon_control::plan::Plan;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::client::{Client, Target};
 use super::cluster::{self, Pontoon};
 use super::stats::Spread;
-use super::workdir::Place;
+use super::workdir::WorkDir;
 use super::{process, until};
 
 /// Measures how long writes wait when the primary of three nodes is killed
@@ -37,7 +37,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     writers: u32,
     #[command(flatten)]
-    place: Place,
+    place: WorkDir,
     /// How to print the result
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -77,7 +77,7 @@ impl Told {
 }
 
 /// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<Answer> {
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeouts = timeouts(&args.pontoon.settings)?;
     let scratch = args.place.scratch()?;
     let dir = scratch.path.join("pontoon");
@@ -159,7 +159,11 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
             })
         },
     );
-    Ok(if lost == 0 { Answer::Yes } else { Answer::No })
+    Ok(if lost == 0 {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 fn cores() -> usize {

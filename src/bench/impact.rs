@@ -19,8 +19,8 @@ use super::cluster::{self, Pontoon};
 use super::fill;
 use super::load::{Load, Measured, Shape};
 use super::stats::{Spread, ms, rounded};
-use super::workdir::{Place, Scratch};
-use super::workload::Mix;
+use super::workdir::{Scratch, WorkDir};
+use super::workload::Workload;
 
 /// Of the peak.
 const SHARE: f64 = 0.5;
@@ -45,14 +45,14 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub pairs: u64,
     #[command(flatten)]
-    place: Place,
+    place: WorkDir,
     /// How to print the result
     #[arg(long, value_enum, default_value_t)]
     pub output: Output,
 }
 
 /// A cluster's peak, and its latency at half of it.
-pub struct Half {
+pub struct HalfLoad {
     /// The cluster.
     pub pontoon: Pontoon,
     /// The node that was its primary when it was filled.
@@ -87,12 +87,12 @@ pub fn slower(pairs: &[Pair]) -> anyhow::Result<Spread> {
     Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was answered")
 }
 
-impl Half {
+impl HalfLoad {
     /// Begins a cluster, fills it, and measures its peak.
     ///
     /// # Errors
     /// When it does not begin, or does not take the load.
-    pub async fn measure(plan: Plan, args: &Args) -> anyhow::Result<Half> {
+    pub async fn measure(plan: Plan, args: &Args) -> anyhow::Result<HalfLoad> {
         let scratch = args.place.scratch()?;
         let dir = scratch.path.join("pontoon");
         let pontoon = Pontoon::start(&dir, plan, &args.pontoon).await?;
@@ -101,7 +101,7 @@ impl Half {
         fill::fill(&target, "pontoon", data).await?;
         pontoon.settled().await?;
         let shape = Shape {
-            mix: Mix::Set,
+            mix: Workload::Set,
             connections: args.connections as usize,
             pipeline: 1,
             value_size: data.value_size as usize,
@@ -116,7 +116,7 @@ impl Half {
             rate: Some(peak.rate() * SHARE),
             ..shape
         };
-        Ok(Half {
+        Ok(HalfLoad {
             pontoon,
             leader,
             dir,

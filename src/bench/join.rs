@@ -13,9 +13,9 @@ use pontoon_control::plan::Plan;
 use pontoon_proto::{AddRequest, Empty, NodeRequest, PromoteRequest};
 use pontoon_supervisor as supervisor;
 use pontoon_supervisor::self_exec::ours;
-use pontoon_term::{Answer, print};
+use pontoon_term::{ExitStatus, print};
 
-use super::impact::{self, Half, PATIENCE};
+use super::impact::{self, HalfLoad, PATIENCE};
 use super::process::Process;
 use super::until;
 
@@ -36,8 +36,8 @@ const SLOWER_MAX: f64 = 3.0;
 const NEW: u64 = 4;
 
 /// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<Answer> {
-    let half = Half::measure(Plan::Premium, &args.half).await?;
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    let half = HalfLoad::measure(Plan::Premium, &args.half).await?;
     let (leader, keys) = (half.leader, args.half.data.keys);
     let (pontoon, dir) = (&half.pontoon, &half.dir);
     let cluster = pontoon.service()?.cluster_id;
@@ -116,7 +116,11 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
         },
     );
     let good = same && slower.median <= SLOWER_MAX;
-    Ok(if good { Answer::Yes } else { Answer::No })
+    Ok(if good {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 /// The node that joins.

@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
-use pontoon_term::{Answer, told_to_stop};
+use pontoon_term::{ExitStatus, shutdown_signal};
 
 /// Measures Pontoon against Redis on this machine: the same load on both in alternation, over TLS, on one disk.
 ///
@@ -78,7 +78,7 @@ enum What {
 }
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(1)?.block_on(async {
         let measured = async {
             match &args.what {
@@ -93,7 +93,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         tokio::select! {
             done = measured => done,
             // What was begun is stopped as its values are dropped.
-            told = told_to_stop() => { told?; bail!("told to stop") }
+            told = shutdown_signal() => { told?; bail!("told to stop") }
         }
     })
 }

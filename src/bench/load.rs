@@ -21,13 +21,13 @@ use super::client::{Client, Target};
 use super::process::stolen_seconds;
 use super::replies::Counter;
 use super::tls_stream::Pipe;
-use super::workload::{CHANNEL, Mix, Random, Requests};
+use super::workload::{CHANNEL, Random, Requests, Workload};
 
 /// What is sent, by how many, for how long.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Shape {
     /// What is asked.
-    pub mix: Mix,
+    pub mix: Workload,
     /// Connections.
     pub connections: usize,
     /// Requests of a batch.
@@ -337,10 +337,10 @@ impl Session {
 
 #[cfg(test)]
 mod tests {
-    use super::super::noop_server::Null;
+    use super::super::noop_server::NoopServer;
     use super::*;
 
-    fn shape(mix: Mix, connections: usize, pipeline: u64) -> Shape {
+    fn shape(mix: Workload, connections: usize, pipeline: u64) -> Shape {
         Shape {
             mix,
             connections,
@@ -377,12 +377,12 @@ mod tests {
     #[tokio::test]
     async fn a_load_counts_what_was_answered() {
         for (mix, pipeline) in [
-            (Mix::Set, 1),
-            (Mix::Get90, 16),
-            (Mix::Mget, 3),
-            (Mix::Publish, 2),
+            (Workload::Set, 1),
+            (Workload::Get90, 16),
+            (Workload::Mget, 3),
+            (Workload::Publish, 2),
         ] {
-            let null = Null::start(mix, 100).unwrap();
+            let null = NoopServer::start(mix, 100).unwrap();
             let mut load = Load::begin(null.target.clone(), shape(mix, 4, pipeline), 1).unwrap();
             load.began().await.unwrap();
             let measured = load.done().await.unwrap();
@@ -395,11 +395,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_load_keeps_to_its_rate_and_ends_early_when_told() {
-        let null = Null::start(Mix::Set, 100).unwrap();
+        let null = NoopServer::start(Workload::Set, 100).unwrap();
         let shape = Shape {
             rate: Some(1000.0),
             duration: Duration::from_secs(600),
-            ..shape(Mix::Set, 4, 1)
+            ..shape(Workload::Set, 4, 1)
         };
         let mut load = Load::begin(null.target.clone(), shape, 1).unwrap();
         load.began().await.unwrap();
@@ -417,11 +417,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_that_is_not_there_is_named() {
-        let null = Null::start(Mix::Set, 100).unwrap();
+        let null = NoopServer::start(Workload::Set, 100).unwrap();
         let mut target = null.target.clone();
         // Port 1 of this machine: nobody listens there.
         target.addr.set_port(1);
-        let mut load = Load::begin(target, shape(Mix::Set, 2, 1), 1).unwrap();
+        let mut load = Load::begin(target, shape(Workload::Set, 2, 1), 1).unwrap();
         let error = format!("{:#}", load.began().await.unwrap_err());
         assert!(error.contains("127.0.0.1:1"), "{error}");
     }

@@ -10,13 +10,13 @@ use serde_json::json;
 
 use pontoon_control::plan::Plan;
 use pontoon_term::table;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::cluster::{self, Pontoon};
 use super::process::resident;
 use super::redis::{self, Redis};
 use super::stats::rounded;
-use super::workdir::Place;
+use super::workdir::WorkDir;
 use super::{client::Client, fill};
 
 /// Compares the resident memory of a million keys with Redis's
@@ -41,7 +41,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
-    place: Place,
+    place: WorkDir,
     /// Redis's program
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -59,7 +59,7 @@ struct Side {
 }
 
 /// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<Answer> {
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.place.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
@@ -155,5 +155,5 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
             })
         },
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }

@@ -20,21 +20,21 @@ use super::client::{Target, tls_config};
 use super::load::{Load, Measured, Shape};
 use super::replies::Counter;
 use super::tls_stream::Pipe;
-use super::workload::Mix;
+use super::workload::Workload;
 
 /// The server. Dropped, it ends.
-pub struct Null {
+pub struct NoopServer {
     /// How to reach it.
     pub target: Target,
     _stop: oneshot::Sender<()>,
 }
 
-impl Null {
+impl NoopServer {
     /// Begins to answer every request with what suits `mix`.
     ///
     /// # Errors
     /// When it cannot listen, or certificates cannot be made.
-    pub fn start(mix: Mix, value_size: usize) -> anyhow::Result<Null> {
+    pub fn start(mix: Workload, value_size: usize) -> anyhow::Result<NoopServer> {
         let dir = super::workdir::Scratch::temporary()?;
         certs::complete(&dir.path, "bench", &[], &[], certs::Renew::Ending)?;
         let certificate = Certificate::open(Pair {
@@ -69,7 +69,7 @@ impl Null {
                     }
                 }));
             })?;
-        Ok(Null {
+        Ok(NoopServer {
             target,
             _stop: stop,
         })
@@ -116,7 +116,7 @@ const DURATION: Duration = Duration::from_secs(2);
 /// # Errors
 /// When it cannot be measured.
 pub async fn generator_limit(shape: Shape) -> anyhow::Result<Measured> {
-    let null = Null::start(shape.mix, shape.value_size)?;
+    let null = NoopServer::start(shape.mix, shape.value_size)?;
     let shape = Shape {
         warm_up: WARM_UP,
         duration: DURATION.min(shape.duration),

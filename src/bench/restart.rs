@@ -13,13 +13,13 @@ use serde_json::json;
 use pontoon_control::plan::Plan;
 use pontoon_resp::Value;
 use pontoon_term::table;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::client::{Client, Target, request};
 use super::cluster::{self, Pontoon};
 use super::redis::{self, Redis};
 use super::stats::Spread;
-use super::workdir::Place;
+use super::workdir::WorkDir;
 use super::workload::{Random, key, value_of};
 use super::{fill, process};
 
@@ -44,7 +44,7 @@ pub struct Args {
     #[arg(long, value_name = "S", default_value_t = 31, value_parser = clap::value_parser!(u64).range(0..=600))]
     pause: u64,
     #[command(flatten)]
-    place: Place,
+    place: WorkDir,
     /// Redis's program
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
@@ -58,7 +58,7 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const AGAIN_AFTER: Duration = Duration::from_millis(5);
 
 /// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<Answer> {
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.place.scratch()?;
     let mut redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
     let dir = scratch.path.join("pontoon");
@@ -110,7 +110,7 @@ pub async fn run(args: &Args) -> anyhow::Result<Answer> {
             })
         },
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 /// What must be there again.

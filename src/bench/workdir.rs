@@ -18,13 +18,13 @@ pub struct Scratch {
 
 /// Where that is.
 #[derive(Debug, clap::Args)]
-pub struct Place {
+pub struct WorkDir {
     /// The folder in which all data is kept for as long as it takes; not tmpfs
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }
 
-impl Place {
+impl WorkDir {
     /// See [`Scratch::on_disk`].
     ///
     /// # Errors

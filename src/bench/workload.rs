@@ -39,7 +39,7 @@ impl Random {
 
 /// What clients ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Mix {
+pub enum Workload {
     /// SET of a random key
     Set,
     /// GET of a random key
@@ -74,33 +74,33 @@ pub enum Mix {
     Publish,
 }
 
-impl Mix {
+impl Workload {
     /// As on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Mix::Set => "set",
-            Mix::Get => "get",
-            Mix::Get90 => "get90",
-            Mix::Incr => "incr",
-            Mix::Incr1 => "incr1",
-            Mix::Lpush => "lpush",
-            Mix::Zadd => "zadd",
-            Mix::Hset => "hset",
-            Mix::Mset => "mset",
-            Mix::Mget => "mget",
-            Mix::Sadd => "sadd",
-            Mix::Zrange => "zrange",
-            Mix::Hgetall => "hgetall",
-            Mix::Xadd => "xadd",
-            Mix::Eval => "eval",
-            Mix::Publish => "publish",
+            Workload::Set => "set",
+            Workload::Get => "get",
+            Workload::Get90 => "get90",
+            Workload::Incr => "incr",
+            Workload::Incr1 => "incr1",
+            Workload::Lpush => "lpush",
+            Workload::Zadd => "zadd",
+            Workload::Hset => "hset",
+            Workload::Mset => "mset",
+            Workload::Mget => "mget",
+            Workload::Sadd => "sadd",
+            Workload::Zrange => "zrange",
+            Workload::Hgetall => "hgetall",
+            Workload::Xadd => "xadd",
+            Workload::Eval => "eval",
+            Workload::Publish => "publish",
         }
     }
 
     /// How many connections listen to what is published.
     pub fn subscribers(self) -> usize {
         match self {
-            Mix::Publish => 100,
+            Workload::Publish => 100,
             _ => 0,
         }
     }
@@ -118,16 +118,19 @@ impl Mix {
         };
         let value = text(value_size);
         match self {
-            Mix::Set | Mix::Mset | Mix::Eval => b"+OK\r\n".to_vec(),
-            Mix::Get | Mix::Get90 => value,
-            Mix::Incr | Mix::Incr1 | Mix::Lpush | Mix::Zadd | Mix::Hset | Mix::Publish => {
-                b":123456\r\n".to_vec()
-            }
-            Mix::Mget => array(MANY, value.repeat(MANY)),
-            Mix::Sadd => text(KEY_LEN),
-            Mix::Zrange => array(MANY, text(KEY_LEN).repeat(MANY)),
-            Mix::Hgetall => array(2 * MANY, [text(KEY_LEN), value].concat().repeat(MANY)),
-            Mix::Xadd => {
+            Workload::Set | Workload::Mset | Workload::Eval => b"+OK\r\n".to_vec(),
+            Workload::Get | Workload::Get90 => value,
+            Workload::Incr
+            | Workload::Incr1
+            | Workload::Lpush
+            | Workload::Zadd
+            | Workload::Hset
+            | Workload::Publish => b":123456\r\n".to_vec(),
+            Workload::Mget => array(MANY, value.repeat(MANY)),
+            Workload::Sadd => text(KEY_LEN),
+            Workload::Zrange => array(MANY, text(KEY_LEN).repeat(MANY)),
+            Workload::Hgetall => array(2 * MANY, [text(KEY_LEN), value].concat().repeat(MANY)),
+            Workload::Xadd => {
                 let entry = array(2, [text(15), array(2, [text(1), value].concat())].concat());
                 let entries = array(MANY, entry.repeat(MANY));
                 array(1, array(2, [text(KEY_LEN), entries].concat()))
@@ -230,7 +233,7 @@ pub struct Requests {
 
 impl Requests {
     /// For values of `value_size` bytes and `keys` keys.
-    pub fn new(mix: Mix, value_size: usize, keys: u64) -> Self {
+    pub fn new(mix: Workload, value_size: usize, keys: u64) -> Self {
         let get = || Template::begin(2).word(b"GET").key(b"key:", keys);
         let set = || {
             Template::begin(3)
@@ -239,52 +242,52 @@ impl Requests {
                 .value(value_size)
         };
         let templates = match mix {
-            Mix::Set => vec![(100, set())],
-            Mix::Get => vec![(100, get())],
-            Mix::Get90 => vec![(90, get()), (10, set())],
-            Mix::Incr => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", keys))],
-            Mix::Incr1 => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", 1))],
-            Mix::Lpush => {
+            Workload::Set => vec![(100, set())],
+            Workload::Get => vec![(100, get())],
+            Workload::Get90 => vec![(90, get()), (10, set())],
+            Workload::Incr => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", keys))],
+            Workload::Incr1 => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", 1))],
+            Workload::Lpush => {
                 let push = Template::begin(3).word(b"LPUSH").key(b"lst:", OBJECTS);
                 let pop = Template::begin(2).word(b"LPOP").key(b"lst:", OBJECTS);
                 vec![(50, push.value(value_size)), (50, pop)]
             }
-            Mix::Zadd => {
+            Workload::Zadd => {
                 let add = Template::begin(4).word(b"ZADD").word(b"zset").word(b"1");
                 vec![(100, add.key(b"mem:", keys))]
             }
-            Mix::Hset => {
+            Workload::Hset => {
                 let set = Template::begin(4).word(b"HSET").word(b"hash");
                 vec![(100, set.key(b"fld:", keys).value(value_size))]
             }
-            Mix::Mset => {
+            Workload::Mset => {
                 let begin = Template::begin(1 + 2 * MANY).word(b"MSET");
                 let many = (0..MANY).fold(begin, |t, _| t.key(b"key:", keys).value(value_size));
                 vec![(100, many)]
             }
-            Mix::Mget => {
+            Workload::Mget => {
                 let begin = Template::begin(1 + MANY).word(b"MGET");
                 let many = (0..MANY).fold(begin, |t, _| t.key(b"key:", keys));
                 vec![(100, many)]
             }
-            Mix::Sadd => {
+            Workload::Sadd => {
                 let add = Template::begin(3).word(b"SADD").key(b"set:", OBJECTS);
                 let pop = Template::begin(2).word(b"SPOP").key(b"set:", OBJECTS);
                 vec![(50, add.key(b"mem:", keys)), (50, pop)]
             }
-            Mix::Zrange => {
+            Workload::Zrange => {
                 let add = Template::begin(4).word(b"ZADD").key(b"zst:", OBJECTS);
                 let add = add.number(1_000_000).key(b"mem:", 100);
                 let range = Template::begin(4).word(b"ZRANGE").key(b"zst:", OBJECTS);
                 vec![(50, add), (50, range.word(b"0").word(b"9"))]
             }
-            Mix::Hgetall => {
+            Workload::Hgetall => {
                 let set = Template::begin(4).word(b"HSET").key(b"hsh:", OBJECTS);
                 let all = Template::begin(2).word(b"HGETALL").key(b"hsh:", OBJECTS);
                 let set = set.key(b"fld:", MANY as u64).value(value_size);
                 vec![(50, set), (50, all)]
             }
-            Mix::Xadd => {
+            Workload::Xadd => {
                 let add = Template::begin(8).word(b"XADD").key(b"stm:", OBJECTS);
                 let add = [b"MAXLEN".as_slice(), b"~", b"100", b"*", b"f"]
                     .iter()
@@ -295,12 +298,12 @@ impl Requests {
                 let read = read.key(b"stm:", OBJECTS).word(b"0");
                 vec![(50, add.value(value_size)), (50, read)]
             }
-            Mix::Eval => {
+            Workload::Eval => {
                 let script = b"return redis.call('SET', KEYS[1], ARGV[1])";
                 let eval = Template::begin(5).word(b"EVAL").word(script).word(b"1");
                 vec![(100, eval.key(b"key:", keys).value(value_size))]
             }
-            Mix::Publish => {
+            Workload::Publish => {
                 let publish = Template::begin(3).word(b"PUBLISH").word(CHANNEL);
                 vec![(100, publish.value(value_size))]
             }
@@ -338,7 +341,7 @@ mod tests {
     use super::*;
 
     /// `n` requests of a mix, as lists of words.
-    fn requests(mix: Mix, n: usize) -> Vec<Vec<Vec<u8>>> {
+    fn requests(mix: Workload, n: usize) -> Vec<Vec<Vec<u8>>> {
         let (requests, mut random) = (Requests::new(mix, 100, 50), Random::new(7));
         let mut bytes = Vec::new();
         (0..n).for_each(|_| requests.write(&mut bytes, &mut random));
@@ -362,7 +365,7 @@ mod tests {
 
     #[test]
     fn every_mix_is_well_formed_requests_of_known_commands() {
-        for mix in Mix::value_variants() {
+        for mix in Workload::value_variants() {
             for words in requests(*mix, 200) {
                 let spec =
                     pontoon_engine::command::table::by_full_name(&words[0].to_ascii_lowercase());
@@ -375,7 +378,7 @@ mod tests {
 
     #[test]
     fn keys_cover_the_range_evenly_and_values_do_not_repeat() {
-        let sets = requests(Mix::Set, 5000);
+        let sets = requests(Workload::Set, 5000);
         let mut seen = std::collections::BTreeMap::<Vec<u8>, u32>::new();
         for words in &sets {
             assert_eq!((words[1].len(), words[2].len()), (KEY_LEN, 100));
@@ -392,7 +395,7 @@ mod tests {
 
     #[test]
     fn nine_of_ten_are_gets() {
-        let gets = requests(Mix::Get90, 10_000)
+        let gets = requests(Workload::Get90, 10_000)
             .iter()
             .filter(|w| w[0] == b"GET")
             .count();

@@ -16,7 +16,7 @@ use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
 use pontoon_backup::scratch::MEMORY;
-use pontoon_backup::{self as backup, Vault};
+use pontoon_backup::{self as backup, Repository};
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
 use pontoon_control::plan::Plan;
@@ -27,7 +27,7 @@ use pontoon_proto::Empty;
 use pontoon_raft::types::Member;
 use pontoon_supervisor as supervisor;
 use pontoon_term::table;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 /// Backs a cluster up into an encrypted archive, and makes a new cluster from it as it was at a time or log index.
 ///
@@ -67,7 +67,7 @@ enum Action {
     )]
     Rekey {
         #[command(flatten)]
-        place: Place,
+        place: ArchiveArgs,
         /// The file of the new master key
         #[arg(long, value_name = "FILE")]
         new_master_key: PathBuf,
@@ -88,7 +88,7 @@ enum Action {
     )]
     List {
         #[command(flatten)]
-        place: Place,
+        place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
     },
@@ -98,7 +98,7 @@ enum Action {
     )]
     Prove {
         #[command(flatten)]
-        place: Place,
+        place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
         /// The manifest's number [default: the newest base]
@@ -114,7 +114,7 @@ enum Action {
     )]
     Prune {
         #[command(flatten)]
-        place: Place,
+        place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
         /// The earliest time that can be restored afterwards
@@ -127,7 +127,7 @@ enum Action {
     )]
     Console {
         #[command(flatten)]
-        place: Place,
+        place: ArchiveArgs,
         /// The file, which must not exist
         #[arg(long, value_name = "FILE")]
         to: PathBuf,
@@ -142,7 +142,7 @@ enum Action {
     )]
     Restore {
         #[command(flatten)]
-        place: Place,
+        place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
         /// The new cluster's folder
@@ -192,7 +192,7 @@ enum Action {
 }
 
 #[derive(Debug, clap::Args)]
-struct Place {
+struct ArchiveArgs {
     /// The archives: a folder, or s3://bucket/path, az://container/path, gs://bucket/path
     #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = parse_store)]
     store: String,
@@ -217,7 +217,7 @@ struct Of {
 #[derive(Debug, clap::Args)]
 struct Cluster {
     #[command(flatten)]
-    place: Place,
+    place: ArchiveArgs,
     /// The cluster's folder
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
@@ -246,9 +246,9 @@ const CONNECT: Duration = Duration::from_secs(3);
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(2)?.block_on(act(args.action))?;
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 async fn act(action: Action) -> anyhow::Result<()> {
@@ -273,10 +273,10 @@ async fn act(action: Action) -> anyhow::Result<()> {
             place.ensure_there()?;
             let (old, new) = (place.master()?, master_of(&new_master_key)?);
             let mut count = 0;
-            let mut all = Vault::services(&place.store).await?;
+            let mut all = Repository::services(&place.store).await?;
             all.push(backup::CONSOLE.into());
             for service in &all {
-                count += u64::from(Vault::rewrap(&place.store, service, &old, &new).await?);
+                count += u64::from(Repository::rewrap(&place.store, service, &old, &new).await?);
             }
             // Who hears that all went well may throw the old key away.
             ensure!(
@@ -316,7 +316,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
             let vault = place.vault(of.service, false).await?;
             eprintln!("backup: the base is being brought back and loaded");
             let (base, keys) =
-                pontoon_node::verify::prove(&vault, of.seen, number, &scratch).await?;
+                pontoon_node::verify::verify(&vault, of.seen, number, &scratch).await?;
             let (number, index) = (base.number, base.part.last.index);
             print(
                 place.output,
@@ -397,7 +397,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
             vault.chain(of.seen).await?;
             let ((done, installed), to) = match (to, in_place, port) {
                 (Some(to), None, Some(port)) => {
-                    let wanted = supervisor::Wanted {
+                    let wanted = supervisor::SpecOverrides {
                         plan: Some(plan),
                         port: Some(port),
                         memory_mib: memory,
@@ -405,7 +405,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                         service_host,
                         engines,
                         name: name.unwrap_or_default(),
-                        ..supervisor::Wanted::default()
+                        ..supervisor::SpecOverrides::default()
                     };
                     let rules = Replacement {
                         new_password,
@@ -439,17 +439,17 @@ async fn act(action: Action) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn replacement(vault: &Vault, current: Option<SavedRules>) -> Replacement {
+fn replacement(vault: &Repository, current: Option<SavedRules>) -> Replacement {
     current.map_or_else(Replacement::default, |saved| {
         saved.replacement(vault.service())
     })
 }
 
 async fn into_folder(
-    vault: &Vault,
+    vault: &Repository,
     target: (Target, bool),
     to: &Path,
-    wanted: &supervisor::Wanted,
+    wanted: &supervisor::SpecOverrides,
     rules: &Replacement,
 ) -> anyhow::Result<(Restored, Installed)> {
     ensure!(
@@ -458,7 +458,7 @@ async fn into_folder(
         "{} is not empty: give a new folder",
         to.display()
     );
-    let mut folder = supervisor::Folder::open(to, wanted)?;
+    let mut folder = supervisor::ClusterDir::open(to, wanted)?;
     let node = folder
         .spec
         .nodes
@@ -505,7 +505,7 @@ fn discard(dir: &Path) {
 
 /// Notes in the folder now and then how far a restore has come: whoever stands in for the service tells its clients, and the console
 /// whoever waits for a fork.
-async fn noted<T>(vault: &Vault, dir: &Path, restore: impl Future<Output = T>) -> T {
+async fn noted<T>(vault: &Repository, dir: &Path, restore: impl Future<Output = T>) -> T {
     let file = dir.join(PROGRESS);
     tokio::pin!(restore);
     let done = loop {
@@ -521,7 +521,7 @@ async fn noted<T>(vault: &Vault, dir: &Path, restore: impl Future<Output = T>) -
 
 /// What a stopped cluster holds is replaced; until the last step it is what it was.
 async fn in_the_place(
-    vault: &Vault,
+    vault: &Repository,
     target: (Target, bool),
     dir: &Path,
     given: Option<SavedRules>,
@@ -574,7 +574,7 @@ fn master_of(file: &Path) -> anyhow::Result<MasterKey> {
     MasterKey::parse(&text).context(path)
 }
 
-impl Place {
+impl ArchiveArgs {
     fn master(&self) -> anyhow::Result<MasterKey> {
         master_of(&self.master_key)
     }
@@ -589,14 +589,14 @@ impl Place {
         Ok(())
     }
 
-    async fn vault(&self, service: Option<String>, make: bool) -> anyhow::Result<Vault> {
+    async fn vault(&self, service: Option<String>, make: bool) -> anyhow::Result<Repository> {
         if !make {
             self.ensure_there()?;
         }
         let service = match service {
             Some(service) => service,
             None => {
-                let all = Vault::services(&self.store).await?;
+                let all = Repository::services(&self.store).await?;
                 match all.as_slice() {
                     [one] => one.clone(),
                     [] => bail!("{} has no archive", self.store),
@@ -609,9 +609,9 @@ impl Place {
                 }
             }
         };
-        let opened = Vault::open(&self.store, &self.master()?, &service, make).await;
+        let opened = Repository::open(&self.store, &self.master()?, &service, make).await;
         if let Err(error @ backup::Error::Reach(_)) = &opened {
-            let all = Vault::services(&self.store).await.unwrap_or_default();
+            let all = Repository::services(&self.store).await.unwrap_or_default();
             if !all.is_empty() {
                 bail!("{error}; it has those of {}", all.join(", "));
             }
@@ -619,7 +619,7 @@ impl Place {
         Ok(opened?)
     }
 
-    fn tell(&self, vault: &Vault, parts: &[Manifest]) {
+    fn tell(&self, vault: &Repository, parts: &[Manifest]) {
         let text = || {
             if parts.is_empty() {
                 return format!("nothing new of {}", vault.service());
@@ -653,7 +653,7 @@ impl Place {
 
 impl Cluster {
     /// The archive, and the nodes to fill it from, at least one: standbys that answer first.
-    async fn open(&self) -> anyhow::Result<(Vault, Vec<Client>)> {
+    async fn open(&self) -> anyhow::Result<(Repository, Vec<Client>)> {
         let spec = supervisor::read_spec(&self.dir)?
             .with_context(|| format!("{} holds no cluster", self.dir.display()))?;
         let credentials = Credentials::open(&spec.cluster_id, supervisor::credentials(&self.dir))?;
@@ -711,7 +711,7 @@ mod tests {
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         std::fs::create_dir(dir.path().join("archive")).unwrap();
         for (folder, wrong) in [("archive", "has no archive"), ("archiv", "no folder")] {
-            let place = Place {
+            let place = ArchiveArgs {
                 store: dir.path().join(folder).display().to_string(),
                 master_key: key.clone(),
                 output: Output::Text,
@@ -738,15 +738,15 @@ mod tests {
         let (store, to) = (top.path().join("archive"), top.path().join("to"));
         let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
         let store = store.display().to_string();
-        let vault = runtime.block_on(Vault::open(&store, &master, "one", true));
+        let vault = runtime.block_on(Repository::open(&store, &master, "one", true));
         let vault = vault.unwrap();
         // What reads the archive waits behind this, so that the restore is under way when it ends.
         let (end, held) = std::sync::mpsc::channel::<()>();
         drop(runtime.spawn_blocking(move || held.recv()));
-        let wanted = supervisor::Wanted {
+        let wanted = supervisor::SpecOverrides {
             plan: Some(Plan::Hobbyist),
             port: supervisor::free_ports(1).unwrap().pop(),
-            ..supervisor::Wanted::default()
+            ..supervisor::SpecOverrides::default()
         };
         runtime.block_on(async {
             let target = (Target::Newest, false);
@@ -756,7 +756,8 @@ mod tests {
             assert!(polled.is_pending());
         });
         drop(end);
-        let folder = supervisor::Folder::open(&to, &supervisor::Wanted::default()).unwrap();
+        let folder =
+            supervisor::ClusterDir::open(&to, &supervisor::SpecOverrides::default()).unwrap();
         assert_eq!(folder.lost("node 1")(), Some("its disk is gone"));
     }
 }

@@ -2,9 +2,9 @@
 
 use clap::CommandFactory;
 
-use pontoon_term::Answer;
+use pontoon_term::ExitStatus;
 
-use super::Line;
+use super::Cli;
 
 /// Prints a script that completes this program's command line in a shell.
 #[derive(Debug, clap::Args)]
@@ -19,12 +19,12 @@ pub struct Args {
 }
 
 /// Carries it out.
-pub fn run(args: &Args) -> Answer {
+pub fn run(args: &Args) -> ExitStatus {
     clap_complete::generate(
         args.shell,
-        &mut Line::command(),
+        &mut Cli::command(),
         "pontoon",
         &mut std::io::stdout(),
     );
-    Answer::Yes
+    ExitStatus::Yes
 }

@@ -15,13 +15,13 @@ use pontoon_common::{lock_file, secret};
 use pontoon_console::backups::{Archives, MASTER_KEY};
 use pontoon_console::dns::{self, Dns};
 use pontoon_console::webhooks::Hooks;
-use pontoon_console::{Console, Ground, acme, auth, web};
+use pontoon_console::{Console, ProviderConfig, acme, auth, web};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::{self, Pair};
 use pontoon_supervisor::GivenArgs;
 use pontoon_supervisor::certs;
-use pontoon_term::{Answer, LogFormat, told_to_stop};
+use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 use super::backup::parse_store;
 
@@ -207,7 +207,7 @@ fn default_bind(has_names: bool) -> IpAddr {
 }
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     ensure_no_cluster(&args.dir)?;
     // Before the log, which may be within it.
     std::fs::DirBuilder::new()
@@ -292,7 +292,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
             gateway: Some(gateway).filter(|ip| !ip.is_unspecified()),
         });
         let hooks = Hooks::begin(&args.webhooks)?;
-        let ground = Ground {
+        let ground = ProviderConfig {
             bind,
             certificate: match &acme {
                 Some(options) => options.prepare(&dir, &authority)?,
@@ -323,7 +323,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
                 drop(stopped.await);
             },
         ));
-        told_to_stop().await?;
+        shutdown_signal().await?;
         drop(stop);
         // Pages that follow a service never end by themselves.
         let patience = Duration::from_secs(1);
@@ -332,7 +332,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
             dns.stop().await;
         }
         tracing::info!("the console has stopped; its services go on");
-        Ok(Answer::Yes)
+        Ok(ExitStatus::Yes)
     });
     // It stays where a proof still runs, and is emptied by the next console of this folder.
     let _ = std::fs::remove_dir(&scratch);

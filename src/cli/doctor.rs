@@ -15,7 +15,7 @@ use serde_json::json;
 
 use pontoon_common::limits;
 use pontoon_config as config;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 /// Finds what is wrong with this host for a node, and says what mends it; exit code 3 where something has to be mended.
 #[derive(Debug, clap::Args)]
@@ -95,7 +95,7 @@ struct Facts {
 }
 
 /// Carries it out.
-pub fn run(args: &Args) -> anyhow::Result<Answer> {
+pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let dir = args
         .data_dir
         .canonicalize()
@@ -120,8 +120,8 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
     };
     print(args.output, text, || json!(findings));
     Ok(match worst {
-        Some(Grade::Bad) => Answer::No,
-        _ => Answer::Yes,
+        Some(Grade::Bad) => ExitStatus::No,
+        _ => ExitStatus::Yes,
     })
 }
 

@@ -17,7 +17,7 @@ use pontoon_keyspace::rdb::{Reader, Record, Writer, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::Value;
 use pontoon_term::progress::{Progress, grouped};
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::redis::{Conn, Service};
 
@@ -50,7 +50,7 @@ pub struct Args {
 }
 
 /// Carries it out.
-pub fn run(args: &Args) -> anyhow::Result<Answer> {
+pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let file = &args.file;
     if file.exists() && !args.force {
         bail!("{} is there already; --force replaces it", file.display());
@@ -80,7 +80,7 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
             })
         },
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 /// Raises `told` where this process is told to stop, which does not end it by itself any more.
@@ -89,7 +89,7 @@ fn raise_when_told(told: Arc<AtomicBool>) -> anyhow::Result<()> {
     // Before this returns: what is begun then is removed.
     let stop = {
         let _within = runtime.enter();
-        pontoon_term::told_to_stop()
+        pontoon_term::shutdown_signal()
     };
     std::thread::spawn(move || {
         if runtime.block_on(stop).is_ok() {

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 
-use pontoon_admin_client::{Address, Watch};
+use pontoon_admin_client::{Address, Watcher};
 use pontoon_common::telemetry;
 use pontoon_config as config;
 use pontoon_gateway::{Gateway, Options};
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_net::tls::proxy::Key;
-use pontoon_term::{Answer, LogFormat, told_to_stop};
+use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 /// Serves a cluster's stable address: takes connections and forwards them, encrypted as they are, to the primary.
 ///
@@ -90,7 +90,7 @@ fn parse_node(text: &str) -> Result<(u64, Address), String> {
 }
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
     let files = |cert, key| Files {
@@ -116,13 +116,13 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let watch = Watch::for_gateway(credentials, operator, nodes);
+        let watch = Watcher::for_gateway(credentials, operator, nodes);
         let gateway = Gateway::start(options, watch.view())
             .with_context(|| format!("the gateway cannot listen on {listen}"))?;
         tracing::info!(addr = %gateway.addr(), connections_max, "the gateway listens");
-        told_to_stop().await
+        shutdown_signal().await
     })?;
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use pontoon_net::tls;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 /// Asks a listener for clients, over TLS, whether it answers.
 ///
@@ -42,7 +42,7 @@ pub struct Args {
 }
 
 /// Carries it out.
-pub fn run(args: &Args) -> anyhow::Result<Answer> {
+pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeout = Duration::from_millis(args.timeout_ms);
     let line = pontoon_term::runtime(1)?
         .block_on(async { tokio::time::timeout(timeout, ask(args)).await })
@@ -54,7 +54,7 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
         || format!("{} answers {line}", args.addr),
         || serde_json::Value::Null,
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 /// The first line of the answer to PING.

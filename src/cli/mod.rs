@@ -24,12 +24,12 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 /// Redis 7.2 over TLS, on a Raft log: nodes, clusters on this machine, and their operation.
 #[derive(Debug, Parser)]
 #[command(name = "pontoon", version, about, max_term_width = 100, after_help = EXAMPLES, arg_required_else_help = true)]
-struct Line {
+struct Cli {
     #[command(subcommand)]
     command: Command,
 }
@@ -86,7 +86,7 @@ enum Command {
 
 /// Reads the command line, does what it says, and answers the exit code.
 pub fn main() -> ExitCode {
-    let line = match Line::try_parse() {
+    let line = match Cli::try_parse() {
         Ok(line) => line,
         Err(error) => return redact::exit_with_usage(&error),
     };
@@ -112,12 +112,12 @@ pub fn main() -> ExitCode {
                 || format!("pontoon {VERSION}"),
                 || serde_json::json!({ "version": VERSION }),
             );
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
     };
     match done {
-        Ok(Answer::Yes) => ExitCode::SUCCESS,
-        Ok(Answer::No) => ExitCode::from(3),
+        Ok(ExitStatus::Yes) => ExitCode::SUCCESS,
+        Ok(ExitStatus::No) => ExitCode::from(3),
         Err(error) => {
             eprintln!("pontoon: {}", redact::error(&format!("{error:#}")));
             ExitCode::FAILURE
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Line::command().debug_assert();
+        Cli::command().debug_assert();
     }
 
     /// The commands of a help's examples, as one pastes them: each that begins with this program, whole.
@@ -179,7 +179,7 @@ mod tests {
             let help = command.get_after_help().map(ToString::to_string);
             for line in examples(&help.unwrap_or_default()) {
                 let line = line.split(" > ").next().unwrap_or_default();
-                if let Err(error) = Line::try_parse_from(words(line)) {
+                if let Err(error) = Cli::try_parse_from(words(line)) {
                     panic!("{line}: {error}");
                 }
                 *seen += 1;
@@ -187,13 +187,13 @@ mod tests {
             command.get_subcommands().for_each(|sub| check(sub, seen));
         }
         let mut seen = 0;
-        check(&Line::command(), &mut seen);
+        check(&Cli::command(), &mut seen);
         assert!(seen > 80, "{seen}");
     }
 
     #[test]
     fn documents_name_commands_and_flags_that_there_are() {
-        let mut root = Line::command();
+        let mut root = Cli::command();
         root.build();
         // Not a part of the program: they change more often than it is to be built.
         let top = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -247,6 +247,6 @@ mod tests {
                 check(sub);
             }
         }
-        check(&Line::command());
+        check(&Cli::command());
     }
 }

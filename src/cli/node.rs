@@ -10,7 +10,7 @@ use pontoon_common::telemetry;
 use pontoon_common::{limits, memory};
 use pontoon_config as config;
 use pontoon_node as node;
-use pontoon_term::{Answer, LogFormat, told_to_stop};
+use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 /// Runs one node until SIGTERM, SIGINT or SIGHUP.
 ///
@@ -100,12 +100,12 @@ impl FromArgMatches for Overrides {
 }
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.print_config {
         pontoon_term::print(pontoon_term::Output::Text, config::documented, || {
             serde_json::Value::Null
         });
-        return Ok(Answer::Yes);
+        return Ok(ExitStatus::Yes);
     }
     let variables = config::Node::variables();
     if args.config.is_none() && variables.is_empty() && args.overrides.0.is_empty() {
@@ -117,7 +117,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
     node::check(&config)?;
     if args.check {
         eprintln!("the configuration of node {} is good", config.node_id);
-        return Ok(Answer::Yes);
+        return Ok(ExitStatus::Yes);
     }
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
@@ -146,7 +146,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
     memory::set_plan(config.memory_mib);
     let id = config.node_id;
     let ended = pontoon_term::runtime(config.raft_threads())?.block_on(node::run(config, async {
-        if let Err(error) = told_to_stop().await {
+        if let Err(error) = shutdown_signal().await {
             tracing::error!(%error, "signals cannot be received: this node stops");
         }
     }));
@@ -154,5 +154,5 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
         Ok(()) => tracing::info!(id, "the node has stopped"),
         Err(error) => tracing::error!(id, "the node has failed: {error:#}"),
     }
-    ended.map(|()| Answer::Yes)
+    ended.map(|()| ExitStatus::Yes)
 }

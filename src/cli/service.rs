@@ -13,7 +13,7 @@ use serde_json::{Value as Json, json};
 
 use pontoon_net::tls;
 use pontoon_term::progress::{SILENCE, waited};
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use text::{events_of, left_of, parts_of, rfc3339, rows_of, text_of, word};
 
@@ -321,11 +321,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const START: Duration = Duration::from_secs(120);
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(1)?.block_on(act(args.action))
 }
 
-async fn act(action: Action) -> anyhow::Result<Answer> {
+async fn act(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::List(place) => {
             let all = place.ask(Method::GET, "services", None).await?;
@@ -335,7 +335,11 @@ async fn act(action: Action) -> anyhow::Result<Answer> {
             let seen = one.ask(Method::GET, "", None).await?;
             print(one.place.output, || text_of(&seen), || seen.clone());
             let serves = ["running", "changing", "degraded"].contains(&word(&seen, "health"));
-            return Ok(if serves { Answer::Yes } else { Answer::No });
+            return Ok(if serves {
+                ExitStatus::Yes
+            } else {
+                ExitStatus::No
+            });
         }
         Action::Create {
             place,
@@ -436,7 +440,7 @@ async fn act(action: Action) -> anyhow::Result<Answer> {
             let Some(confirm) = confirm else {
                 let seen = one.ask(Method::GET, "", None).await?;
                 print(one.place.output, || left_of(&seen), || seen["left"].clone());
-                return Ok(Answer::No);
+                return Ok(ExitStatus::No);
             };
             let with = json!({ "confirm": confirm });
             let mut seen = one.ask(Method::POST, "/recover", Some(with)).await?;
@@ -510,7 +514,7 @@ async fn act(action: Action) -> anyhow::Result<Answer> {
         }
         Action::Inside(action) => inside::act(action).await?,
     }
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 impl One {

@@ -20,7 +20,7 @@ const TURN: Duration = Duration::from_micros(150);
 const STEPS: u32 = 32;
 
 /// This thread ranks lower by so much from now on, and those that it begins. It cannot be taken back.
-pub fn rank_lower(niceness: i32) {
+pub fn lower_priority(niceness: i32) {
     // Without it all works, less politely.
     let _ = rustix::process::nice(niceness);
 }
@@ -34,12 +34,12 @@ pub fn step() {
     let count = COUNT.get().wrapping_add(1);
     COUNT.set(count);
     if count.is_multiple_of(STEPS) {
-        give_way();
+        maybe_yield();
     }
 }
 
 /// The same after a step of some tens of microseconds or more.
-pub fn give_way() {
+pub fn maybe_yield() {
     thread_local!(static SINCE: Cell<Instant> = Cell::new(Instant::now()));
     if SINCE.get().elapsed() >= TURN {
         #[expect(
@@ -53,7 +53,7 @@ pub fn give_way() {
 
 /// Where there are no threads: what log and store do on theirs is done by tasks, and this says how long each turn
 /// takes on the simulated disk.
-pub type Pace = Arc<dyn Fn() -> Duration + Send + Sync>;
+pub type SimulatedLatency = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// Whether the runtime that this is called in has one thread for everything.
 pub fn one_thread() -> bool {
@@ -85,7 +85,7 @@ pub async fn lower<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) ->
     std::thread::Builder::new()
         .name("lower".into())
         .spawn(move || {
-            rank_lower(NICENESS);
+            lower_priority(NICENESS);
             let _ = done.send(f());
         })?;
     result

@@ -25,14 +25,14 @@ impl From<u8> for Space {
 
 /// The space as of the last look.
 #[derive(Debug, Default)]
-pub struct SpaceNow {
+pub struct DiskSpace {
     own: AtomicU8,
     /// At a leader: what a majority has.
     others: AtomicU8,
     room: AtomicU64,
 }
 
-impl SpaceNow {
+impl DiskSpace {
     /// What the last look at this node's disk found.
     pub fn get(&self) -> Space {
         self.own.load(Ordering::Relaxed).into()

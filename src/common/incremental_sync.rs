@@ -6,16 +6,16 @@ use std::fs::File;
 use std::io::{self, Write};
 
 /// Writes into a file, and syncs it a little at a time.
-pub struct Gently {
+pub struct IncrementalSyncWriter {
     file: File,
     every: u64,
     unsynced: u64,
 }
 
-impl Gently {
+impl IncrementalSyncWriter {
     /// Syncs after so many bytes each time.
-    pub fn new(file: File, every: u64) -> Gently {
-        Gently {
+    pub fn new(file: File, every: u64) -> IncrementalSyncWriter {
+        IncrementalSyncWriter {
             file,
             every,
             unsynced: 0,
@@ -45,7 +45,7 @@ impl Gently {
     }
 }
 
-impl Write for Gently {
+impl Write for IncrementalSyncWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let n = self.file.write(bytes)?;
         self.wrote(n)?;

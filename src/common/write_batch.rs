@@ -17,7 +17,7 @@ const HEAD: usize = 1 + 4 + 4;
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
-/// A put whose value is in `Rows::shared`. The record holds its index there.
+/// A put whose value is in `WriteBatch::shared`. The record holds its index there.
 const PUT_SHARED: u8 = 4;
 
 /// One change to rows, borrowed from a batch.
@@ -36,7 +36,7 @@ pub enum RowOp<'a> {
 /// Keys compare as bytes. A key is not empty, does not begin with [`RESERVED`], and keys and values are
 /// shorter than 4 GiB; anything else is a mistake of the caller and panics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rows {
+pub struct WriteBatch {
     bytes: Vec<u8>,
     shared: Vec<Shared>,
 }
@@ -52,7 +52,7 @@ struct Shared {
     total: usize,
 }
 
-impl Rows {
+impl WriteBatch {
     /// An empty batch; it allocates nothing.
     pub fn new() -> Self {
         Self::default()
@@ -130,7 +130,7 @@ impl Rows {
     }
 
     /// Adds the changes of `other` after those here.
-    pub fn append(&mut self, other: &Rows) {
+    pub fn append(&mut self, other: &WriteBatch) {
         match other.shared.is_empty() {
             true => self.bytes.extend_from_slice(&other.bytes),
             false => self.append(&other.iter().collect()),
@@ -226,7 +226,7 @@ impl Rows {
     }
 }
 
-impl<'a> FromIterator<RowOp<'a>> for Rows {
+impl<'a> FromIterator<RowOp<'a>> for WriteBatch {
     fn from_iter<I: IntoIterator<Item = RowOp<'a>>>(ops: I) -> Self {
         let mut rows = Self::new();
         for op in ops {
@@ -268,7 +268,7 @@ mod tests {
                 value: &[7; 300],
             },
         ];
-        let rows: Rows = ops.into_iter().collect();
+        let rows: WriteBatch = ops.into_iter().collect();
         assert_eq!(rows.iter().collect::<Vec<_>>(), ops);
         for (offset, op) in rows.offsets() {
             assert_eq!(rows.at(offset), op);
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn parts_make_one_key_and_an_empty_range_makes_nothing() {
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put_with(&[b"k", b"", b"ey"], |value| value.extend_from_slice(b"abc"));
         rows.delete_range(b"k", b"k");
         rows.delete_range(b"l", b"k");
@@ -296,15 +296,15 @@ mod tests {
     #[test]
     fn shared_values_are_read_appended_and_truncated_like_others() {
         let buffer = Arc::new(b"abcdef".to_vec());
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put_shared(b"a", &buffer, 0..2, 3);
         let first = rows.len();
         rows.put_shared(b"b", &buffer, 3..6, 3);
         assert_eq!(rows.weight(), rows.len() + 6);
-        let mut copied = Rows::new();
+        let mut copied = WriteBatch::new();
         copied.put(b"a", b"ab");
         copied.put(b"b", b"def");
-        let mut appended = Rows::new();
+        let mut appended = WriteBatch::new();
         appended.append(&rows);
         assert!(rows.iter().eq(copied.iter()) && appended == copied);
         rows.truncate(first);
@@ -314,6 +314,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "the store's own")]
     fn the_stores_own_keys_are_refused() {
-        Rows::new().put(&[RESERVED, 1], b"");
+        WriteBatch::new().put(&[RESERVED, 1], b"");
     }
 }

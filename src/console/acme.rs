@@ -68,14 +68,14 @@ pub struct Options {
 
 /// What is being proven.
 #[derive(Default)]
-pub struct Proofs {
+pub struct Challenges {
     /// By a question's token, what port 80 answers.
     pages: Mutex<Vec<(String, String)>>,
     /// What the name server answers as the zone's text.
     texts: Mutex<Vec<String>>,
 }
 
-impl Proofs {
+impl Challenges {
     /// The texts of `_acme-challenge` in the zone.
     pub fn texts(&self) -> Vec<String> {
         self.texts.lock().clone()
@@ -189,7 +189,7 @@ fn until_due(dir: &Path, options: &Options) -> Duration {
 }
 
 /// A new certificate in the place of the one in `dir`: when it ends, Unix seconds.
-async fn renew(proofs: &Arc<Proofs>, dir: &Path, options: &Options) -> anyhow::Result<i64> {
+async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyhow::Result<i64> {
     let account = account(dir, options).await?;
     let names = options.names();
     let identifiers: Vec<_> = names.iter().cloned().map(Identifier::Dns).collect();
@@ -296,7 +296,7 @@ impl Drop for Listening {
 /// Puts what proves each name where the server looks, and tells it.
 async fn prove(
     order: &mut Order,
-    proofs: &Arc<Proofs>,
+    proofs: &Arc<Challenges>,
     options: &Options,
 ) -> anyhow::Result<Listening> {
     let mut listening = Listening(None);
@@ -330,10 +330,10 @@ async fn prove(
 }
 
 async fn listen(
-    proofs: Arc<Proofs>,
+    proofs: Arc<Challenges>,
     at: SocketAddr,
 ) -> anyhow::Result<tokio::task::JoinHandle<()>> {
-    let answer = async |State(proofs): State<Arc<Proofs>>, Of(token): Of<String>| {
+    let answer = async |State(proofs): State<Arc<Challenges>>, Of(token): Of<String>| {
         let pages = proofs.pages.lock();
         let page = pages.iter().find(|(t, _)| *t == token);
         page.map(|(_, text)| text.clone())

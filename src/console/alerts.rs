@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use pontoon_control::planner::Observed;
+use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::StatusReply;
 
 /// How long a trouble lasts before it is told, and how long it is gone before it is over.
@@ -123,7 +123,7 @@ pub fn archive(last_ms: Option<i64>, created_ms: i64, now_ms: i64) -> BTreeMap<K
 }
 
 /// What is wrong with a service whose primary nobody can take the place of, though others with data vote.
-pub fn standby(seen: &Observed) -> Option<(Kind, String)> {
+pub fn standby(seen: &ServiceStatus) -> Option<(Kind, String)> {
     let primary = seen.primary?;
     let others = seen.nodes.iter();
     let others = others.filter(|n| n.id != primary && n.voter && !n.witness);
@@ -215,7 +215,7 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_control::planner::Seen;
+    use pontoon_control::planner::NodeStatus;
 
     use super::*;
 
@@ -263,16 +263,16 @@ mod tests {
 
     #[test]
     fn a_service_that_one_failure_would_stop_is_told_of() {
-        let node = |id| Seen {
+        let node = |id| NodeStatus {
             id,
             voter: true,
             answers: true,
-            ..Seen::default()
+            ..NodeStatus::default()
         };
-        let mut seen = Observed {
+        let mut seen = ServiceStatus {
             primary: Some(1),
             nodes: vec![node(1), node(2), node(3)],
-            ..Observed::default()
+            ..ServiceStatus::default()
         };
         seen.nodes[1].answers = false;
         assert_eq!(standby(&seen), None, "node 3 does");

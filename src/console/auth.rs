@@ -20,7 +20,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
 use pontoon_common::secret;
-use pontoon_control::model::{Member, Role, Token, Who};
+use pontoon_control::model::{Member, Principal, Role, Token};
 
 use super::db::Store;
 use super::{Console, now_ms};
@@ -57,7 +57,7 @@ pub enum Refused {
 }
 
 /// Counts wrong passwords and bounds how many are looked at.
-pub struct Guard {
+pub struct LoginThrottle {
     wrong: Mutex<HashMap<IpAddr, (Instant, u32)>>,
     /// By the name's hash: anything can be typed there.
     names: Mutex<HashMap<u64, (Instant, u32)>>,
@@ -67,13 +67,13 @@ pub struct Guard {
     nobody: String,
 }
 
-impl Guard {
+impl LoginThrottle {
     /// A guard that has seen nobody.
     ///
     /// # Errors
     /// When nothing can be hashed.
-    pub fn new() -> anyhow::Result<Guard> {
-        Ok(Guard {
+    pub fn new() -> anyhow::Result<LoginThrottle> {
+        Ok(LoginThrottle {
             wrong: Mutex::default(),
             names: Mutex::default(),
             one: Semaphore::new(1),
@@ -239,7 +239,7 @@ pub async fn check(
     from: IpAddr,
     name: &str,
     password: &str,
-) -> anyhow::Result<Result<Who, Refused>> {
+) -> anyhow::Result<Result<Principal, Refused>> {
     let guard = &console.guard;
     // Addresses within an IPv6 network change by themselves.
     let at = network(from).to_string();
@@ -281,7 +281,7 @@ pub async fn check(
 ///
 /// # Errors
 /// When the store fails.
-pub fn begin(store: &Store, who: &Who) -> anyhow::Result<String> {
+pub fn begin(store: &Store, who: &Principal) -> anyhow::Result<String> {
     let (cookie, now) = (secret::make(), now_ms());
     let until = now + i64::try_from(SESSION.as_millis())?;
     store.add_session(&hashed(&cookie), &secret::make(), &who.name, now, until)?;
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn wrong_passwords_are_counted_by_address() {
-        let guard = Guard::new().unwrap();
+        let guard = LoginThrottle::new().unwrap();
         let (one, other): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let now = Instant::now();
         for _ in 0..WRONG_MAX {
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn wrong_passwords_from_many_addresses_are_counted_together() {
-        let guard = Guard::new().unwrap();
+        let guard = LoginThrottle::new().unwrap();
         let now = Instant::now();
         for _ in 0..TOGETHER_MAX {
             guard.attempt_for("ada", false, now).unwrap();
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn the_addresses_that_are_counted_are_bounded() {
-        let guard = Guard::new().unwrap();
+        let guard = LoginThrottle::new().unwrap();
         let now = Instant::now();
         let address = |n: usize| IpAddr::from(u32::try_from(n).unwrap().to_be_bytes());
         for n in 0..limits::SIGN_IN_ADDRESSES_MAX {

@@ -19,13 +19,13 @@ use utoipa::ToSchema;
 
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Kind, Manifest};
-use pontoon_backup::{self as backup, Known, Vault};
+use pontoon_backup::{self as backup, ManifestCache, Repository};
 use pontoon_common::time::stamp;
-use pontoon_control::model::{Left, Node, Service, Wanted};
+use pontoon_control::model::{DesiredState, Node, RecoveryOption, Service};
 use pontoon_supervisor::self_exec::ours;
 
 use super::db::ARCHIVED;
-use super::provider::{Found, Place};
+use super::provider::{Deployment, DiscoveredService};
 use super::{Console, Error, alerts, now_ms, reconciler};
 use crate::limits;
 
@@ -51,10 +51,10 @@ const UNPROVEN: &str = "unproven";
 
 /// What the manifests of each timeline's archive said when they were last read.
 #[derive(Default)]
-pub struct Read(Mutex<HashMap<String, Arc<Known>>>);
+pub struct Read(Mutex<HashMap<String, Arc<ManifestCache>>>);
 
 impl Read {
-    fn of(&self, cluster: &str) -> Arc<Known> {
+    fn of(&self, cluster: &str) -> Arc<ManifestCache> {
         let mut all = self.0.lock();
         let is_full = all.len() >= limits::ARCHIVES_KNOWN_MAX && !all.contains_key(cluster);
         // Any of them: who comes again and again finds most of its own.
@@ -147,7 +147,7 @@ impl From<&Manifest> for Backup {
 
 /// A moment in the history of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Moment {
+pub enum PointInTime {
     /// All that there is.
     Newest,
     /// Up to that log index.
@@ -156,18 +156,21 @@ pub enum Moment {
     Time(String, u64),
 }
 
-impl Moment {
+impl PointInTime {
     /// What was asked for.
     ///
     /// # Errors
     /// When the time is invalid or more than a minute in the future, or both are given.
-    pub fn of(index: Option<u64>, time: Option<&str>) -> Result<Moment, Error> {
+    pub fn of(index: Option<u64>, time: Option<&str>) -> Result<PointInTime, Error> {
         match (index, time) {
-            (None, None) => Ok(Moment::Newest),
-            (Some(index), None) => Ok(Moment::Index(index)),
+            (None, None) => Ok(PointInTime::Newest),
+            (Some(index), None) => Ok(PointInTime::Index(index)),
             (None, Some(time)) => {
                 let ms = pontoon_common::time::millis(time).and_then(backup::check_restore_time);
-                Ok(Moment::Time(time.to_string(), ms.map_err(Error::Invalid)?))
+                Ok(PointInTime::Time(
+                    time.to_string(),
+                    ms.map_err(Error::Invalid)?,
+                ))
             }
             _ => Err(Error::Invalid("give an index or a time, not both".into())),
         }
@@ -176,27 +179,27 @@ impl Moment {
     /// As it is stored and as an argument has it.
     fn name(&self) -> String {
         match self {
-            Moment::Newest => "newest".into(),
-            Moment::Index(index) => format!("index={index}"),
-            Moment::Time(text, _) => format!("time={text}"),
+            PointInTime::Newest => "newest".into(),
+            PointInTime::Index(index) => format!("index={index}"),
+            PointInTime::Time(text, _) => format!("time={text}"),
         }
     }
 
-    /// The reverse of [`Moment::name`].
-    fn named(name: &str) -> Result<Moment, Error> {
+    /// The reverse of [`PointInTime::name`].
+    fn named(name: &str) -> Result<PointInTime, Error> {
         match name.split_once('=') {
-            Some(("index", n)) => Moment::of(n.parse().ok(), None),
-            Some(("time", text)) => Moment::of(None, Some(text)),
-            _ => Ok(Moment::Newest),
+            Some(("index", n)) => PointInTime::of(n.parse().ok(), None),
+            Some(("time", text)) => PointInTime::of(None, Some(text)),
+            _ => Ok(PointInTime::Newest),
         }
     }
 }
 
 /// What a restore or fork is to hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Aim {
+pub struct RestoreTarget {
     /// Up to when.
-    pub moment: Moment,
+    pub moment: PointInTime,
     /// Keys have as much time left as they had then; otherwise they expire when they did.
     pub shift_expiry: bool,
 }
@@ -204,10 +207,10 @@ pub struct Aim {
 /// How the name of an aim ends that shifts.
 const SHIFTED: &str = " shift-expiry";
 
-impl Aim {
+impl RestoreTarget {
     /// All that there is, as it was.
-    pub const NEWEST: Aim = Aim {
-        moment: Moment::Newest,
+    pub const NEWEST: RestoreTarget = RestoreTarget {
+        moment: PointInTime::Newest,
         shift_expiry: false,
     };
 
@@ -217,11 +220,11 @@ impl Aim {
         format!("{}{shifted}", self.moment.name())
     }
 
-    /// The reverse of [`Aim::name`].
-    pub(super) fn named(name: &str) -> Result<Aim, Error> {
+    /// The reverse of [`RestoreTarget::name`].
+    pub(super) fn named(name: &str) -> Result<RestoreTarget, Error> {
         let moment = name.strip_suffix(SHIFTED);
-        Ok(Aim {
-            moment: Moment::named(moment.unwrap_or(name))?,
+        Ok(RestoreTarget {
+            moment: PointInTime::named(moment.unwrap_or(name))?,
             shift_expiry: moment.is_some(),
         })
     }
@@ -230,7 +233,8 @@ impl Aim {
 /// What is asked for in a fork.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Wish {
+#[schema(as = Wish)]
+pub struct ForkRequest {
     /// The new service's name.
     pub name: String,
     /// Its plan.
@@ -292,7 +296,7 @@ impl Console {
     pub(super) async fn timeline(
         &self,
         id: &str,
-        moment: &Moment,
+        moment: &PointInTime,
     ) -> Result<((String, u64), u64), Error> {
         let all = self.store.timelines(id)?;
         let mut oldest = None;
@@ -302,7 +306,7 @@ impl Console {
         let now = self.cluster_of(id);
         for (cluster, seen) in all {
             // What it held between its last restore and the first base after that is in no older timeline.
-            if let Moment::Time(_, ms) = moment
+            if let PointInTime::Time(_, ms) = moment
                 && (oldest.is_some() || now.as_ref().is_some_and(|now| *now != cluster))
                 && restored.is_some_and(|at| at <= *ms)
             {
@@ -318,9 +322,9 @@ impl Console {
                 .map(|m| (m.part.last.index, m.part.last_time_ms));
             let last = last.max().unwrap_or_default();
             let reached = match moment {
-                Moment::Newest => true,
-                Moment::Index(index) => (base.part.last.index..=last.0).contains(index),
-                Moment::Time(_, ms) => base.part.last_time_ms <= *ms,
+                PointInTime::Newest => true,
+                PointInTime::Index(index) => (base.part.last.index..=last.0).contains(index),
+                PointInTime::Time(_, ms) => base.part.last_time_ms <= *ms,
             };
             if reached {
                 return Ok(((cluster, seen), last.0));
@@ -350,7 +354,7 @@ impl Console {
         &self,
         id: &str,
         (cluster, seen): &(String, u64),
-        aim: &Aim,
+        aim: &RestoreTarget,
     ) -> anyhow::Result<Vec<String>> {
         let mut args = vec![
             format!("--store={}", self.store_of(id)?),
@@ -358,7 +362,7 @@ impl Console {
             format!("--service={cluster}"),
             format!("--seen={seen}"),
         ];
-        if aim.moment != Moment::Newest {
+        if aim.moment != PointInTime::Newest {
             args.push(format!("--{}", aim.moment.name()));
         }
         if aim.shift_expiry {
@@ -368,9 +372,9 @@ impl Console {
     }
 
     /// What may be asked of a service's backups by its plan.
-    pub(super) fn offered(&self, service: &Service, moment: &Moment) -> Result<(), Error> {
+    pub(super) fn offered(&self, service: &Service, moment: &PointInTime) -> Result<(), Error> {
         let days = |plan: &str| self.catalog.plan(plan).map_or(0, |p| p.history_days);
-        if *moment == Moment::Newest || days(&service.plan) > 0 {
+        if *moment == PointInTime::Newest || days(&service.plan) > 0 {
             return Ok(());
         }
         let plans = self.catalog.plans.iter().filter(|p| p.history_days > 0);
@@ -387,10 +391,14 @@ impl Console {
     ///
     /// # Errors
     /// When no backup reaches the moment, or the plan does not offer it.
-    pub(super) async fn restore(&self, service: &Service, aim: &Aim) -> Result<(), Error> {
+    pub(super) async fn restore(
+        &self,
+        service: &Service,
+        aim: &RestoreTarget,
+    ) -> Result<(), Error> {
         let id = service.id.as_str();
         self.offered(service, &aim.moment)?;
-        if service.wanted != Wanted::On {
+        if service.wanted != DesiredState::On {
             return Err(Error::Conflict(format!(
                 "{} is not powered on",
                 service.name
@@ -413,10 +421,10 @@ impl Console {
     /// When it cannot be; then it holds what it held.
     pub(super) async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
         let id = service.id.as_str();
-        if let Some(disk) = Left::disk_of(&service.restore) {
+        if let Some(disk) = RecoveryOption::disk_of(&service.restore) {
             return self.go_on_with(service, disk).await;
         }
-        let aim = Aim::named(&service.restore)?;
+        let aim = RestoreTarget::named(&service.restore)?;
         let (timeline, _) = self.timeline(id, &aim.moment).await?;
         let mut args = self.restore_args(id, &timeline, &aim)?;
         // The restore also reads the rules on the nodes' disks, but would have to copy a
@@ -477,7 +485,7 @@ impl Console {
             return Ok(());
         }
         let (url, key) = (&self.archives.url, &self.archives.key);
-        let vault = Vault::open(url, key, backup::CONSOLE, true).await;
+        let vault = Repository::open(url, key, backup::CONSOLE, true).await;
         let vault = vault.map_err(failed)?;
         std::fs::create_dir_all(&self.archives.scratch).map_err(anyhow::Error::from)?;
         let dir = tempfile::tempdir_in(&self.archives.scratch).map_err(anyhow::Error::from)?;
@@ -497,7 +505,7 @@ impl Console {
     pub(super) async fn back_up(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
         let _one = self.backing_up.of(id).await;
         let service = self.service(id)?;
-        if service.wanted != Wanted::On {
+        if service.wanted != DesiredState::On {
             return Err(Error::Conflict(format!(
                 "{} is not powered on",
                 service.name
@@ -572,20 +580,25 @@ impl Console {
         }
     }
 
-    async fn take_base(&self, id: &str, vault: &Vault, place: &Place) -> Result<Manifest, Error> {
+    async fn take_base(
+        &self,
+        id: &str,
+        vault: &Repository,
+        place: &Deployment,
+    ) -> Result<Manifest, Error> {
         let node = self.sources(id, place).await?.swap_remove(0);
         backup::base(vault, node).await.map_err(failed)
     }
 
-    fn placed(&self, id: &str) -> Result<Place, Error> {
+    fn placed(&self, id: &str) -> Result<Deployment, Error> {
         self.service(id)?;
         let place = self.provider.place(id)?.filter(|p| !p.cluster.is_empty());
         place.ok_or_else(|| Error::Conflict("it has not served yet".into()))
     }
 
-    async fn vault(&self, id: &str, cluster: &str, make: bool) -> Result<Vault, Error> {
+    async fn vault(&self, id: &str, cluster: &str, make: bool) -> Result<Repository, Error> {
         let (url, key) = (self.store_of(id)?, &self.archives.key);
-        let vault = Vault::open(&url, key, cluster, make).await;
+        let vault = Repository::open(&url, key, cluster, make).await;
         let vault = vault.map_err(failed)?.of_console(self.archives.run);
         Ok(vault.knowing(self.read.of(cluster)))
     }
@@ -657,7 +670,7 @@ impl Console {
             return Ok(());
         };
         let mut args = vec!["backup".into(), "prove".into(), "--output=json".into()];
-        args.extend(self.restore_args(id, &timeline, &Aim::NEWEST)?);
+        args.extend(self.restore_args(id, &timeline, &RestoreTarget::NEWEST)?);
         #[derive(Deserialize)]
         struct Proof {
             index: u64,
@@ -674,7 +687,7 @@ impl Console {
     }
 
     /// The nodes to take a backup from, at least one: standbys that answer, then the primary, and last what is far behind.
-    async fn sources(&self, id: &str, place: &Place) -> Result<Vec<backup::Client>, Error> {
+    async fn sources(&self, id: &str, place: &Deployment) -> Result<Vec<backup::Client>, Error> {
         let mut changes = self.changes();
         let answers = async {
             loop {
@@ -737,7 +750,7 @@ fn failed(error: backup::Error) -> Error {
 }
 
 /// Looks for what is archived of a service that was taken over. Where a region's own store has it, the service is of that region.
-pub async fn adopt(console: Arc<Console>, found: Found) {
+pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
     let clouds = console.catalog.clouds.iter();
     let regions = clouds.flat_map(|cloud| cloud.regions.iter().map(move |region| (cloud, region)));
     let own = regions.filter_map(|(cloud, region)| {
@@ -749,7 +762,7 @@ pub async fn adopt(console: Arc<Console>, found: Found) {
     let mut failed = None;
     for (url, region) in stores {
         let looked = async {
-            let vault = Vault::open(url, &console.archives.key, &found.cluster, false).await?;
+            let vault = Repository::open(url, &console.archives.key, &found.cluster, false).await?;
             let chain = vault.chain(0).await?;
             Ok::<_, backup::Error>(chain.last().map_or(0, |m| m.number))
         };
@@ -788,9 +801,9 @@ mod tests {
         std::fs::write(dir.path().join("catalog.toml"), catalog).unwrap();
         let console = console(dir.path());
         let key = &console.archives.key;
-        Vault::open(&url, key, "c-1", true).await.unwrap();
+        Repository::open(&url, key, "c-1", true).await.unwrap();
         for (id, name, cluster, port) in [("s-1", "one", "c-1", 7100), ("s-2", "", "c-2", 7101)] {
-            let found = Found {
+            let found = DiscoveredService {
                 id: id.into(),
                 name: name.into(),
                 cluster: cluster.into(),

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use pontoon_control::model::Service;
 
 use super::Error;
-use super::provider::Place;
+use super::provider::Deployment;
 
 /// The default one.
 const DEFAULT: &str = include_str!("catalog.toml");
@@ -291,9 +291,12 @@ impl Catalog {
 
     /// Whether a service's nodes are containers, or will be: what it is counts once it is, since its region may have got
     /// engines since, or lost them.
-    pub fn has_containers(&self, service: &Service, place: Option<&Place>) -> bool {
+    pub fn has_containers(&self, service: &Service, place: Option<&Deployment>) -> bool {
         let known = place.filter(|p| !p.nodes.is_empty());
-        known.map_or(self.engines(service).is_some(), Place::is_of_containers)
+        known.map_or(
+            self.engines(service).is_some(),
+            Deployment::is_of_containers,
+        )
     }
 
     /// The cloud and region of those ids.

@@ -11,9 +11,9 @@ use anyhow::{Context, ensure};
 use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
-use pontoon_control::model::{Create, Day, Event, Service, Wanted, Window};
+use pontoon_control::model::{Create, Day, DesiredState, Event, Service, Window};
 
-use super::provider::Found;
+use super::provider::DiscoveredService;
 use crate::limits;
 
 mod accounts;
@@ -28,7 +28,7 @@ pub const SIGN_IN: &str = "sign-in";
 
 /// What is noted of something that happened.
 #[derive(Debug, Clone, Copy)]
-pub struct Note<'a> {
+pub struct NewEvent<'a> {
     /// The service, if it concerns one.
     pub service: Option<&'a str>,
     /// The organization, where it concerns no service.
@@ -198,7 +198,7 @@ impl Store {
     }
 
     /// Notes a service that is there already.
-    pub fn adopt(&self, found: &Found, org: &str, now_ms: i64) -> anyhow::Result<()> {
+    pub fn adopt(&self, found: &DiscoveredService, org: &str, now_ms: i64) -> anyhow::Result<()> {
         let name = match found.name.is_empty() {
             true => &found.id,
             false => &found.name,
@@ -234,7 +234,7 @@ impl Store {
     }
 
     /// Changes what is wanted of a service. What is to be gone stays so. False where nothing changed.
-    pub fn want(&self, id: &str, wanted: Wanted) -> anyhow::Result<bool> {
+    pub fn want(&self, id: &str, wanted: DesiredState) -> anyhow::Result<bool> {
         let sql = "UPDATE services SET wanted = ?2 WHERE id = ?1 AND wanted NOT IN ('gone', ?2)";
         Ok(self.0.lock().execute(sql, params![id, wanted.name()])? > 0)
     }
@@ -399,7 +399,7 @@ impl Store {
     }
 
     /// Notes an event; its organization's oldest beyond a bound go.
-    pub fn note(&self, at_ms: i64, note: Note<'_>) -> anyhow::Result<()> {
+    pub fn note(&self, at_ms: i64, note: NewEvent<'_>) -> anyhow::Result<()> {
         let db = self.0.lock();
         // What a member sets may be as long as a request.
         let len = note.text.floor_char_boundary(limits::EVENT_LEN_MAX);
@@ -490,8 +490,8 @@ fn service(row: &Row<'_>) -> rusqlite::Result<Service> {
         region: row.get("region")?,
         plan: row.get("plan")?,
         port: row.get("port")?,
-        // Written by `Wanted::name` alone; an unknown one is left alone.
-        wanted: Wanted::of(&wanted).unwrap_or(Wanted::Off),
+        // Written by `DesiredState::name` alone; an unknown one is left alone.
+        wanted: DesiredState::of(&wanted).unwrap_or(DesiredState::Off),
         created_ms: row.get("created_ms")?,
         org: row.get("org")?,
         memory_mib: row.get("memory_mib")?,
@@ -535,19 +535,22 @@ mod tests {
                 .is_err(),
             "one port, one service"
         );
-        assert!(store.want("a1", Wanted::Off).unwrap());
-        assert!(!store.want("a1", Wanted::Off).unwrap());
+        assert!(store.want("a1", DesiredState::Off).unwrap());
+        assert!(!store.want("a1", DesiredState::Off).unwrap());
         drop(store);
         let store = Store::open(&path).unwrap();
-        assert_eq!(store.service("a1").unwrap().unwrap().wanted, Wanted::Off);
+        assert_eq!(
+            store.service("a1").unwrap().unwrap().wanted,
+            DesiredState::Off
+        );
         store.forget("a1", 5).unwrap();
         assert_eq!(
             store.services().unwrap().len(),
             1,
             "only what is gone is forgotten"
         );
-        assert!(store.want("a1", Wanted::Gone).unwrap());
-        assert!(!store.want("a1", Wanted::On).unwrap());
+        assert!(store.want("a1", DesiredState::Gone).unwrap());
+        assert!(!store.want("a1", DesiredState::On).unwrap());
         store.forget("a1", 5).unwrap();
         assert!(store.service("a1").unwrap().is_none());
         assert!(store.graves(4).unwrap().is_empty());
@@ -562,7 +565,7 @@ mod tests {
         let store = Store::open(&dir.path().join("console.db")).unwrap();
         let note = |at_ms: i64, service, org| {
             let text = &at_ms.to_string();
-            let note = Note {
+            let note = NewEvent {
                 service,
                 org,
                 by: "ada",
@@ -595,7 +598,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("console.db")).unwrap();
         let note = |service, kind, text| {
-            let note = Note {
+            let note = NewEvent {
                 service: Some(service),
                 org: "main",
                 by: "",
@@ -619,7 +622,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("console.db")).unwrap();
         let note = |org: &str, kind: &str, text: &str| {
-            let note = Note {
+            let note = NewEvent {
                 service: None,
                 org,
                 by: "",
@@ -652,7 +655,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("console.db")).unwrap();
         let note = |text| {
-            let note = Note {
+            let note = NewEvent {
                 service: None,
                 org: "main",
                 by: "",
@@ -692,7 +695,7 @@ mod tests {
         drop(db);
         let store = Store::open(&path).unwrap();
         let service = store.service("a1").unwrap().unwrap();
-        assert_eq!((service.port, service.wanted), (7100, Wanted::Off));
+        assert_eq!((service.port, service.wanted), (7100, DesiredState::Off));
         assert_eq!((service.org.as_str(), service.backup_hour), ("main", None));
         assert_eq!(store.timelines("a1").unwrap(), [("c-one".to_string(), 4)]);
         assert_eq!(store.events("main", Some("a1"), 9).unwrap().len(), 1);

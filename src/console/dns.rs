@@ -303,7 +303,7 @@ mod tests {
                 region: text(),
                 plan: text(),
                 port: 7100,
-                wanted: pontoon_control::model::Wanted::On,
+                wanted: pontoon_control::model::DesiredState::On,
                 created_ms: 0,
                 org: text(),
                 memory_mib: 0,

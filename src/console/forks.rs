@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 
-use pontoon_control::model::{Create, Making, Service, Wanted};
+use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
 
-use super::backups::{Aim, Base, Forked, Moment, Wish};
-use super::db::Note;
-use super::provider::{Fork, Found};
+use super::backups::{Base, ForkRequest, Forked, PointInTime, RestoreTarget};
+use super::db::NewEvent;
+use super::provider::{DiscoveredService, RestorePoint};
 use super::{Console, Error, checked_name, dns, new_id, now_ms, reconciler};
 use crate::limits;
 
@@ -63,13 +63,13 @@ impl Console {
     pub(super) fn fork(
         self: &Arc<Self>,
         source: &Service,
-        wish: &Wish,
+        wish: &ForkRequest,
         by: &str,
     ) -> Result<oneshot::Receiver<Result<Forked, Error>>, Error> {
         let name = checked_name(&wish.name)?;
         let plan = self.catalog.chosen(&wish.plan)?;
-        let aim = Aim {
-            moment: Moment::of(wish.index, wish.time.as_deref())?,
+        let aim = RestoreTarget {
+            moment: PointInTime::of(wish.index, wish.time.as_deref())?,
             shift_expiry: wish.shift_expiry,
         };
         self.offered(source, &aim.moment)?;
@@ -120,7 +120,7 @@ impl Console {
     }
 
     /// Whether a service that was found is a fork that was made and not noted when a console was killed. Then it is noted now.
-    pub(super) fn adopt_fork(&self, found: &Found) -> anyhow::Result<bool> {
+    pub(super) fn adopt_fork(&self, found: &DiscoveredService) -> anyhow::Result<bool> {
         let Some(text) = self.store.setting(&setting(&found.id))? else {
             return Ok(false);
         };
@@ -132,14 +132,14 @@ impl Console {
     }
 
     /// The services that are being forked from one, and how far each is.
-    pub(super) fn forks_of(&self, id: &str) -> Vec<Making> {
+    pub(super) fn forks_of(&self, id: &str) -> Vec<PendingFork> {
         let mut all = self.forks.all.lock().clone();
         all.retain(|_, (source, _)| *source == id);
         let far = |new: &str| {
             let far = self.provider.restored_so_far(new);
             far.unwrap_or_else(|| "it begins".into())
         };
-        let making = |(new, (_, name)): (String, (String, String))| Making {
+        let making = |(new, (_, name)): (String, (String, String))| PendingFork {
             said: far(&new),
             id: new,
             name,
@@ -173,7 +173,7 @@ impl Console {
         let id = asked.source.as_str();
         let source = self.service(id)?;
         let plan = self.catalog.chosen(&asked.new.plan)?;
-        let aim = Aim::named(&asked.aim)?;
+        let aim = RestoreTarget::named(&asked.aim)?;
         let _shown = Shown::new(self, new, id, &asked.new.name);
         let timeline = match &asked.timeline {
             Some(cluster) => {
@@ -205,7 +205,8 @@ impl Console {
         // An earlier console may have made it and could not note it.
         self.provider.delete(new).await?;
         let made = self.provider.restore(new, port, &args).await;
-        let Fork { index, time_ms } = made.map_err(|e| Error::Conflict(format!("{e:#}")))?;
+        let RestorePoint { index, time_ms } =
+            made.map_err(|e| Error::Conflict(format!("{e:#}")))?;
         let service = match self.enter(new, asked, port, plan.memory_mib) {
             Ok(service) => service,
             Err(error) => {
@@ -232,11 +233,11 @@ impl Console {
         new: &str,
         asked: &Asked,
         source: &Service,
-        aim: &Aim,
+        aim: &RestoreTarget,
     ) -> Result<(String, u64), Error> {
         let id = source.id.as_str();
         // All that there is now can be asked for. Where no node answers any more, what was archived is what there is.
-        if source.wanted == Wanted::On
+        if source.wanted == DesiredState::On
             && let Err(error) = self.back_up(id, Base::No).await
         {
             let text = format!("its newest log could not be archived before a fork: {error}");
@@ -244,10 +245,10 @@ impl Console {
         }
         let (timeline, end) = self.timeline(id, &aim.moment).await?;
         let moment = match &aim.moment {
-            Moment::Newest => Moment::Index(end),
+            PointInTime::Newest => PointInTime::Index(end),
             chosen => chosen.clone(),
         };
-        let aim = Aim {
+        let aim = RestoreTarget {
             moment,
             shift_expiry: aim.shift_expiry,
         };
@@ -279,7 +280,7 @@ impl Console {
 
     /// Notes an event of `service` in the name of who asked.
     fn tell(&self, asked: &Asked, service: &str, kind: &str, text: &str) {
-        self.noted(Note {
+        self.noted(NewEvent {
             service: Some(service),
             org: &asked.org,
             by: &asked.by,
@@ -347,7 +348,7 @@ pub(super) mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::Ground;
+    use crate::ProviderConfig;
     use crate::backups::Archives;
     use crate::db::Store;
     use crate::webhooks::Hooks;
@@ -359,7 +360,7 @@ pub(super) mod tests {
         std::fs::create_dir(&scratch).unwrap();
         let archive = dir.join("archive").display().to_string();
         let archives = Archives::open(archive, key, scratch).unwrap();
-        let ground = Ground {
+        let ground = ProviderConfig {
             bind: Ipv4Addr::LOCALHOST.into(),
             certificate: Vec::new(),
             engines: None,
@@ -392,13 +393,13 @@ pub(super) mod tests {
         };
         let old = (&new, 64, "console");
         store.create("old", "o-1", old, 7, |_| Ok(7100)).unwrap();
-        store.want("old", Wanted::Off).unwrap();
+        store.want("old", DesiredState::Off).unwrap();
         let asked = Asked {
             source: "old".into(),
             new,
             org: "o-1".into(),
             release: "console".into(),
-            aim: Aim::NEWEST.name(),
+            aim: RestoreTarget::NEWEST.name(),
             timeline: None,
             by: "ada".into(),
         };
@@ -448,7 +449,7 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let console = console(dir.path());
         leave(&console.store);
-        let mut found = Found {
+        let mut found = DiscoveredService {
             id: "new".into(),
             name: String::new(),
             cluster: "c".into(),

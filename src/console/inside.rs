@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_admin_client::resp_client::Talk;
+use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_common::secret;
 use pontoon_control::model::Service;
 use pontoon_net::tls::peer::Credentials;
@@ -203,12 +203,12 @@ pub struct Keys {
 
 impl Console {
     /// A session at the primary of a service.
-    pub(super) async fn talk(&self, id: &str) -> Result<Talk, Error> {
+    pub(super) async fn talk(&self, id: &str) -> Result<AdminSession, Error> {
         let (place, node) = self.primary(id)?;
         let credentials = Credentials::open(&place.cluster, place.operator.clone())
             // While it is restored its certificates and its cluster's name are not yet of one another.
             .map_err(|e| Error::Conflict(e.to_string()))?;
-        let talk = Talk::open(&credentials, &node.address.peer, node.id, CONNECT).await;
+        let talk = AdminSession::open(&credentials, &node.address.peer, node.id, CONNECT).await;
         talk.map_err(|e| Error::Conflict(e.to_string()))
     }
 
@@ -530,7 +530,7 @@ impl Console {
 }
 
 /// A command's reply; a refusal is an error for people.
-async fn said<W: AsRef<[u8]>>(talk: &mut Talk, words: &[W]) -> Result<Value, Error> {
+async fn said<W: AsRef<[u8]>>(talk: &mut AdminSession, words: &[W]) -> Result<Value, Error> {
     let reply = talk.ask(words).await;
     match reply.map_err(|e| Error::Conflict(format!("the primary did not answer: {e}")))? {
         Value::Error(text) => Err(Error::Invalid(plainly(&text))),

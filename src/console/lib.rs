@@ -37,13 +37,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::Context;
 use tokio::sync::{Semaphore, watch};
 
-use pontoon_admin_client::{View, grpc};
-use pontoon_control::model::{Health, Overview, Service, Wanted};
+use pontoon_admin_client::{Topology, grpc};
+use pontoon_control::model::{DesiredState, Health, Overview, Service};
 
 use backups::Archives;
 use catalog::Catalog;
-use db::{Note, Store};
-use provider::{Place, Placed, Provider};
+use db::{NewEvent, Store};
+use provider::{DeployedNode, Deployment, Provider};
 
 /// What was asked for cannot be.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,7 @@ pub enum Error {
 
 /// Where services run that the catalog says nothing of.
 #[derive(Debug, Clone)]
-pub struct Ground {
+pub struct ProviderConfig {
     /// The address that their gateways listen at.
     pub bind: IpAddr,
     /// What `pontoon dev` is told of the host that clients use, and of a certificate for them that the operator has; none, services have their own.
@@ -84,9 +84,9 @@ pub struct Console {
     store: Store,
     catalog: Catalog,
     provider: Arc<dyn Provider>,
-    board: reconciler::Board,
+    board: reconciler::StatusCache,
     changed: reconciler::Changed,
-    guard: auth::Guard,
+    guard: auth::LoginThrottle,
     archives: Archives,
     /// How many events were noted since it began, by organization and kind.
     noted: parking_lot::Mutex<BTreeMap<(String, String), u64>>,
@@ -101,7 +101,7 @@ pub struct Console {
     /// Services that are being made and are not in the store yet.
     forks: forks::Forks,
     /// What an ACME server is shown.
-    proofs: Arc<acme::Proofs>,
+    proofs: Arc<acme::Challenges>,
     /// What archives held when they were last read.
     read: backups::Read,
     /// Turns to look into a service, whose answer may be large.
@@ -118,7 +118,7 @@ impl Console {
         archives: Archives,
         hooks: webhooks::Hooks,
         dns: Option<dns::Options>,
-        ground: &Ground,
+        ground: &ProviderConfig,
     ) -> anyhow::Result<Arc<Console>> {
         let store = Store::open(&dir.join("console.db"))?;
         auth::prepare(&store, dir)?;
@@ -126,9 +126,9 @@ impl Console {
             store,
             catalog: Catalog::open(&dir.join("catalog.toml"), ground.engines.as_deref())?,
             provider: provider::local(dir.join("services"), ground)?,
-            board: reconciler::Board::default(),
+            board: reconciler::StatusCache::default(),
             changed: watch::Sender::new(0),
-            guard: auth::Guard::new()?,
+            guard: auth::LoginThrottle::new()?,
             archives,
             noted: Default::default(),
             hooks,
@@ -250,7 +250,7 @@ impl Console {
                     || before.release != now.release;
                 Overview {
                     health: match (service.wanted, seen.health) {
-                        (Wanted::Gone, _) => Health::Deleting,
+                        (DesiredState::Gone, _) => Health::Deleting,
                         (_, Health::Running) if anew => Health::Changing,
                         (_, health) => health,
                     },
@@ -296,7 +296,7 @@ impl Console {
     }
 
     /// Where a service's primary is.
-    fn primary(&self, id: &str) -> Result<(Place, Placed), Error> {
+    fn primary(&self, id: &str) -> Result<(Deployment, DeployedNode), Error> {
         let seen = self.overview(id)?;
         let primary = seen.nodes.iter().find(|n| n.role == "primary");
         let primary = primary.ok_or_else(|| Error::Conflict("no primary serves".into()))?;
@@ -309,7 +309,7 @@ impl Console {
     }
 
     /// A node's Admin service.
-    async fn operator(&self, id: &str, view: &View, node: u64) -> anyhow::Result<grpc::Client> {
+    async fn operator(&self, id: &str, view: &Topology, node: u64) -> anyhow::Result<grpc::Client> {
         let place = self.provider.place(id)?.context("it is not there")?;
         let seen = view.nodes.get(&node).context("the primary is not known")?;
         reconciler::connect(&place, &seen.address.peer, node).await
@@ -341,7 +341,7 @@ impl Console {
 
     /// Notes what the console did by itself.
     fn note(&self, service: Option<&str>, kind: &str, text: &str) {
-        self.noted(Note {
+        self.noted(NewEvent {
             service,
             org: auth::MAIN,
             by: "",
@@ -351,9 +351,9 @@ impl Console {
     }
 
     /// Notes an event. One that cannot be noted is logged.
-    fn noted(&self, note: Note<'_>) {
+    fn noted(&self, note: NewEvent<'_>) {
         let text = pontoon_common::secret::redact(note.text);
-        let note = Note {
+        let note = NewEvent {
             text: &text,
             ..note
         };
@@ -366,7 +366,7 @@ impl Console {
         );
         // As the store does: what concerns a service is its organization's.
         let of = note.service.and_then(|id| self.store.service(id).ok()?);
-        let note = Note {
+        let note = NewEvent {
             org: of.as_ref().map_or(note.org, |s| &s.org),
             ..note
         };

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_admin_client::resp_client::Talk;
+use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::Value;
 
 use super::now_ms;
-use super::provider::{Place, Placed};
+use super::provider::{DeployedNode, Deployment};
 
 /// How often the primary is asked.
 const EVERY: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ struct Counts {
 /// Asks a primary now and then.
 #[derive(Default)]
 pub struct Sampler {
-    talk: Option<(u64, Talk)>,
+    talk: Option<(u64, AdminSession)>,
     asked: Option<Instant>,
     before: Option<Counts>,
     /// Reads the same INFO for changes that an import or REPLICAOF could not apply.
@@ -77,7 +77,12 @@ pub struct Sampler {
 
 impl Sampler {
     /// A sample, where it is time for one and the primary answers.
-    pub async fn take(&mut self, place: &Place, node: &Placed, lag: u64) -> Option<Sample> {
+    pub async fn take(
+        &mut self,
+        place: &Deployment,
+        node: &DeployedNode,
+        lag: u64,
+    ) -> Option<Sample> {
         if self.asked.is_some_and(|at| at.elapsed() < EVERY) {
             return None;
         }
@@ -92,10 +97,10 @@ impl Sampler {
     }
 
     /// What INFO says, and the latencies of the command that was sent most.
-    async fn ask(&mut self, place: &Place, node: &Placed) -> Option<(String, Curve)> {
+    async fn ask(&mut self, place: &Deployment, node: &DeployedNode) -> Option<(String, Curve)> {
         if self.talk.as_ref().is_none_or(|(id, _)| *id != node.id) {
             let credentials = Credentials::open(&place.cluster, place.operator.clone()).ok()?;
-            let talk = Talk::open(&credentials, &node.address.peer, node.id, PATIENCE)
+            let talk = AdminSession::open(&credentials, &node.address.peer, node.id, PATIENCE)
                 .await
                 .ok()?;
             self.talk = Some((node.id, talk));

@@ -14,13 +14,14 @@ use tokio::sync::SemaphorePermit;
 use pontoon_common::suggest::nearest;
 use pontoon_common::{background, secret};
 use pontoon_control::model::{
-    Connection, Create, Event, Member, Organization, Overview, Role, Service, Token, Wanted, Who,
+    Connection, Create, DesiredState, Event, Member, Organization, Overview, Principal, Role,
+    Service, Token,
 };
 use pontoon_net::allowlist::Allow;
 use pontoon_proto::NodeRequest;
 
-use super::backups::{Aim, Backup, Base, Forked, Moment, Wish};
-use super::db::{Denied, Note};
+use super::backups::{Backup, Base, ForkRequest, Forked, PointInTime, RestoreTarget};
+use super::db::{Denied, NewEvent};
 use super::imports::Import;
 use super::inside::{Keys, Preset, Set, Slow, User};
 use super::metrics_history::Sample;
@@ -38,16 +39,16 @@ const SEEN: Duration = Duration::from_secs(2);
 const TOKEN_DAYS_MAX: u32 = 3650;
 
 /// The console, as one of them has it.
-pub struct Desk {
+pub struct Operations {
     console: Arc<Console>,
     /// Who asks.
-    pub who: Who,
+    pub who: Principal,
 }
 
-impl Desk {
+impl Operations {
     /// The console, for `who`.
-    pub fn new(console: Arc<Console>, who: Who) -> Desk {
-        Desk { console, who }
+    pub fn new(console: Arc<Console>, who: Principal) -> Operations {
+        Operations { console, who }
     }
 
     /// Whether they may what `role` may.
@@ -85,7 +86,7 @@ impl Desk {
     }
 
     fn note(&self, service: Option<&str>, kind: &str, text: &str) {
-        self.console.noted(Note {
+        self.console.noted(NewEvent {
             service,
             org: &self.who.org,
             by: &self.who.name,
@@ -157,13 +158,13 @@ impl Desk {
     ///
     /// # Errors
     /// Where it is being deleted already.
-    pub fn want(&self, id: &str, wanted: Wanted) -> Result<(), Error> {
+    pub fn want(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
         self.may_want(id, wanted)?;
         if self.console.store.want(id, wanted)? {
             let (kind, text) = match wanted {
-                Wanted::On => ("power", "it was powered on"),
-                Wanted::Off => ("power", "it was powered off"),
-                Wanted::Gone => ("delete", "its deletion was asked for"),
+                DesiredState::On => ("power", "it was powered on"),
+                DesiredState::Off => ("power", "it was powered off"),
+                DesiredState::Gone => ("delete", "its deletion was asked for"),
             };
             self.note(Some(id), kind, text);
         }
@@ -171,9 +172,9 @@ impl Desk {
         Ok(())
     }
 
-    fn may_want(&self, id: &str, wanted: Wanted) -> Result<(), Error> {
+    fn may_want(&self, id: &str, wanted: DesiredState) -> Result<(), Error> {
         let service = self.changing(id)?;
-        if service.wanted == Wanted::Gone && wanted != Wanted::Gone {
+        if service.wanted == DesiredState::Gone && wanted != DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
                 service.name
@@ -222,7 +223,7 @@ impl Desk {
             return Err(Error::Missing(format!("it has no node {node}")));
         };
         let others = || seen.nodes.iter().filter(|n| n.id != node && n.voter);
-        if self.console.service(id)?.wanted != Wanted::On {
+        if self.console.service(id)?.wanted != DesiredState::On {
             return Err(Error::Conflict("it is not powered on".into()));
         }
         if found.voter && others().any(|n| !n.answers) {
@@ -251,14 +252,14 @@ impl Desk {
     ///
     /// # Errors
     /// When no backup reaches the moment, or the plan does not offer it.
-    pub async fn restore(&self, id: &str, aim: &Aim) -> Result<(), Error> {
+    pub async fn restore(&self, id: &str, aim: &RestoreTarget) -> Result<(), Error> {
         let service = self.changing(id)?;
         self.kept_here(id, "is restored there, stopped")?;
         self.console.restore(&service, aim).await?;
         let to = match &aim.moment {
-            Moment::Newest => "its newest backup".to_string(),
-            Moment::Index(index) => format!("log index {index}"),
-            Moment::Time(text, _) => text.clone(),
+            PointInTime::Newest => "its newest backup".to_string(),
+            PointInTime::Index(index) => format!("log index {index}"),
+            PointInTime::Time(text, _) => text.clone(),
         };
         self.note(
             Some(id),
@@ -367,7 +368,7 @@ impl Desk {
     ///
     /// # Errors
     /// When the wish is not valid, or the archive does not reach it or is not what was written.
-    pub async fn fork(&self, id: &str, wish: Wish) -> Result<Forked, Error> {
+    pub async fn fork(&self, id: &str, wish: ForkRequest) -> Result<Forked, Error> {
         let source = self.changing(id)?;
         let making = self.console.fork(&source, &wish, &self.who.name)?;
         making.await.map_err(anyhow::Error::from)?
@@ -377,7 +378,7 @@ impl Desk {
     ///
     /// # Errors
     /// The same, as far as they come soon; later ones are events.
-    pub async fn begin_fork(&self, id: &str, wish: Wish) -> Result<Option<Forked>, Error> {
+    pub async fn begin_fork(&self, id: &str, wish: ForkRequest) -> Result<Option<Forked>, Error> {
         let made = tokio::time::timeout(FORK, self.fork(id, wish)).await;
         made.ok().transpose()
     }
@@ -847,12 +848,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
         let desk = |org: &str| {
-            let who = Who {
+            let who = Principal {
                 name: "ada".into(),
                 org: org.into(),
                 role: Role::Admin,
             };
-            Desk::new(console.clone(), who)
+            Operations::new(console.clone(), who)
         };
         let (own, strange) = (desk("o-1"), desk("o-2"));
         let turns = u32::try_from(LOOKS_MAX).unwrap();

@@ -14,10 +14,10 @@ use serde::Deserialize;
 
 use pontoon_admin_client::Address;
 use pontoon_control::model::{Connection, Service};
-use pontoon_gateway::loading_responder::StandIn;
+use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::tls::peer::Files;
 
-use super::Ground;
+use super::ProviderConfig;
 
 pub use local::Local;
 
@@ -27,7 +27,7 @@ pub trait Provider: Send + Sync {
     fn start<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a Birth,
+        birth: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
     /// Ends all of them; its data stays. Those of a host that does not answer are said to be running then, and may be.
     fn stop<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>>;
@@ -39,28 +39,28 @@ pub trait Provider: Send + Sync {
     fn set_plan<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a Birth,
+        birth: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>>;
     /// Begins a node anew, as the plan has it.
     fn restart_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
     /// Ends a node that is no member and removes what it has.
     fn remove_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
     /// What is there of a service; none where nothing is.
-    fn place(&self, id: &str) -> anyhow::Result<Option<Place>>;
+    fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>>;
     /// Makes a service of one node, which is not begun, from a backup: `args` say which, as `pontoon backup restore` has them.
     fn restore<'a>(
         &'a self,
         id: &'a str,
         port: u16,
         args: &'a [String],
-    ) -> BoxFuture<'a, anyhow::Result<Fork>>;
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
     /// Replaces what a service holds by what a backup has; it has one node then, under another cluster's name and the same
     /// address and password. Its processes have ended and are not begun.
     fn restore_in_place<'a>(
         &'a self,
         id: &'a str,
         args: &'a [String],
-    ) -> BoxFuture<'a, anyhow::Result<Fork>>;
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
     /// Has a service go on with what `node` alone has on its disk, whose log ends at `last`, under another cluster's name and the same
     /// address and password. Its processes have ended and are not begun.
     fn recover<'a>(
@@ -68,9 +68,9 @@ pub trait Provider: Send + Sync {
         id: &'a str,
         node: u64,
         last: u64,
-    ) -> BoxFuture<'a, anyhow::Result<Fork>>;
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
     /// Answers clients at a service's address that it is being restored, until that is dropped. Its processes have ended.
-    fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<StandIn>>;
+    fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<LoadingResponder>>;
     /// How far the restore of a service has come that is under way, or its making from a backup, for people.
     fn restored_so_far(&self, id: &str) -> Option<String>;
     /// What clients are given as the service's password from now on; that it is accepted is the caller's to see to.
@@ -87,7 +87,7 @@ pub trait Provider: Send + Sync {
         None
     }
     /// The services that are there, whoever made them.
-    fn found(&self) -> anyhow::Result<Vec<Found>>;
+    fn found(&self) -> anyhow::Result<Vec<DiscoveredService>>;
     /// Whether something else begins and ends the processes of a service.
     fn kept_elsewhere(&self, id: &str) -> bool;
     /// The end of what a node wrote to its log.
@@ -100,7 +100,7 @@ pub trait Provider: Send + Sync {
 
 /// How a service's nodes are begun.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Birth {
+pub struct NodeTemplate {
     /// Their program, or their image where they are containers, as in the catalog.
     pub program: String,
     /// The service's domain name; empty is none.
@@ -115,7 +115,7 @@ pub struct Birth {
 
 /// A service that is there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct DiscoveredService {
     /// Its id.
     pub id: String,
     /// What people call it; empty where that was not kept with it.
@@ -136,7 +136,7 @@ pub struct Found {
 
 /// What was made from a backup, or from a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-pub struct Fork {
+pub struct RestorePoint {
     /// The last log index in it.
     pub index: u64,
     /// Its time, Unix milliseconds; 0 where it is not known.
@@ -145,7 +145,7 @@ pub struct Fork {
 
 /// A service where it runs.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct Deployment {
     /// Its cluster's id.
     pub cluster: String,
     /// The domain name in its certificates; empty is none.
@@ -161,14 +161,14 @@ pub struct Place {
     /// And the program of its nodes, as in the catalog.
     pub program: String,
     /// Its nodes there.
-    pub nodes: Vec<Placed>,
+    pub nodes: Vec<DeployedNode>,
     /// The hosts that its nodes can be containers of and that answer; none where they are processes of this machine.
     pub hosts: Vec<String>,
     /// How clients connect, once that is known.
     pub connection: Option<Connection>,
 }
 
-impl Place {
+impl Deployment {
     /// Whether its nodes are containers.
     pub fn is_of_containers(&self) -> bool {
         self.nodes.iter().any(|n| !n.host.is_empty())
@@ -177,7 +177,7 @@ impl Place {
 
 /// A node where it runs.
 #[derive(Debug, Clone)]
-pub struct Placed {
+pub struct DeployedNode {
     /// Its id.
     pub id: u64,
     /// Where it listens.
@@ -203,6 +203,6 @@ pub struct Placed {
 }
 
 /// The provider of this machine's processes, and of containers that processes of this machine stand for, in `dir`.
-pub fn local(dir: PathBuf, ground: &Ground) -> anyhow::Result<Arc<dyn Provider>> {
+pub fn local(dir: PathBuf, ground: &ProviderConfig) -> anyhow::Result<Arc<dyn Provider>> {
     Ok(Arc::new(Local::open(dir, ground)?))
 }

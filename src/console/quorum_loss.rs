@@ -5,27 +5,27 @@
 
 use std::time::{Duration, Instant};
 
-use pontoon_admin_client::View;
+use pontoon_admin_client::Topology;
 use pontoon_admin_client::topology::SILENCE;
 use pontoon_common::time::stamp;
-use pontoon_control::model::{Left, Service};
-use pontoon_control::planner::Observed;
+use pontoon_control::model::{RecoveryOption, Service};
+use pontoon_control::planner::ServiceStatus;
 
-use super::provider::Place;
+use super::provider::Deployment;
 use super::{Console, Error};
 
 /// How long what a node says may be on its way.
 const MARGIN: Duration = Duration::from_secs(1);
 
 /// The disks of nodes with data that answer.
-fn disks(observed: &Observed) -> impl Iterator<Item = Left> {
+fn disks(observed: &ServiceStatus) -> impl Iterator<Item = RecoveryOption> {
     let nodes = observed.nodes.iter().filter(|n| !n.lost && !n.witness);
-    nodes.filter_map(|n| Some(Left::disk(n.id, n.last.filter(|l| *l > 0)?)))
+    nodes.filter_map(|n| Some(RecoveryOption::disk(n.id, n.last.filter(|l| *l > 0)?)))
 }
 
 /// Whether for so long no primary can have written that each node that answers has said since how far its log reaches: those whose
 /// disks are gone have ended, and the others are too few to elect one.
-pub fn is_quiet(since: &mut Option<Instant>, place: &Place) -> bool {
+pub fn is_quiet(since: &mut Option<Instant>, place: &Deployment) -> bool {
     if place
         .nodes
         .iter()
@@ -38,7 +38,7 @@ pub fn is_quiet(since: &mut Option<Instant>, place: &Place) -> bool {
 }
 
 /// The last index of a node's log, while it answers.
-pub fn last_of(view: &View, id: u64) -> Option<u64> {
+pub fn last_of(view: &Topology, id: u64) -> Option<u64> {
     let seen = view.nodes.get(&id).filter(|o| o.answers(Instant::now()))?;
     seen.status.as_ref().map(|s| s.last_log)
 }
@@ -46,7 +46,12 @@ pub fn last_of(view: &View, id: u64) -> Option<u64> {
 impl Console {
     /// What a service without a majority of its disks can go on with. Notes in `observed` up to where the log of `cluster`, which it
     /// is, is archived.
-    pub(super) async fn left(&self, id: &str, cluster: &str, observed: &mut Observed) -> Vec<Left> {
+    pub(super) async fn left(
+        &self,
+        id: &str,
+        cluster: &str,
+        observed: &mut ServiceStatus,
+    ) -> Vec<RecoveryOption> {
         let archive = match self.known_backups(id).await {
             // The last part may be a base of a standby that lagged: the log before it reaches further.
             Ok(parts) => {
@@ -63,7 +68,7 @@ impl Console {
         // A timeline before this one says nothing of the log that is left.
         let same = archive.as_ref().filter(|b| b.timeline == cluster);
         observed.archived_to = same.map(|b| b.last);
-        let archive = archive.map(|b| Left::archive(b.last, b.time_ms));
+        let archive = archive.map(|b| RecoveryOption::archive(b.last, b.time_ms));
         disks(observed).chain(archive).collect()
     }
 
@@ -94,7 +99,7 @@ impl Console {
 ///
 /// # Errors
 /// Where nothing has to be chosen, or that is none of it.
-pub fn chosen<'a>(left: &'a [Left], confirm: &str) -> Result<&'a Left, Error> {
+pub fn chosen<'a>(left: &'a [RecoveryOption], confirm: &str) -> Result<&'a RecoveryOption, Error> {
     if left.is_empty() {
         return Err(Error::Conflict(
             "there is nothing to choose: a majority of its disks is there, or nothing of it is left".into(),
@@ -112,20 +117,20 @@ pub fn chosen<'a>(left: &'a [Left], confirm: &str) -> Result<&'a Left, Error> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_control::planner::Seen;
+    use pontoon_control::planner::NodeStatus;
 
     use super::*;
 
     #[test]
     fn what_is_left_is_chosen_by_how_far_it_reaches() {
-        let node = |id, last, lost, witness| Seen {
+        let node = |id, last, lost, witness| NodeStatus {
             id,
             last,
             lost,
             witness,
-            ..Seen::default()
+            ..NodeStatus::default()
         };
-        let observed = Observed {
+        let observed = ServiceStatus {
             nodes: vec![
                 node(1, None, true, false),
                 node(2, Some(1234), false, false),
@@ -133,15 +138,17 @@ mod tests {
                 node(4, None, false, false),
                 node(5, Some(0), false, false),
             ],
-            ..Observed::default()
+            ..ServiceStatus::default()
         };
-        let left: Vec<Left> = disks(&observed).chain([Left::archive(1200, 0)]).collect();
+        let left: Vec<RecoveryOption> = disks(&observed)
+            .chain([RecoveryOption::archive(1200, 0)])
+            .collect();
         let confirm: Vec<_> = left.iter().map(|l| l.confirm.as_str()).collect();
         assert_eq!(confirm, ["node-2@1234", "archive@1200"]);
         assert_eq!(chosen(&left, "archive@1200").unwrap().node, None);
         let node = chosen(&left, "node-2@1234").unwrap();
-        assert_eq!(Left::disk_of(&node.confirm), Some((2, 1234)));
-        assert_eq!(Left::disk_of("newest"), None);
+        assert_eq!(RecoveryOption::disk_of(&node.confirm), Some((2, 1234)));
+        assert_eq!(RecoveryOption::disk_of("newest"), None);
         let later = chosen(&left, "node-2@1233").unwrap_err().to_string();
         assert!(later.contains("node-2@1234 and archive@1200"), "{later}");
         assert!(chosen(&[], "archive@1").is_err());

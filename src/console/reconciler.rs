@@ -17,16 +17,16 @@ use anyhow::Context;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
-use pontoon_admin_client::{View, Watch, grpc};
-use pontoon_control::model::{Health, Left, Overview, Service, Wanted};
-use pontoon_control::planner::{self, Action, Observed, Wish};
-use pontoon_gateway::loading_responder::StandIn;
+use pontoon_admin_client::{Topology, Watcher, grpc};
+use pontoon_control::model::{DesiredState, Health, Overview, RecoveryOption, Service};
+use pontoon_control::planner::{self, Action, ServiceSpec, ServiceStatus};
+use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::{AddRequest, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
 
 use super::backups::{self, GRACE_MS};
 use super::metrics_history::{self, Sample};
-use super::provider::{Birth, Place};
+use super::provider::{Deployment, NodeTemplate};
 use super::{Console, alerts, dns, now_ms, quorum_loss};
 use crate::limits;
 use observe::{committed, node_of, observe, role_of, says, sick};
@@ -51,7 +51,7 @@ const ANSWER: Duration = Duration::from_secs(30);
 
 /// What is known of each service now.
 #[derive(Default)]
-pub struct Board {
+pub struct StatusCache {
     overviews: RwLock<BTreeMap<String, Overview>>,
     /// The newest figures of each, the oldest first.
     samples: RwLock<HashMap<String, VecDeque<Sample>>>,
@@ -61,7 +61,7 @@ pub struct Board {
     restarts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-impl Board {
+impl StatusCache {
     /// A service as it was last seen.
     pub fn overview(&self, id: &str) -> Option<Overview> {
         self.overviews.read().get(id).cloned()
@@ -105,7 +105,7 @@ pub fn keep(console: Arc<Console>, service: Service) {
     tokio::spawn(backups::keep(console.clone(), id));
     tokio::spawn(async move {
         let id = service.id.clone();
-        let mut keeper = Keeper {
+        let mut keeper = Reconciler {
             console: console.clone(),
             service,
             bell,
@@ -122,7 +122,7 @@ pub fn keep(console: Arc<Console>, service: Service) {
             sick: BTreeMap::new(),
             diagnoses: alerts::Record::default(),
             hangs: liveness::Record::default(),
-            rest: restore_backoff::Rest::default(),
+            rest: restore_backoff::RestoreBackoff::default(),
             restarting: None,
         };
         keeper.run().await;
@@ -134,11 +134,11 @@ pub fn keep(console: Arc<Console>, service: Service) {
     });
 }
 
-struct Keeper {
+struct Reconciler {
     console: Arc<Console>,
     service: Service,
     bell: Arc<Notify>,
-    watch: Option<(String, Watch)>,
+    watch: Option<(String, Watcher)>,
     /// The last primary that was seen.
     primary: Option<u64>,
     /// It has served since it was last started.
@@ -150,9 +150,9 @@ struct Keeper {
     admitted: Option<u64>,
     sampler: metrics_history::Sampler,
     /// Answers for it while it is restored.
-    stand_in: Option<StandIn>,
+    stand_in: Option<LoadingResponder>,
     /// What it can go on with, where a majority of its disks is gone or out of reach.
-    left: Vec<Left>,
+    left: Vec<RecoveryOption>,
     /// Since when nobody can write to it for that.
     quiet_since: Option<Instant>,
     /// What is wrong with its nodes by what they say now, and what of it was told.
@@ -161,12 +161,12 @@ struct Keeper {
     /// Which of its nodes were begun anew since they hung.
     hangs: liveness::Record,
     /// Until when it is not restored again that could not be.
-    rest: restore_backoff::Rest,
+    rest: restore_backoff::RestoreBackoff,
     /// Held from when a node is begun anew until the board shows how it is.
     restarting: Option<OwnedMutexGuard<()>>,
 }
 
-impl Keeper {
+impl Reconciler {
     /// Until the service is gone.
     async fn run(&mut self) {
         loop {
@@ -208,7 +208,7 @@ impl Keeper {
         let stored = self.console.store.service(&id)?;
         self.service = stored.context("it is not in the database any more")?;
         self.take_release()?;
-        if self.service.wanted != Wanted::On {
+        if self.service.wanted != DesiredState::On {
             self.stand_in = None;
         }
         let place = self.console.provider.place(&id)?;
@@ -240,7 +240,7 @@ impl Keeper {
         };
         self.note_primary(place.as_ref(), &observed, &view);
         self.sick = sick(&view);
-        if self.service.wanted == Wanted::On {
+        if self.service.wanted == DesiredState::On {
             let last = self.console.archived_ms(&id)?;
             let mut wrong = alerts::archive(last, self.service.created_ms, now_ms());
             wrong.extend(alerts::standby(&observed));
@@ -259,7 +259,7 @@ impl Keeper {
         self.note_hanging(place.as_ref(), &view, &mut observed)
             .await;
         let (data, witnesses) = planner::shape_of(&self.service.plan);
-        let wish = Wish {
+        let wish = ServiceSpec {
             wanted: self.service.wanted,
             data,
             witnesses,
@@ -311,7 +311,7 @@ impl Keeper {
     }
 
     /// The program of the service's release.
-    fn program(&self, place: Option<&Place>) -> String {
+    fn program(&self, place: Option<&Deployment>) -> String {
         let release = self.console.catalog.release(&self.service.release);
         // One that the operator took out of the catalog: nothing is begun anew for that.
         let kept = || place.map_or(String::new(), |p| p.program.clone());
@@ -320,10 +320,10 @@ impl Keeper {
     }
 
     /// How its nodes are begun.
-    fn birth(&self, place: Option<&Place>) -> Birth {
+    fn birth(&self, place: Option<&Deployment>) -> NodeTemplate {
         let (catalog, service) = (&self.console.catalog, &self.service);
         let plan = catalog.plan(&service.plan);
-        Birth {
+        NodeTemplate {
             program: self.program(place),
             name: self.name(),
             engines: catalog.engines(service).map(Into::into),
@@ -337,7 +337,7 @@ impl Keeper {
     fn take_release(&mut self) -> anyhow::Result<()> {
         let next = self.service.next_release.clone();
         let open = self.service.window.is_open(now_ms());
-        if next.is_empty() || !open || self.service.wanted != Wanted::On {
+        if next.is_empty() || !open || self.service.wanted != DesiredState::On {
             return Ok(());
         }
         self.console
@@ -354,7 +354,7 @@ impl Keeper {
     }
 
     /// Follows the nodes of a place by what they say.
-    fn follow(&mut self, place: Option<&Place>) -> anyhow::Result<()> {
+    fn follow(&mut self, place: Option<&Deployment>) -> anyhow::Result<()> {
         let place = place.filter(|p| p.supervised && !p.nodes.is_empty() && !p.cluster.is_empty());
         let Some(place) = place else {
             self.watch = None;
@@ -364,14 +364,14 @@ impl Keeper {
         if self.watch.as_ref().is_none_or(|(c, _)| *c != place.cluster) {
             let credentials = Credentials::open(&place.cluster, place.operator.clone())?;
             let nodes = place.nodes.iter().map(|n| (n.id, n.address.clone()));
-            let watch = Watch::start(credentials, nodes.collect(), false);
+            let watch = Watcher::start(credentials, nodes.collect(), false);
             self.watch = Some((place.cluster.clone(), watch));
         }
         Ok(())
     }
 
     /// Asks the primary for its figures, now and then.
-    async fn sample(&mut self, place: Option<&Place>, observed: &Observed) {
+    async fn sample(&mut self, place: Option<&Deployment>, observed: &ServiceStatus) {
         let primary = place.and_then(|p| {
             let node = p.nodes.iter().find(|n| Some(n.id) == observed.primary)?;
             Some((p, node))
@@ -389,7 +389,12 @@ impl Keeper {
         }
     }
 
-    fn note_primary(&mut self, place: Option<&Place>, observed: &Observed, view: &View) {
+    fn note_primary(
+        &mut self,
+        place: Option<&Deployment>,
+        observed: &ServiceStatus,
+        view: &Topology,
+    ) {
         let Some(now) = observed.primary else { return };
         let status = view.nodes.get(&now).and_then(|o| o.status.as_ref());
         // Of note after a restore: they were there at the moment that was restored.
@@ -408,14 +413,14 @@ impl Keeper {
             Some(_) => {}
         }
         (self.primary, self.served) = (Some(now), true);
-        self.rest = restore_backoff::Rest::default();
+        self.rest = restore_backoff::RestoreBackoff::default();
     }
 
     async fn act(
         &mut self,
         action: Action,
-        view: &View,
-        place: Option<&Place>,
+        view: &Topology,
+        place: Option<&Deployment>,
     ) -> anyhow::Result<()> {
         let (console, id) = (self.console.clone(), self.service.id.clone());
         let provider = &console.provider;
@@ -468,7 +473,7 @@ impl Keeper {
                 provider.stop(&id).await?;
                 (self.watch, self.primary, self.admitted) = (None, None, None);
                 // It takes a while, in which it does not serve.
-                let (now, none) = (provider.place(&id)?, View::default());
+                let (now, none) = (provider.place(&id)?, Topology::default());
                 let seen = observe(
                     &self.service,
                     &self.program(now.as_ref()),
@@ -566,7 +571,7 @@ impl Keeper {
     }
 
     /// How a node is named to the primary.
-    fn request_for(&self, node: u64, place: Option<&Place>) -> anyhow::Result<AddRequest> {
+    fn request_for(&self, node: u64, place: Option<&Deployment>) -> anyhow::Result<AddRequest> {
         let placed = place.and_then(|p| p.nodes.iter().find(|n| n.id == node));
         let placed = placed.context("the new node is not there yet")?;
         let address = placed.address.clone();
@@ -580,7 +585,12 @@ impl Keeper {
     }
 
     /// Makes a node a learner, and a voter once it has caught up: the next look tries again where it has not.
-    async fn join(&self, new: u64, view: &View, place: Option<&Place>) -> anyhow::Result<()> {
+    async fn join(
+        &self,
+        new: u64,
+        view: &Topology,
+        place: Option<&Deployment>,
+    ) -> anyhow::Result<()> {
         let mut leader = self.leader(view).await?;
         let status = answer(leader.status(Empty {})).await.map_err(refused)?;
         let status = status.into_inner();
@@ -600,7 +610,7 @@ impl Keeper {
     }
 
     /// The primary's Admin service.
-    async fn leader(&self, view: &View) -> anyhow::Result<grpc::Client> {
+    async fn leader(&self, view: &Topology) -> anyhow::Result<grpc::Client> {
         let (id, _) = view.target().context("no primary serves")?;
         self.console.operator(&self.service.id, view, id).await
     }
@@ -620,9 +630,9 @@ impl Keeper {
     /// Puts what is known on the board.
     fn show(
         &self,
-        place: Option<&Place>,
-        view: &View,
-        observed: &Observed,
+        place: Option<&Deployment>,
+        view: &Topology,
+        observed: &ServiceStatus,
         action: Option<&Action>,
     ) {
         let (data, witnesses) = planner::shape_of(&self.service.plan);
@@ -632,18 +642,18 @@ impl Keeper {
             && observed.nodes.iter().filter(|n| n.witness).count() == witnesses
             && observed.nodes.iter().all(|n| n.voter && !n.outdated);
         let health = match (self.service.wanted, observed.primary) {
-            (Wanted::Gone, _) => Health::Deleting,
-            (Wanted::Off, _) => Health::Off,
-            (Wanted::On, Some(_)) if sound && whole => Health::Running,
+            (DesiredState::Gone, _) => Health::Deleting,
+            (DesiredState::Off, _) => Health::Off,
+            (DesiredState::On, Some(_)) if sound && whole => Health::Running,
             // A node that is being added does not answer yet.
-            (Wanted::On, Some(_)) if sound || planned_work(action) => Health::Changing,
-            (Wanted::On, Some(_)) => Health::Degraded,
-            (Wanted::On, None) if self.served => Health::Down,
-            (Wanted::On, None) => Health::Starting,
+            (DesiredState::On, Some(_)) if sound || planned_work(action) => Health::Changing,
+            (DesiredState::On, Some(_)) => Health::Degraded,
+            (DesiredState::On, None) if self.served => Health::Down,
+            (DesiredState::On, None) => Health::Starting,
         };
         let committed = committed(view);
         let nodes = place.map_or_else(Vec::new, |p| {
-            let node = |n: &super::provider::Placed| {
+            let node = |n: &super::provider::DeployedNode| {
                 let seen = observed.nodes.iter().find(|s| s.id == n.id);
                 let said = view.nodes.get(&n.id).and_then(|o| o.status.clone());
                 node_of(
@@ -716,7 +726,7 @@ fn refused(status: tonic::Status) -> anyhow::Error {
 pub type Changed = watch::Sender<u64>;
 
 pub(super) async fn connect(
-    place: &Place,
+    place: &Deployment,
     view_peer: &str,
     id: u64,
 ) -> anyhow::Result<grpc::Client> {

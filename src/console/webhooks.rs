@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 
-use super::db::Note;
+use super::db::NewEvent;
 use crate::limits::HOOKS_QUEUED_MAX;
 
 /// How long one may take to answer.
@@ -30,7 +30,7 @@ pub const KINDS: [&str; 7] = [
 
 /// What is sent, as JSON.
 #[derive(Debug, Serialize)]
-struct Told {
+struct WebhookPayload {
     at_ms: i64,
     service: Option<String>,
     organization: String,
@@ -40,7 +40,7 @@ struct Told {
 }
 
 /// Who is told: a queue for each, so that one who does not answer holds up no other.
-pub struct Hooks(Vec<mpsc::Sender<Arc<Told>>>);
+pub struct Hooks(Vec<mpsc::Sender<Arc<WebhookPayload>>>);
 
 impl Hooks {
     /// Tells each of `urls`, https or http, from now on. Of the process's runtime.
@@ -68,7 +68,7 @@ impl Hooks {
             .redirect(reqwest::redirect::Policy::none())
             .build()?;
         let begin = |url: &String| {
-            let (out, mut queue) = mpsc::channel::<Arc<Told>>(HOOKS_QUEUED_MAX);
+            let (out, mut queue) = mpsc::channel::<Arc<WebhookPayload>>(HOOKS_QUEUED_MAX);
             let (client, url) = (client.clone(), url.clone());
             tokio::spawn(async move {
                 while let Some(told) = queue.recv().await {
@@ -81,11 +81,11 @@ impl Hooks {
     }
 
     /// Tells of an event, where it is of a kind that is told.
-    pub(super) fn tell(&self, at_ms: i64, note: &Note<'_>) {
+    pub(super) fn tell(&self, at_ms: i64, note: &NewEvent<'_>) {
         if !KINDS.contains(&note.kind) {
             return;
         }
-        let told = Arc::new(Told {
+        let told = Arc::new(WebhookPayload {
             at_ms,
             service: note.service.map(str::to_string),
             organization: note.org.into(),
@@ -101,7 +101,7 @@ impl Hooks {
     }
 }
 
-async fn tell(client: &reqwest::Client, url: &str, told: &Told) {
+async fn tell(client: &reqwest::Client, url: &str, told: &WebhookPayload) {
     for left in (0..TRIES).rev() {
         let why = match client.post(url).json(told).send().await {
             Ok(answer) if answer.status().is_success() => return,

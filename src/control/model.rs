@@ -8,7 +8,8 @@ use pontoon_common::time::stamp;
 /// What is wanted of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Wanted {
+#[schema(as = Wanted)]
+pub enum DesiredState {
     /// It serves.
     On,
     /// It is powered off and keeps its data.
@@ -17,19 +18,19 @@ pub enum Wanted {
     Gone,
 }
 
-impl Wanted {
+impl DesiredState {
     /// As in the database.
     pub fn name(self) -> &'static str {
         match self {
-            Wanted::On => "on",
-            Wanted::Off => "off",
-            Wanted::Gone => "gone",
+            DesiredState::On => "on",
+            DesiredState::Off => "off",
+            DesiredState::Gone => "gone",
         }
     }
 
-    /// The reverse of [`Wanted::name`].
-    pub fn of(name: &str) -> Option<Wanted> {
-        [Wanted::On, Wanted::Off, Wanted::Gone]
+    /// The reverse of [`DesiredState::name`].
+    pub fn of(name: &str) -> Option<DesiredState> {
+        [DesiredState::On, DesiredState::Off, DesiredState::Gone]
             .into_iter()
             .find(|w| w.name() == name)
     }
@@ -104,7 +105,7 @@ pub struct Service {
     /// The port of its stable address, for life.
     pub port: u16,
     /// What is wanted of it.
-    pub wanted: Wanted,
+    pub wanted: DesiredState,
     /// When it was created, Unix milliseconds.
     pub created_ms: i64,
     /// The id of the organization that it belongs to.
@@ -318,7 +319,8 @@ pub struct Connection {
 
 /// Something that a service which lost a majority of its disks can go on with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Left {
+#[schema(as = Left)]
+pub struct RecoveryOption {
     /// What an operator repeats to choose it: `node-3@1234`, or `archive@1200`.
     pub confirm: String,
     /// The node whose disk it is; none, it is the archive.
@@ -329,10 +331,10 @@ pub struct Left {
     pub time_ms: Option<u64>,
 }
 
-impl Left {
+impl RecoveryOption {
     /// The disk of a node whose log ends at `last`.
-    pub fn disk(node: u64, last: u64) -> Left {
-        Left {
+    pub fn disk(node: u64, last: u64) -> RecoveryOption {
+        RecoveryOption {
             confirm: format!("node-{node}@{last}"),
             node: Some(node),
             last,
@@ -341,8 +343,8 @@ impl Left {
     }
 
     /// The archive, which ends at `last`.
-    pub fn archive(last: u64, time_ms: u64) -> Left {
-        Left {
+    pub fn archive(last: u64, time_ms: u64) -> RecoveryOption {
+        RecoveryOption {
             confirm: format!("archive@{last}"),
             node: None,
             last,
@@ -350,7 +352,7 @@ impl Left {
         }
     }
 
-    /// The node and its last log index, where [`Left::confirm`] names a disk.
+    /// The node and its last log index, where [`RecoveryOption::confirm`] names a disk.
     pub fn disk_of(confirm: &str) -> Option<(u64, u64)> {
         let (node, last) = confirm.strip_prefix("node-")?.split_once('@')?;
         Some((node.parse().ok()?, last.parse().ok()?))
@@ -374,7 +376,8 @@ impl Left {
 
 /// A service that is being made from what another one held.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Making {
+#[schema(as = Making)]
+pub struct PendingFork {
     /// The id that it will have.
     pub id: String,
     /// Its name.
@@ -399,9 +402,9 @@ pub struct Overview {
     /// What of its plan is not held to where it runs, for people.
     pub limits: Vec<String>,
     /// Where a majority of its disks is gone or out of reach and an operator has to decide: what it can go on with.
-    pub left: Vec<Left>,
+    pub left: Vec<RecoveryOption>,
     /// The services that are being forked from it.
-    pub forks: Vec<Making>,
+    pub forks: Vec<PendingFork>,
     /// A node's log is to be archived now, and not when it is time to.
     #[serde(skip)]
     pub archive_due: bool,
@@ -460,7 +463,8 @@ impl Role {
 
 /// Who asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Who {
+#[schema(as = Who)]
+pub struct Principal {
     /// A member's name, or a token's.
     pub name: String,
     /// Their organization's id.

@@ -5,7 +5,7 @@
 //! been silent for long, or it has and the witness has no room to keep what it lacks; a standby that answers is begun anew or taken out
 //! only while all voters answer, and one that hangs only while the others are a majority, so that no step ever takes one apart.
 
-use super::model::Wanted;
+use super::model::DesiredState;
 
 /// How many entries a voter may lag and still count as one that has all.
 const LAG_MAX: u64 = 1000;
@@ -15,9 +15,9 @@ const VOTERS_TO_RESTART: usize = 3;
 
 /// What is wanted of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wish {
+pub struct ServiceSpec {
     /// On, off or gone.
-    pub wanted: Wanted,
+    pub wanted: DesiredState,
     /// How many nodes with data its plan has.
     pub data: usize,
     /// How many witnesses.
@@ -37,7 +37,7 @@ pub fn shape_of(plan: &str) -> (usize, usize) {
 
 /// What is seen of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Observed {
+pub struct ServiceStatus {
     /// There is something of it on the host.
     pub exists: bool,
     /// What keeps its processes running runs.
@@ -55,12 +55,12 @@ pub struct Observed {
     /// The node that serves as primary.
     pub primary: Option<u64>,
     /// Its nodes.
-    pub nodes: Vec<Seen>,
+    pub nodes: Vec<NodeStatus>,
 }
 
 /// What is seen of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct NodeStatus {
     /// Its id.
     pub id: u64,
     /// Whether the primary counts it as a member: as voter or learner.
@@ -93,7 +93,7 @@ pub struct Seen {
     pub last: Option<u64>,
 }
 
-impl Observed {
+impl ServiceStatus {
     /// No primary serves, and so many disks are gone that none will.
     pub fn has_lost_majority(&self) -> bool {
         self.lacks_majority(|n| n.lost)
@@ -104,7 +104,7 @@ impl Observed {
         self.lacks_majority(|n| n.lost || n.away)
     }
 
-    fn lacks_majority(&self, is_gone: impl Fn(&Seen) -> bool) -> bool {
+    fn lacks_majority(&self, is_gone: impl Fn(&NodeStatus) -> bool) -> bool {
         // Where nobody says who votes, all do that are not empty still.
         let is_known = self.nodes.iter().any(|n| n.voter);
         let voters = self.nodes.iter().filter(|n| match is_known {
@@ -116,7 +116,7 @@ impl Observed {
     }
 
     /// Another node is to take its place.
-    fn is_gone(&self, n: &Seen) -> bool {
+    fn is_gone(&self, n: &NodeStatus) -> bool {
         // Without it the log could be purged, and no write is taken once the witness's disk is full.
         let blocks = self.witness_full && n.silent && n.voter && !n.witness;
         n.lost || n.away || blocks
@@ -124,7 +124,7 @@ impl Observed {
 
     /// One that hangs, where those that answer are a majority without it.
     fn hanging(&self) -> Option<u64> {
-        let hangs = |n: &&Seen| n.hangs && !n.answers && !self.is_gone(n);
+        let hangs = |n: &&NodeStatus| n.hangs && !n.answers && !self.is_gone(n);
         let node = self.nodes.iter().find(hangs)?;
         let voters = || self.nodes.iter().filter(|n| n.voter);
         let answer = voters().filter(|n| n.answers && !n.lost).count();
@@ -132,11 +132,11 @@ impl Observed {
     }
 
     fn voters_are_up(&self) -> bool {
-        self.nodes.iter().filter(|n| n.voter).all(Seen::up)
+        self.nodes.iter().filter(|n| n.voter).all(NodeStatus::up)
     }
 }
 
-impl Seen {
+impl NodeStatus {
     /// It answers and has all.
     fn up(&self) -> bool {
         self.answers && !self.lost && self.lag <= LAG_MAX
@@ -212,19 +212,19 @@ pub fn doing(action: &Action) -> String {
 }
 
 /// The next step; none where all is as wanted, or has to be waited for.
-pub fn next(wish: &Wish, seen: &Observed) -> Option<Action> {
+pub fn next(wish: &ServiceSpec, seen: &ServiceStatus) -> Option<Action> {
     match wish.wanted {
-        Wanted::Gone if seen.supervised => Some(Action::Stop),
-        Wanted::Gone => Some(Action::Delete),
-        Wanted::Off => seen.supervised.then_some(Action::Stop),
+        DesiredState::Gone if seen.supervised => Some(Action::Stop),
+        DesiredState::Gone => Some(Action::Delete),
+        DesiredState::Off => seen.supervised.then_some(Action::Stop),
         // An empty one must not take its place, there and then in the archive.
-        Wanted::On if !seen.exists && seen.archived => Some(Action::Alarm(
+        DesiredState::On if !seen.exists && seen.archived => Some(Action::Alarm(
             "its folder is gone, and what it held is in its backups alone: `pontoon service fork` makes a service of them"
                 .into(),
         )),
-        Wanted::On if wish.restore => Some(Action::Restore),
-        Wanted::On if !seen.supervised => Some(Action::Start),
-        Wanted::On => match seen.primary {
+        DesiredState::On if wish.restore => Some(Action::Restore),
+        DesiredState::On if !seen.supervised => Some(Action::Start),
+        DesiredState::On => match seen.primary {
             // Before all else: what takes another's place may hang itself.
             Some(_) if seen.hanging().is_some() => seen.hanging().map(Action::Revive),
             Some(primary) if seen.nodes.iter().any(|n| seen.is_gone(n) && n.voter) => {
@@ -244,13 +244,13 @@ pub fn next(wish: &Wish, seen: &Observed) -> Option<Action> {
 }
 
 /// Without a primary nobody knows who is a member.
-fn leaderless(seen: &Observed) -> Option<Action> {
+fn leaderless(seen: &ServiceStatus) -> Option<Action> {
     if !seen.has_lost_majority() {
         // The others elect one of themselves, unless too few hosts answer. Those may live, and serve clients that reach them.
         return seen.is_cut_off().then(|| cut_off(seen));
     }
     // It may serve on without its disk, and only not be heard at this moment.
-    let serves = |n: &Seen| n.lost && n.running && !n.silent;
+    let serves = |n: &NodeStatus| n.lost && n.running && !n.silent;
     if seen.nodes.iter().any(serves) {
         return None;
     }
@@ -265,7 +265,7 @@ fn leaderless(seen: &Observed) -> Option<Action> {
     let (gone, left) = (ids(true), ids(false));
     let damaged = seen.nodes.iter().any(|n| n.damaged);
     // What is left holds nothing that the archive has not.
-    let is_archived = |n: &Seen| n.last.is_some() && n.last <= seen.archived_to;
+    let is_archived = |n: &NodeStatus| n.last.is_some() && n.last <= seen.archived_to;
     let mut others = seen.nodes.iter().filter(|n| !n.lost);
     if others.all(is_archived) && seen.archived && !damaged {
         return Some(Action::Restore);
@@ -294,7 +294,7 @@ fn leaderless(seen: &Observed) -> Option<Action> {
 }
 
 /// Hosts are silent without which there is no majority: a person knows whether they come back.
-fn cut_off(seen: &Observed) -> Action {
+fn cut_off(seen: &ServiceStatus) -> Action {
     let away = seen.nodes.iter().filter(|n| n.away);
     let away: Vec<_> = away.map(|n| n.id.to_string()).collect();
     Action::Alarm(format!(
@@ -305,7 +305,11 @@ fn cut_off(seen: &Observed) -> Action {
 }
 
 /// What to do about a member that is to give its place to another node.
-fn replace(primary: u64, seen: &Observed, which: impl Fn(&Seen) -> bool) -> Option<Action> {
+fn replace(
+    primary: u64,
+    seen: &ServiceStatus,
+    which: impl Fn(&NodeStatus) -> bool,
+) -> Option<Action> {
     let old = seen.nodes.iter().find(|n| which(n))?;
     if old.id == primary {
         let heir = seen
@@ -332,7 +336,7 @@ fn replace(primary: u64, seen: &Observed, which: impl Fn(&Seen) -> bool) -> Opti
 
 /// Brings the nodes to what the plan has, a step at a time and never below a majority: what is missing joins first, then
 /// standbys begin anew, then the primary's place is handed over, then what is too many leaves.
-fn shape(wish: &Wish, primary: u64, seen: &Observed) -> Option<Action> {
+fn shape(wish: &ServiceSpec, primary: u64, seen: &ServiceStatus) -> Option<Action> {
     if !seen.planned {
         return Some(Action::SetPlan);
     }
@@ -377,7 +381,7 @@ fn shape(wish: &Wish, primary: u64, seen: &Observed) -> Option<Action> {
         return Some(Action::Restart(down.id));
     }
     // From here on something is taken away for a while or for good.
-    if !seen.nodes.iter().all(Seen::up) {
+    if !seen.nodes.iter().all(NodeStatus::up) {
         return None;
     }
     let standby = |outdated: bool| {
@@ -416,18 +420,18 @@ fn shape(wish: &Wish, primary: u64, seen: &Observed) -> Option<Action> {
 mod tests {
     use super::*;
 
-    fn node(id: u64) -> Seen {
-        Seen {
+    fn node(id: u64) -> NodeStatus {
+        NodeStatus {
             id,
             member: true,
             voter: true,
             answers: true,
-            ..Seen::default()
+            ..NodeStatus::default()
         }
     }
 
-    fn three() -> Observed {
-        Observed {
+    fn three() -> ServiceStatus {
+        ServiceStatus {
             exists: true,
             supervised: true,
             planned: true,
@@ -440,33 +444,33 @@ mod tests {
         }
     }
 
-    fn wish(plan: &str) -> Wish {
+    fn wish(plan: &str) -> ServiceSpec {
         let (data, witnesses) = shape_of(plan);
-        Wish {
-            wanted: Wanted::On,
+        ServiceSpec {
+            wanted: DesiredState::On,
             data,
             witnesses,
             restore: false,
         }
     }
 
-    fn premium(seen: &Observed) -> Option<Action> {
+    fn premium(seen: &ServiceStatus) -> Option<Action> {
         next(&wish("premium"), seen)
     }
 
     #[test]
     fn a_node_whose_host_is_given_up_or_shared_gives_its_place() {
         for mark in [
-            |n: &mut Seen| (n.away, n.answers) = (true, false),
-            |n: &mut Seen| n.crowded = true,
+            |n: &mut NodeStatus| (n.away, n.answers) = (true, false),
+            |n: &mut NodeStatus| n.crowded = true,
         ] {
             let mut seen = three();
             mark(&mut seen.nodes[1]);
             let (witness, lost) = (false, Some(2));
             assert_eq!(premium(&seen), Some(Action::AddNode { witness, lost }));
-            seen.nodes.push(Seen {
+            seen.nodes.push(NodeStatus {
                 id: 4,
-                ..Seen::default()
+                ..NodeStatus::default()
             });
             assert_eq!(premium(&seen), Some(Action::Replace { old: 2, new: 4 }));
             seen.primary = None;
@@ -489,13 +493,13 @@ mod tests {
 
     #[test]
     fn where_the_hosts_of_a_majority_are_silent_someone_is_told_what_can_be_done() {
-        let told = |plan: &str, seen: &Observed| match next(&wish(plan), seen) {
+        let told = |plan: &str, seen: &ServiceStatus| match next(&wish(plan), seen) {
             Some(Action::Alarm(text)) => text,
             other => panic!("{other:?}"),
         };
         let mut seen = three();
         (seen.primary, seen.archived) = (None, true);
-        let cut = |n: &mut Seen| (n.away, n.answers) = (true, false);
+        let cut = |n: &mut NodeStatus| (n.away, n.answers) = (true, false);
         cut(&mut seen.nodes[0]);
         assert_eq!(premium(&seen), None, "two of three elect a primary");
         cut(&mut seen.nodes[1]);
@@ -515,18 +519,21 @@ mod tests {
 
     #[test]
     fn a_service_is_started_stopped_and_deleted() {
-        let wanted = |wanted| Wish {
+        let wanted = |wanted| ServiceSpec {
             wanted,
             ..wish("premium")
         };
-        let none = Observed::default();
+        let none = ServiceStatus::default();
         assert_eq!(premium(&none), Some(Action::Start));
-        assert_eq!(next(&wanted(Wanted::Off), &none), None);
+        assert_eq!(next(&wanted(DesiredState::Off), &none), None);
         assert_eq!(premium(&three()), None);
         let stop = Some(Action::Stop);
-        assert_eq!(next(&wanted(Wanted::Off), &three()), stop);
-        assert_eq!(next(&wanted(Wanted::Gone), &three()), stop);
-        assert_eq!(next(&wanted(Wanted::Gone), &none), Some(Action::Delete));
+        assert_eq!(next(&wanted(DesiredState::Off), &three()), stop);
+        assert_eq!(next(&wanted(DesiredState::Gone), &three()), stop);
+        assert_eq!(
+            next(&wanted(DesiredState::Gone), &none),
+            Some(Action::Delete)
+        );
     }
 
     #[test]
@@ -538,10 +545,10 @@ mod tests {
             lost: Some(2),
         };
         assert_eq!(premium(&seen), Some(add));
-        seen.nodes.push(Seen {
+        seen.nodes.push(NodeStatus {
             id: 4,
             answers: true,
-            ..Seen::default()
+            ..NodeStatus::default()
         });
         let replace = Some(Action::Replace { old: 2, new: 4 });
         assert_eq!(premium(&seen), replace);
@@ -579,7 +586,7 @@ mod tests {
     #[test]
     fn a_node_that_hangs_is_begun_anew_while_the_others_are_a_majority() {
         let mut seen = three();
-        let hang = |n: &mut Seen| (n.answers, n.silent, n.hangs) = (false, true, true);
+        let hang = |n: &mut NodeStatus| (n.answers, n.silent, n.hangs) = (false, true, true);
         hang(&mut seen.nodes[1]);
         assert_eq!(premium(&seen), Some(Action::Revive(2)));
         // A third that is not heard of now, though it may be well.
@@ -596,10 +603,10 @@ mod tests {
         seen.nodes[1].lost = true;
         let (witness, lost) = (false, Some(2));
         assert_eq!(premium(&seen), Some(Action::AddNode { witness, lost }));
-        seen.nodes.push(Seen {
+        seen.nodes.push(NodeStatus {
             id: 4,
             member: true,
-            ..Seen::default()
+            ..NodeStatus::default()
         });
         hang(&mut seen.nodes[3]);
         assert_eq!(premium(&seen), Some(Action::Revive(4)));
@@ -621,7 +628,7 @@ mod tests {
         let mut seen = three();
         seen.nodes[2].witness = true;
         (seen.nodes[1].answers, seen.nodes[1].silent) = (false, true);
-        let business = |seen: &Observed| next(&wish("business"), seen);
+        let business = |seen: &ServiceStatus| next(&wish("business"), seen);
         assert_eq!(business(&seen), None, "the witness keeps what it lacks");
         seen.witness_full = true;
         let (witness, lost) = (false, Some(2));
@@ -630,10 +637,10 @@ mod tests {
         seen.nodes[1].silent = false;
         assert_eq!(business(&seen), None, "it may only be begun anew");
         seen.nodes[1].silent = true;
-        seen.nodes.push(Seen {
+        seen.nodes.push(NodeStatus {
             id: 4,
             answers: true,
-            ..Seen::default()
+            ..NodeStatus::default()
         });
         let replace = Some(Action::Replace { old: 2, new: 4 });
         assert_eq!(business(&seen), replace);
@@ -712,7 +719,7 @@ mod tests {
         seen.quiet = false;
         assert_eq!(premium(&seen), None);
         seen.quiet = true;
-        let asked = Wish {
+        let asked = ServiceSpec {
             restore: true,
             ..wish("premium")
         };
@@ -728,10 +735,10 @@ mod tests {
             lost: Some(3),
         });
         assert_eq!(next(&wish("business"), &seen), add);
-        seen.nodes.push(Seen {
+        seen.nodes.push(NodeStatus {
             id: 4,
             answers: true,
-            ..Seen::default()
+            ..NodeStatus::default()
         });
         assert_eq!(next(&wish("business"), &seen), add, "4 keeps data");
         seen.nodes[3].witness = true;
@@ -741,7 +748,7 @@ mod tests {
 
     /// A service that does what it is told at once, and checks that no step takes a majority away.
     struct World {
-        seen: Observed,
+        seen: ServiceStatus,
         next_id: u64,
     }
 
@@ -761,7 +768,7 @@ mod tests {
             }
         }
 
-        fn node(&mut self, id: u64) -> &mut Seen {
+        fn node(&mut self, id: u64) -> &mut NodeStatus {
             self.seen.nodes.iter_mut().find(|n| n.id == id).unwrap()
         }
 
@@ -772,11 +779,11 @@ mod tests {
                 Action::AddNode { witness, .. } => {
                     let id = self.next_id;
                     self.next_id += 1;
-                    self.seen.nodes.push(Seen {
+                    self.seen.nodes.push(NodeStatus {
                         id,
                         witness,
                         answers: true,
-                        ..Seen::default()
+                        ..NodeStatus::default()
                     });
                 }
                 Action::Join(id) => {
@@ -841,8 +848,8 @@ mod tests {
     #[test]
     fn nothing_is_taken_away_while_a_voter_is_silent_or_behind() {
         for wrong in [
-            |n: &mut Seen| n.answers = false,
-            |n: &mut Seen| n.lag = LAG_MAX + 1,
+            |n: &mut NodeStatus| n.answers = false,
+            |n: &mut NodeStatus| n.lag = LAG_MAX + 1,
         ] {
             let mut seen = three();
             seen.nodes[1].outdated = true;

@@ -7,26 +7,26 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use pontoon_common::memory;
-use pontoon_common::write_batch::Rows;
+use pontoon_common::write_batch::WriteBatch;
 use pontoon_keyspace::mutation::codec::{Error as CodecError, Reader};
 use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, decode};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Diverged, Effects, Garbage, Undos, evict};
 
-use super::state::{Core, Role};
+use super::state::{EngineState, Role};
 
 /// Mutations whose keys are looked for together: a standby spends most of its time waiting for their memory.
 const AT_ONCE: usize = 16;
 
-/// What a key or element that is taken away counts for in [`Core::is_much`], bytes.
+/// What a key or element that is taken away counts for in [`EngineState::is_much`], bytes.
 const GONE_BYTES: u64 = 256;
 
 /// What an applied entry leaves for the store.
 #[derive(Default)]
 pub struct Applied {
     /// Rows to write.
-    pub rows: Rows,
+    pub rows: WriteBatch,
     /// False inside a batch of several parts: no position may be recorded here.
     pub complete: bool,
     /// Digest of the committed data after the entry.
@@ -57,7 +57,7 @@ pub enum ApplyError {
     },
 }
 
-impl Core {
+impl EngineState {
     /// Applies a committed entry of ours at a log position.
     pub fn apply(&mut self, index: u64, term: u64, payload: &Bytes) -> Result<Applied, ApplyError> {
         self.applied = (index, term);

@@ -11,14 +11,14 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_keyspace::Entry;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
-use super::state::Core;
+use super::state::EngineState;
 use crate::command::acl::Denied;
-use crate::command::blocking::{Delivery, Ran, Waiter};
-use crate::command::{self, Fail};
+use crate::command::blocking::{BlockedReply, Ran, Waiter};
+use crate::command::{self, CommandError};
 
-impl Core {
+impl EngineState {
     /// Runs the commands of those who wait for keys that have changed. Called after every command, or after the
     /// whole transaction or script, with whose mutations theirs then go into one batch.
     pub fn serve_blocked(&mut self) {
@@ -51,7 +51,7 @@ impl Core {
         };
         let started = Instant::now();
         let args: SmallVec<[&[u8]; 8]> = waiter.args.iter().map(|a| &a[..]).collect();
-        let mut out = Out::new(waiter.proto).budgeted();
+        let mut out = ReplyBuffer::new(waiter.proto).budgeted();
         // Its user's rules are those of now, not those of when it began to wait.
         self.refresh_users();
         let spec = waiter.command.spec();
@@ -74,7 +74,7 @@ impl Core {
             ctx.user = user;
             let result = match allowed {
                 Ok(()) => handler(&mut ctx, &args, &mut out),
-                Err(denied) => Err(Fail::text(format!(
+                Err(denied) => Err(CommandError::text(format!(
                     "NOPERM {}",
                     denied.message(&waiter.user, spec)
                 ))),
@@ -82,15 +82,15 @@ impl Core {
             (result, ctx.wait.max(rules), ctx.block.take())
         });
         let refusal = if self.bytes_since(&begun) > BATCH_LEN_MAX {
-            Some(Fail::TOO_MUCH)
-        } else if result == Err(Fail::NO_MEMORY) {
-            Some(Fail::NO_MEMORY)
+            Some(CommandError::TOO_MUCH)
+        } else if result == Err(CommandError::NO_MEMORY) {
+            Some(CommandError::NO_MEMORY)
         } else {
-            Fail::of_overflow(&mut out)
+            CommandError::of_overflow(&mut out)
         };
         if let Some(fail) = refusal {
             self.rollback(begun);
-            out = Out::new(waiter.proto);
+            out = ReplyBuffer::new(waiter.proto);
             result = Err(fail);
         }
         if let Some(mark) = &mark {
@@ -113,7 +113,7 @@ impl Core {
             }
             (Ok(()), None) => {}
         }
-        waiter.parcel.deliver(Delivery {
+        waiter.parcel.deliver(BlockedReply {
             reply: out.take(),
             era: self.era(),
             wait,
@@ -127,18 +127,23 @@ impl Core {
     }
 
     /// Ends a client's wait with this reply; says whether it waited.
-    pub fn unblock(&mut self, client: u64, reply: impl FnOnce(&mut Out)) -> bool {
+    pub fn unblock(&mut self, client: u64, reply: impl FnOnce(&mut ReplyBuffer)) -> bool {
         self.unblock_after(client, 0, reply)
     }
 
     /// The same, with a reply that waits for a batch.
-    pub fn unblock_after(&mut self, client: u64, wait: u64, reply: impl FnOnce(&mut Out)) -> bool {
+    pub fn unblock_after(
+        &mut self,
+        client: u64,
+        wait: u64,
+        reply: impl FnOnce(&mut ReplyBuffer),
+    ) -> bool {
         let Some(waiter) = self.blocking.remove(client) else {
             return false;
         };
-        let mut out = Out::new(waiter.proto);
+        let mut out = ReplyBuffer::new(waiter.proto);
         reply(&mut out);
-        waiter.parcel.deliver(Delivery {
+        waiter.parcel.deliver(BlockedReply {
             reply: out.take(),
             era: self.era(),
             wait,
@@ -165,11 +170,11 @@ impl Core {
 
     fn release_all(&mut self, waits_on: impl Fn(&Waiter) -> bool) {
         for waiter in self.blocking.drain() {
-            let mut out = Out::new(waiter.proto);
-            out.error(Fail::UNBLOCKED.as_str());
+            let mut out = ReplyBuffer::new(waiter.proto);
+            out.error(CommandError::UNBLOCKED.as_str());
             let parcel = waiter.parcel.clone();
             let waits_on = waits_on(&waiter);
-            parcel.deliver(Delivery {
+            parcel.deliver(BlockedReply {
                 reply: out.take(),
                 era: 0,
                 wait: 0,

@@ -42,7 +42,7 @@ impl ServiceClock {
 /// What is read from a disk comes faster than any leader's clock runs, and what is left over from a leader of yesterday is
 /// behind where that clock must be by now: neither counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Course {
+pub struct ClockAnchor {
     /// The first service time of those that came at a leader's rate, and when it was seen. 0: none.
     since: (u64, u64),
     /// The latest, and when it was seen.
@@ -58,7 +58,7 @@ const SEEN_FOR_US: u64 = 3_000_000;
 /// For how long after that service time is known, microseconds: a wall clock that is wrong moves it by half of this at most.
 const KNOWN_FOR_US: u64 = 60_000_000;
 
-impl Course {
+impl ClockAnchor {
     /// An entry of this service time was applied.
     pub fn saw(&mut self, time_ms: u64, boot_us: u64) {
         let time_us = time_ms.saturating_mul(1000);
@@ -80,9 +80,9 @@ impl Course {
     }
 
     /// That of a node that was told the time, as if it had seen a leader at work until now.
-    pub fn told(time_ms: u64, boot_us: u64) -> Course {
+    pub fn told(time_ms: u64, boot_us: u64) -> ClockAnchor {
         let (time_us, boot_us) = (time_ms.saturating_mul(1000), boot_us.max(SEEN_FOR_US));
-        Course {
+        ClockAnchor {
             since: (time_us.saturating_sub(SEEN_FOR_US), boot_us - SEEN_FOR_US),
             last: (time_us, boot_us),
         }
@@ -138,8 +138,8 @@ mod tests {
     const DAY: u64 = 86_400 * S;
 
     /// A node that saw a leader write every second for a minute, up to service time 1,000 s at its own 500 s.
-    fn seen() -> Course {
-        let mut course = Course::default();
+    fn seen() -> ClockAnchor {
+        let mut course = ClockAnchor::default();
         for i in 0..=60 {
             course.saw((940 + i) * 1000, (440 + i) * S);
         }
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn what_is_known_is_known_for_a_while() {
-        assert!(!Course::default().known(0));
+        assert!(!ClockAnchor::default().known(0));
         assert!(seen().known(501 * S));
         assert!(
             !seen().known(500 * S + DAY),
@@ -171,7 +171,7 @@ mod tests {
         );
         // A machine that was begun a second ago, and one that runs for long.
         for boot_us in [S, DAY] {
-            let mut told = Course::told(1_000_000, boot_us);
+            let mut told = ClockAnchor::told(1_000_000, boot_us);
             assert!(told.known(boot_us));
             let at = told.resume_ms(0, 4_600 * S, boot_us);
             assert_eq!(at, 1_000_000, "not its own wall clock");
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn only_leaders_at_work_are_believed() {
         let wall = 1_000 * S + DAY;
-        let none = Course::default();
+        let none = ClockAnchor::default();
         assert_eq!(none.resume_ms(5, wall, 0), wall / 1000);
         assert_eq!(
             none.resume_ms(wall, wall, 0),
@@ -199,7 +199,7 @@ mod tests {
             "not before what was applied"
         );
         // Yesterday's log, read within ten seconds: an hour in small steps.
-        let mut replayed = Course::default();
+        let mut replayed = ClockAnchor::default();
         for i in 0..=360_000 {
             replayed.saw(900_000 + i * 10, i * 10 * S / 360_000);
         }

@@ -2,14 +2,14 @@
 
 use pontoon_keyspace::mutation::Mutation;
 
-use super::state::{Core, Role};
+use super::state::{EngineState, Role};
 use crate::command::settings::notify;
 use crate::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
 
 /// The most bytes that one command evicts to make up for what was written since the last eviction.
 const CATCH_UP_MAX: u64 = 2 << 20;
 
-impl Core {
+impl EngineState {
     /// Evicts until the data fits maxmemory or the policy has nothing left. Says whether it fits. Where the service follows
     /// another Redis, that one evicts.
     pub fn make_room(&mut self) -> bool {

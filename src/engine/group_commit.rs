@@ -23,7 +23,7 @@ const WORTH: u64 = 4;
 
 /// What a turn waits for.
 #[derive(Debug, Default)]
-pub struct Gather {
+pub struct GroupCommit {
     /// Entries go to other nodes.
     on: bool,
     hold: Option<Hold>,
@@ -41,7 +41,7 @@ struct Hold {
     worth_us: u64,
 }
 
-impl Gather {
+impl GroupCommit {
     /// Whether turns may wait at all: where entries go to other nodes.
     pub fn allow(&mut self, on: bool) {
         self.on = on;
@@ -107,9 +107,9 @@ mod tests {
 
     #[test]
     fn both_halves_go_together() {
-        let mut gather = Gather {
+        let mut gather = GroupCommit {
             on: true,
-            ..Gather::default()
+            ..GroupCommit::default()
         };
         assert!(gather.committed(1000, 500, 25, 25));
         assert!(!gather.is_over(42));
@@ -125,12 +125,15 @@ mod tests {
 
     #[test]
     fn who_is_alone_never_waits() {
-        let mut gather = Gather {
+        let mut gather = GroupCommit {
             on: true,
-            ..Gather::default()
+            ..GroupCommit::default()
         };
         assert!(!gather.committed(0, 500, 1, 0));
-        assert!(!Gather::default().committed(0, 500, 25, 25), "one node");
+        assert!(
+            !GroupCommit::default().committed(0, 500, 25, 25),
+            "one node"
+        );
         assert!(
             !gather.committed(0, 500, 1, 1),
             "one more than it has is not waited for"
@@ -140,9 +143,9 @@ mod tests {
 
     #[test]
     fn waits_in_vain_become_rare() {
-        let mut gather = Gather {
+        let mut gather = GroupCommit {
             on: true,
-            ..Gather::default()
+            ..GroupCommit::default()
         };
         let mut waits = 0;
         for commit in 0..20_000u64 {

@@ -3,7 +3,7 @@
 //! One lock guards everything (`Engine::lock`). A session holds it while it runs the commands it
 //! has read, so a transaction is atomic by holding on. What runs between two proposals forms one
 //! batch ([`command::Turn`](crate::command::Turn)); the proposer takes it, Raft commits it, and
-//! [`Core::apply`] releases the replies that wait for it or, when something else commits first,
+//! [`EngineState::apply`] releases the replies that wait for it or, when something else commits first,
 //! takes back what was executed ahead.
 //!
 //! **Invariants.** Nothing is executed before the epoch's own open entry was applied. A reply is
@@ -33,13 +33,13 @@ use tokio::sync::{Notify, watch};
 
 pub use self::apply::{Applied, ApplyError};
 pub use self::pause::Pause;
-pub use self::state::{Core, Proposal, Role};
+pub use self::state::{EngineState, Proposal, Role};
 
 use pontoon_common::background;
 use pontoon_common::clock::Clock;
 use pontoon_keyspace::Keyspace;
 
-use self::clock::Course;
+use self::clock::ClockAnchor;
 use crate::command::acl::Users;
 use crate::command::batch::Event;
 use crate::limits::SETTLE_MAX;
@@ -63,11 +63,11 @@ pub type LatencySink = Box<dyn Fn(&'static str, u64) + Send + Sync>;
 type LeaseCheck = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Takes the service's settings as the core has them.
-pub type SettingsSink = Box<dyn FnMut(&mut Core) + Send + Sync>;
+pub type SettingsSink = Box<dyn FnMut(&mut EngineState) + Send + Sync>;
 
 /// The engine of one node, shared by its sessions, its proposer and its state machine.
 pub struct Engine {
-    core: Mutex<Core>,
+    core: Mutex<EngineState>,
     /// Rung when there is something to propose or room to propose it.
     pub propose: Notify,
     /// Whether there still was, or a turn waited for more, when the lock was let go last.
@@ -84,7 +84,7 @@ pub struct Engine {
     /// Raised to end the script that runs.
     pub kill: Arc<AtomicBool>,
     /// Service time as leaders at work wrote it. Apart from the core: who asks for the time does not wait for a command.
-    pub course: Arc<Mutex<Course>>,
+    pub course: Arc<Mutex<ClockAnchor>>,
     /// The era whose long scripts are to end: the last one in which this node led, once it is known to be over.
     ended_era: AtomicU64,
     /// Counts roles and epochs: a reply waits within one era.
@@ -133,7 +133,7 @@ impl Engine {
         settings: crate::command::Settings,
         time: Clock,
     ) -> Arc<Engine> {
-        let core = Core::new(ks, settings, time);
+        let core = EngineState::new(ks, settings, time);
         let loading = Pause::default();
         loading.begin();
         Arc::new(Engine {
@@ -318,11 +318,11 @@ impl Engine {
 pub struct Guard<'a> {
     engine: &'a Engine,
     /// There until the guard is dropped.
-    core: Option<MutexGuard<'a, Core>>,
+    core: Option<MutexGuard<'a, EngineState>>,
 }
 
 impl<'a> Guard<'a> {
-    fn new(engine: &'a Engine, core: MutexGuard<'a, Core>) -> Self {
+    fn new(engine: &'a Engine, core: MutexGuard<'a, EngineState>) -> Self {
         Guard {
             engine,
             core: Some(core),
@@ -331,9 +331,9 @@ impl<'a> Guard<'a> {
 }
 
 impl std::ops::Deref for Guard<'_> {
-    type Target = Core;
+    type Target = EngineState;
 
-    fn deref(&self) -> &Core {
+    fn deref(&self) -> &EngineState {
         match &self.core {
             Some(core) => core,
             None => unreachable!("only drop takes it"),
@@ -342,7 +342,7 @@ impl std::ops::Deref for Guard<'_> {
 }
 
 impl std::ops::DerefMut for Guard<'_> {
-    fn deref_mut(&mut self) -> &mut Core {
+    fn deref_mut(&mut self) -> &mut EngineState {
         match &mut self.core {
             Some(core) => core,
             None => unreachable!("only drop takes it"),

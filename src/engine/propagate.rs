@@ -3,15 +3,15 @@
 use pontoon_keyspace::Value;
 use pontoon_keyspace::mutation::codec::Reader;
 
-use super::state::Core;
+use super::state::EngineState;
 use crate::command::Args;
-use crate::command::batch::{Event, Mark};
+use crate::command::batch::{Event, Savepoint};
 use crate::command::propagate::Done;
 use crate::command::table::Spec;
 
-impl Core {
+impl EngineState {
     /// A command begins; `None`: nobody reads the stream.
-    pub fn begin_record(&mut self) -> Option<Mark> {
+    pub fn begin_record(&mut self) -> Option<Savepoint> {
         if !self.record.on || !self.leading_role() {
             return None;
         }
@@ -23,7 +23,7 @@ impl Core {
     /// A command ended: what it changed since its beginning is recorded.
     pub fn record_done(
         &mut self,
-        mark: &Mark,
+        mark: &Savepoint,
         spec: &'static Spec,
         args: Args<'_>,
         db: u32,

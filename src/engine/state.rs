@@ -19,14 +19,14 @@ use pontoon_keyspace::mutation::entry::{Header, encode_batch, encode_open};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence};
 
-use super::clock::{Course, ServiceClock};
-use super::group_commit::Gather;
+use super::clock::{ClockAnchor, ServiceClock};
+use super::group_commit::GroupCommit;
 use super::{EventSink, LatencySink, Outcome, SettingsSink, UsersSink};
 use crate::command::acl::{Operator, Users};
-use crate::command::batch::{Event, Mark};
+use crate::command::batch::{Event, Savepoint};
 use crate::command::ctx::{Stats, Watches};
 use crate::command::propagate::Record;
-use crate::command::{Blocking, Ctx, Gate, Settings, Tracking, Turn};
+use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
 use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED, IN_FLIGHT_ENTRIES_MAX};
 
 /// How many of those who came last for a batch are looked at for the same task.
@@ -70,16 +70,16 @@ pub struct Proposal {
 }
 
 /// Everything under the engine's lock.
-pub struct Core {
+pub struct EngineState {
     pub ks: Keyspace,
-    pub gate: Gate,
+    pub gate: UncommittedKeys,
     pub watches: Watches,
     pub tracking: Tracking,
     pub blocking: Blocking,
     /// What the replication stream is told.
     pub record: Record,
     pub settings: Settings,
-    /// Users and what they may do; see [`Core::refresh_users`].
+    /// Users and what they may do; see [`EngineState::refresh_users`].
     pub users: Users,
     pub stats: Stats,
     pub rng: SmallRng,
@@ -91,7 +91,7 @@ pub struct Core {
     pub(super) era: u64,
     pub(super) committed: u64,
     pub(super) wake: Vec<Waker>,
-    pub(super) turn: Turn,
+    pub(super) turn: PendingBatch,
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) parts: Vec<Bytes>,
     pub(super) sink: Option<EventSink>,
@@ -119,7 +119,7 @@ pub struct Core {
     pub(super) time: Clock,
     clock: ServiceClock,
     /// See [`super::Engine::course`].
-    pub(super) course: Arc<Mutex<Course>>,
+    pub(super) course: Arc<Mutex<ClockAnchor>>,
     now_ms: u64,
     turn_next_gen: u64,
     opened: u64,
@@ -127,7 +127,7 @@ pub struct Core {
     paused: (u64, u64, bool),
     /// A reply waits for a batch though nothing is to be written: propose an empty one.
     mark_wanted: bool,
-    gather: Gather,
+    gather: GroupCommit,
     /// Bytes of mutations that go into one entry, at most.
     piece_len: usize,
     /// The turn waits for more changes, and the proposer was not told yet.
@@ -152,11 +152,11 @@ pub struct Core {
     torn: VecDeque<Proposal>,
 }
 
-impl Core {
-    pub(super) fn new(ks: Keyspace, settings: Settings, time: Clock) -> Core {
-        Core {
+impl EngineState {
+    pub(super) fn new(ks: Keyspace, settings: Settings, time: Clock) -> EngineState {
+        EngineState {
             ks,
-            gate: Gate::default(),
+            gate: UncommittedKeys::default(),
             watches: Watches::default(),
             tracking: Tracking::default(),
             blocking: Blocking::default(),
@@ -178,7 +178,7 @@ impl Core {
             era: 0,
             committed: 0,
             wake: Vec::new(),
-            turn: Turn::new(0),
+            turn: PendingBatch::new(0),
             in_flight: VecDeque::new(),
             parts: Vec::new(),
             sink: None,
@@ -197,7 +197,7 @@ impl Core {
             opened: 0,
             paused: (0, 0, false),
             mark_wanted: false,
-            gather: Gather::default(),
+            gather: GroupCommit::default(),
             piece_len: PIECE_LEN_MAX,
             tell_of_wait: false,
             freed: Arc::default(),
@@ -214,13 +214,13 @@ impl Core {
     }
 
     /// A core that leads and has no data: for commands about connections, while a script has the engine's own.
-    pub fn without_data(users: Users) -> Core {
+    pub fn without_data(users: Users) -> EngineState {
         let ks = Keyspace::new(1, pontoon_keyspace::types::Seed::default());
-        Core {
+        EngineState {
             role: Role::Leading { epoch: 0 },
             users,
             stands_in: true,
-            ..Core::new(ks, Settings::default(), Clock::system())
+            ..EngineState::new(ks, Settings::default(), Clock::system())
         }
     }
 
@@ -447,15 +447,15 @@ impl Core {
         }
     }
 
-    /// Where the turn stands, to go back to with [`Core::rollback`].
-    pub fn mark(&self) -> Mark {
+    /// Where the turn stands, to go back to with [`EngineState::rollback`].
+    pub fn mark(&self) -> Savepoint {
         self.turn.mark(self.ks.next_gen(), self.record.len())
     }
 
     /// Runs one request. Once its changes exceed `UNCHECKED_BYTES` they must fit in the memory
     /// budget; where they do not, the caller rolls the request back.
     #[inline]
-    pub fn within_budget<T>(&mut self, request: impl FnOnce(&mut Core) -> T) -> T {
+    pub fn within_budget<T>(&mut self, request: impl FnOnce(&mut EngineState) -> T) -> T {
         self.turn.mutations.check_at = Some(self.turn.bytes() + UNCHECKED_BYTES);
         let result = request(self);
         self.turn.mutations.check_at = None;
@@ -463,7 +463,7 @@ impl Core {
     }
 
     /// Takes back what was executed since a mark: a command or transaction that turned out to be too large.
-    pub fn rollback(&mut self, mark: Mark) {
+    pub fn rollback(&mut self, mark: Savepoint) {
         if let Some(undo) = &mut self.turn.effects.undo {
             self.ks.undo_down_to(undo, mark.undo);
         }
@@ -480,12 +480,12 @@ impl Core {
     }
 
     /// Whether something is to be told to clients since a mark.
-    pub fn events_since(&self, mark: &Mark) -> bool {
+    pub fn events_since(&self, mark: &Savepoint) -> bool {
         self.turn.events.len() > mark.events || !self.tracking.is_quiet()
     }
 
     /// Bytes of mutations since a mark; beyond all bounds where what they do was refused for its weight.
-    pub fn bytes_since(&self, mark: &Mark) -> usize {
+    pub fn bytes_since(&self, mark: &Savepoint) -> usize {
         if self.turn.effects.weight() > EFFECTS_LEN_MAX {
             return usize::MAX;
         }
@@ -712,7 +712,7 @@ impl Core {
         self.settle_tracking(true);
         self.mark_wanted = false;
         let batch = self.turn.batch;
-        let turn = std::mem::replace(&mut self.turn, Turn::new(batch + 1));
+        let turn = std::mem::replace(&mut self.turn, PendingBatch::new(batch + 1));
         self.changes += turn.count;
         let (count, at_us) = (turn.count, self.time.boottime_us());
         self.gather.taken(at_us, count);
@@ -789,7 +789,7 @@ impl Core {
         self.era += 1;
         let committed = std::mem::take(&mut self.committed);
         self.gate.clear();
-        self.turn = Turn::new(1);
+        self.turn = PendingBatch::new(1);
         self.turn_next_gen = self.ks.next_gen();
         self.mark_wanted = false;
         self.gather.end();
@@ -812,7 +812,7 @@ impl Core {
         let time_ms = self.clock.now_ms(wall_us, boot_us);
         let time_ms = time_ms.max(self.sequence.time_ms);
         self.clock = ServiceClock::start(time_ms, boot_us);
-        *self.course.lock() = Course::told(time_ms, boot_us);
+        *self.course.lock() = ClockAnchor::told(time_ms, boot_us);
         self.now_ms = self.sequence.time_ms;
         let now_ms = self.tick();
         self.expired_before = self.ks.expired(now_ms);
@@ -840,7 +840,7 @@ fn in_flight_max() -> usize {
     IN_FLIGHT_ENTRIES_MAX + usize::from(pontoon_common::fault_injection::staged("refused-proposal"))
 }
 
-impl Core {
+impl EngineState {
     /// Whether this node executes commands.
     pub fn leading_role(&self) -> bool {
         matches!(self.role, Role::Leading { .. })

@@ -166,7 +166,7 @@ fn what_commits_while_an_epoch_opens_does_not_make_its_leader_believe_its_wall_c
     let before = at(1_000, 1_000_000).lock().open_epoch(1);
     // An hour ahead; the others' clocks, by which it goes, are somewhat behind what was written.
     let engine = at(50_000, 4_600_000);
-    *engine.course.lock() = Course::told(980_000, 50_000_000);
+    *engine.course.lock() = ClockAnchor::told(980_000, 50_000_000);
     let own = engine.lock().open_epoch(2);
     apply(&engine, 1, &before);
     apply(&engine, 2, &own);
@@ -452,7 +452,7 @@ fn a_standby_notes_when_keys_were_written() {
         apply(&standby, index, &batch.payloads[0]);
     }
     let mut core = standby.lock();
-    let Core {
+    let EngineState {
         ks,
         settings,
         sequence,

@@ -41,13 +41,13 @@ struct Served {
 }
 
 /// A connection's place, given back unless the node took it: also where the client gives up meanwhile.
-struct Place<'a> {
+struct ConnectionPermit<'a> {
     hand: &'a Hand,
     number: u64,
     is_taken: bool,
 }
 
-impl Drop for Place<'_> {
+impl Drop for ConnectionPermit<'_> {
     fn drop(&mut self) {
         if !self.is_taken {
             self.hand.served.lock().by_number.remove(&self.number);
@@ -78,7 +78,7 @@ impl Hands {
             served.by_number.insert(number, ended);
             number
         };
-        let mut place = Place {
+        let mut place = ConnectionPermit {
             hand: &hand,
             number,
             is_taken: false,

@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 
-use pontoon_admin_client::topology::{GRACE, SILENCE, View};
+use pontoon_admin_client::topology::{GRACE, SILENCE, Topology};
 use pontoon_net::socket::tune;
 use pontoon_net::tls::proxy::Key;
 
@@ -67,7 +67,7 @@ pub struct Gateway {
 }
 
 struct State {
-    view: watch::Receiver<View>,
+    view: watch::Receiver<Topology>,
     options: Options,
     /// Connections that exist, waiting ones included.
     count: AtomicUsize,
@@ -89,7 +89,7 @@ impl Gateway {
     ///
     /// # Errors
     /// When the address cannot be listened on.
-    pub fn start(options: Options, view: watch::Receiver<View>) -> io::Result<Gateway> {
+    pub fn start(options: Options, view: watch::Receiver<Topology>) -> io::Result<Gateway> {
         let listener = bind(&options)?;
         let addr = listener.local_addr()?;
         let threads = match options.threads {
@@ -231,7 +231,7 @@ impl Drop for Counted {
 }
 
 /// How a client is served by a node.
-enum Way {
+enum Route {
     /// The node has its connection.
     Handed(Ended),
     /// The gateway moves its bytes.
@@ -257,7 +257,7 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
     };
     let lost = || io::Error::new(io::ErrorKind::ConnectionReset, "its node is lost");
     match way {
-        Way::Handed(ended) => {
+        Route::Handed(ended) => {
             // This thread is not woken for what the client says.
             let client = client.into_std()?;
             if !is_lost && Abortable::new(ended, registration).await.is_ok()
@@ -269,8 +269,8 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
             client.shutdown(std::net::Shutdown::Both)?;
             Err(lost())
         }
-        Way::Through(_) if is_lost => Err(lost()),
-        Way::Through(mut upstream) => {
+        Route::Through(_) if is_lost => Err(lost()),
+        Route::Through(mut upstream) => {
             tune(&upstream, limits::PEER_SILENCE_SECONDS)?;
             if let Some(key) = &state.options.proxy_key {
                 let (from, to) = (client.peer_addr()?, upstream.peer_addr()?);
@@ -290,7 +290,7 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
 }
 
 /// Brings a client to the primary, waiting for one and trying again for as long as the caller lets it.
-async fn reach(state: &State, client: &TcpStream) -> (u64, Way) {
+async fn reach(state: &State, client: &TcpStream) -> (u64, Route) {
     let mut view = state.view.clone();
     loop {
         let target = view
@@ -301,11 +301,11 @@ async fn reach(state: &State, client: &TcpStream) -> (u64, Way) {
             if let Some(hands) = &state.hands
                 && let Some(ended) = hands.hand(id, client).await
             {
-                return (id, Way::Handed(ended));
+                return (id, Route::Handed(ended));
             }
             match tokio::time::timeout(limits::GATEWAY_CONNECT_MAX, TcpStream::connect(&addr)).await
             {
-                Ok(Ok(stream)) => return (id, Way::Through(stream)),
+                Ok(Ok(stream)) => return (id, Route::Through(stream)),
                 Ok(Err(error)) => {
                     tracing::debug!(node = id, addr, %error, "the primary refuses connections")
                 }

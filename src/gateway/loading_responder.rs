@@ -35,21 +35,25 @@ async fn loading(progress: &Path) -> String {
 }
 
 /// A listener that runs.
-pub struct StandIn(tokio::task::JoinHandle<()>);
+pub struct LoadingResponder(tokio::task::JoinHandle<()>);
 
-impl Drop for StandIn {
+impl Drop for LoadingResponder {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl StandIn {
+impl LoadingResponder {
     /// Listens with a service's own certificate. Clients are told what the file `progress` says.
     ///
     /// # Errors
     /// When the certificate cannot be read, or the address not be listened on.
-    pub async fn start(addr: SocketAddr, pair: Pair, progress: PathBuf) -> anyhow::Result<StandIn> {
-        StandIn::start_for(Allow::default(), addr, pair, progress).await
+    pub async fn start(
+        addr: SocketAddr,
+        pair: Pair,
+        progress: PathBuf,
+    ) -> anyhow::Result<LoadingResponder> {
+        LoadingResponder::start_for(Allow::default(), addr, pair, progress).await
     }
 
     /// The same, and clients that are not on the allow-list are disconnected without an answer.
@@ -58,11 +62,11 @@ impl StandIn {
         addr: SocketAddr,
         pair: Pair,
         progress: PathBuf,
-    ) -> anyhow::Result<StandIn> {
+    ) -> anyhow::Result<LoadingResponder> {
         let progress: Arc<Path> = progress.into();
         let tls = TlsAcceptor::from(Certificate::open(pair)?.server_config()?);
         let listener = TcpListener::bind(addr).await?;
-        Ok(StandIn(tokio::spawn(async move {
+        Ok(LoadingResponder(tokio::spawn(async move {
             let mut all = JoinSet::new();
             loop {
                 tokio::select! {
@@ -138,7 +142,7 @@ mod tests {
         let told = loading(&progress).await;
         assert_eq!(told.replace(", 3 of 7 MiB are read", ""), none);
         let pair = Pair { cert, key };
-        let stand_in = StandIn::start(addr, pair, progress).await.unwrap();
+        let stand_in = LoadingResponder::start(addr, pair, progress).await.unwrap();
         let roots = tls::files::roots(&ca.cert_path()).unwrap();
         let config = tls::trusting(roots).unwrap();
         let tcp = TcpStream::connect(addr).await.unwrap();

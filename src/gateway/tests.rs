@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-use pontoon_admin_client::topology::{Address, GRACE, Observed, SILENCE, View};
+use pontoon_admin_client::topology::{Address, GRACE, ObservedNode, SILENCE, Topology};
 use pontoon_common::clock::Clock;
 use pontoon_net::fd_passing;
 use pontoon_net::tls::proxy::Key;
@@ -40,20 +40,20 @@ fn status(role: &str, term: u64) -> StatusReply {
     }
 }
 
-fn node(client: &str, role: &str, term: u64) -> Observed {
-    Observed {
+fn node(client: &str, role: &str, term: u64) -> ObservedNode {
+    ObservedNode {
         connected: true,
         heard: Some(Instant::now()),
         status: Some(status(role, term)),
-        ..Observed::new(Address {
+        ..ObservedNode::new(Address {
             client: client.into(),
             peer: String::new(),
         })
     }
 }
 
-fn view(nodes: impl IntoIterator<Item = (u64, Observed)>) -> View {
-    let mut view = View {
+fn view(nodes: impl IntoIterator<Item = (u64, ObservedNode)>) -> Topology {
+    let mut view = Topology {
         nodes: nodes.into_iter().collect(),
         primary: None,
     };
@@ -61,7 +61,7 @@ fn view(nodes: impl IntoIterator<Item = (u64, Observed)>) -> View {
     view
 }
 
-fn start(view: View, options: Options) -> (Gateway, watch::Sender<View>) {
+fn start(view: Topology, options: Options) -> (Gateway, watch::Sender<Topology>) {
     let (sender, receiver) = watch::channel(view);
     let gateway = Gateway::start(
         Options {
@@ -189,7 +189,7 @@ async fn without_a_primary_a_connection_is_closed_after_the_wait() {
         wait: Duration::from_millis(100),
         ..Options::default()
     };
-    let (gateway, _sender) = start(View::default(), options);
+    let (gateway, _sender) = start(Topology::default(), options);
     let began = Instant::now();
     let mut stream = TcpStream::connect(gateway.addr()).await.unwrap();
     let end = stream.read(&mut [0]).await;

@@ -29,7 +29,7 @@ pub mod value;
 use std::collections::BTreeSet;
 
 use pontoon_common::limits::DATABASES_MAX;
-use pontoon_common::write_batch::Rows;
+use pontoon_common::write_batch::WriteBatch;
 use pontoon_resp::number::parse_u64;
 
 use crate::types::{Keyed, Limits, Place, Seed, Small, Table};
@@ -52,7 +52,7 @@ pub const IMPORT_LEASE: &[u8] = b"import";
 #[derive(Default)]
 pub struct Effects {
     /// The rows that the store is to write, in order.
-    pub rows: Rows,
+    pub rows: WriteBatch,
     /// How to take the changes back, latest last; `None` where nothing will be undone.
     pub undo: Option<Undos>,
     /// What a new key's access clock or counter begins with; see `evict`.

@@ -3,7 +3,7 @@
 //! An element's row and digest carry its position, so an insertion or removal in the middle
 //! rewrites the shorter side, as it moves in memory.
 
-use pontoon_common::write_batch::Rows;
+use pontoon_common::write_batch::WriteBatch;
 
 use super::rows;
 use super::undo::Undo;
@@ -213,7 +213,7 @@ pub(super) fn range_sum(list: &List, range: std::ops::Range<usize>) -> u64 {
     })
 }
 
-fn put_range(c: &Coll<List>, range: std::ops::Range<usize>, rows: &mut Rows) {
+fn put_range(c: &Coll<List>, range: std::ops::Range<usize>, rows: &mut WriteBatch) {
     let first = c.data.first_pos();
     for (i, value) in range.clone().zip(c.data.iter_from(range.start)) {
         rows::put_item(c.generation, first + i as i64, value, rows);

@@ -78,7 +78,7 @@ impl Strings {
         self.bytes += other.bytes;
         self.expires.extend(other.expires);
         for (mine, theirs) in self.items.iter_mut().zip(other.items) {
-            background::give_way();
+            background::maybe_yield();
             match mine.is_empty() {
                 true => *mine = theirs,
                 false => mine.extend(theirs),

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use pontoon_common::write_batch::Rows;
+use pontoon_common::write_batch::WriteBatch;
 
 use super::streams;
 use super::value::{Entry, STR_ROW_MAX, Value};
@@ -56,7 +56,7 @@ pub fn list_position(element: [u8; 8]) -> i64 {
 }
 
 /// Deletes all elements of generations.
-pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut Rows) {
+pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut WriteBatch) {
     for generation in generations {
         rows.delete_range(
             &element_row(generation, &[]),
@@ -66,17 +66,17 @@ pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut
 }
 
 /// Deletes all elements of all generations before one.
-pub fn delete_generations_before(end: u64, rows: &mut Rows) {
+pub fn delete_generations_before(end: u64, rows: &mut WriteBatch) {
     rows.delete_range(&element_row(0, &[]), &element_row(end, &[]));
 }
 
 /// Deletes all keys of a slot.
-pub fn delete_slot(slot: u32, rows: &mut Rows) {
+pub fn delete_slot(slot: u32, rows: &mut WriteBatch) {
     rows.delete_range(&key_row(slot, &[]), &key_row(slot + 1, &[]));
 }
 
 /// Says under which slot a database's rows are.
-pub fn put_slot(db: u32, slot: u32, rows: &mut Rows) {
+pub fn put_slot(db: u32, slot: u32, rows: &mut WriteBatch) {
     rows.put_with(&[&[SLOT], &db.to_be_bytes()], |value| {
         value.extend_from_slice(&slot.to_be_bytes());
     });
@@ -103,7 +103,7 @@ pub enum Kind<'a> {
 }
 
 /// Writes the row of a key.
-pub fn put_key(slot: u32, entry: &Entry, rows: &mut Rows) {
+pub fn put_key(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
     let key = entry.key.as_bytes();
     rows.put_with(&[&[KEY], &slot.to_be_bytes(), key], |value| {
         value.push(match &entry.value {
@@ -127,7 +127,7 @@ pub fn put_key(slot: u32, entry: &Entry, rows: &mut Rows) {
 }
 
 /// Sets the row of an element.
-pub fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &mut Rows) {
+pub fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &mut WriteBatch) {
     let generation = generation.to_be_bytes();
     rows.put_with(&[&[ELEMENT], &generation, element], |buf| {
         buf.extend_from_slice(value);
@@ -159,14 +159,14 @@ pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
 }
 
 /// Sets the row of a list's element.
-pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut Rows) {
+pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut WriteBatch) {
     let position = ((position as u64) ^ (1 << 63)).to_be_bytes();
     put_element(generation, &position, value, rows);
 }
 
 /// The rows of a long string's chunks that hold bytes `from..to`, each without the zeros that it ends with: one bit
 /// far out is a quarter of a GiB of them. The key's row has the length.
-pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &mut Rows) {
+pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &mut WriteBatch) {
     for i in from / STR_ROW_MAX..to.min(bytes.len()).div_ceil(STR_ROW_MAX) {
         let chunk = &bytes[i * STR_ROW_MAX..bytes.len().min((i + 1) * STR_ROW_MAX)];
         let chunk = &chunk[..trimmed_len(chunk)];
@@ -175,7 +175,7 @@ pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &
 }
 
 /// The same rows for a whole string, without copying its bytes.
-fn share_chunks(generation: u64, bytes: &Arc<Vec<u8>>, rows: &mut Rows) {
+fn share_chunks(generation: u64, bytes: &Arc<Vec<u8>>, rows: &mut WriteBatch) {
     for (i, chunk) in bytes.chunks(STR_ROW_MAX).enumerate() {
         let key = element_row(generation, &(i as u32).to_be_bytes());
         let from = i * STR_ROW_MAX;
@@ -189,7 +189,7 @@ fn trimmed_len(chunk: &[u8]) -> usize {
 }
 
 /// All rows of a key and its elements.
-pub fn put_all(slot: u32, entry: &Entry, rows: &mut Rows) {
+pub fn put_all(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
     match &entry.value {
         Value::Str(_) => {}

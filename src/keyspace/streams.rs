@@ -7,7 +7,7 @@
 //!
 //! **Invariant**: a row is written exactly when what it says has changed.
 
-use pontoon_common::write_batch::Rows;
+use pontoon_common::write_batch::WriteBatch;
 
 use super::rows::{element_row, put_element};
 use super::undo::Undo;
@@ -96,12 +96,12 @@ fn pending_value(p: &Pending) -> Vec<u8> {
     value
 }
 
-fn delete(generation: u64, name: &[u8], rows: &mut Rows) {
+fn delete(generation: u64, name: &[u8], rows: &mut WriteBatch) {
     rows.delete(&element_row(generation, name));
 }
 
 /// Deletes the rows of that kind in a group.
-fn delete_in(generation: u64, kind: u8, group: &[u8], rows: &mut Rows) {
+fn delete_in(generation: u64, kind: u8, group: &[u8], rows: &mut WriteBatch) {
     let from = element_row(generation, &name(kind, Some(group), &[]));
     let mut to = from.to_vec();
     // The kind comes before and is not 0xff: something is left.
@@ -112,7 +112,7 @@ fn delete_in(generation: u64, kind: u8, group: &[u8], rows: &mut Rows) {
     rows.delete_range(&from, &to);
 }
 
-fn put_header(generation: u64, header: Header, rows: &mut Rows) {
+fn put_header(generation: u64, header: Header, rows: &mut WriteBatch) {
     let mut value = Vec::new();
     put_id(&mut value, header.last);
     put_id(&mut value, header.max_deleted);
@@ -120,7 +120,7 @@ fn put_header(generation: u64, header: Header, rows: &mut Rows) {
     put_element(generation, &[HEADER], &value, rows);
 }
 
-fn put_entry(generation: u64, id: Id, added: u64, fields: &[u8], rows: &mut Rows) {
+fn put_entry(generation: u64, id: Id, added: u64, fields: &[u8], rows: &mut WriteBatch) {
     let mut value = Vec::with_capacity(10 + fields.len());
     put_u64(&mut value, added);
     value.extend_from_slice(fields);
@@ -148,7 +148,7 @@ fn each_in_groups(stream: &Stream, mut f: impl FnMut(&[u8], Vec<u8>)) {
 }
 
 /// All rows of a stream.
-pub(super) fn put_all(c: &Coll<Stream>, rows: &mut Rows) {
+pub(super) fn put_all(c: &Coll<Stream>, rows: &mut WriteBatch) {
     put_header(c.generation, c.data.header, rows);
     for (id, fields) in c.data.iter() {
         put_entry(c.generation, id, 0, fields, rows);
@@ -376,7 +376,12 @@ impl Step {
 }
 
 /// Makes the change and says which rows it writes; `None`, with nothing changed, where it does not fit.
-fn step(c: &mut Coll<Stream>, m: &Mutation<'_>, rows: &mut Rows, limits: &Limits) -> Option<Step> {
+fn step(
+    c: &mut Coll<Stream>,
+    m: &Mutation<'_>,
+    rows: &mut WriteBatch,
+    limits: &Limits,
+) -> Option<Step> {
     use Mutation::*;
     let (header, generation) = (c.data.header, c.generation);
     let entry_row = |id: Id| name(ENTRY, None, &id.to_be_bytes());

@@ -180,7 +180,7 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
 struct Rows(BTreeMap<Box<[u8]>, Box<[u8]>>);
 
 impl Rows {
-    fn write(&mut self, rows: pontoon_common::write_batch::Rows) {
+    fn write(&mut self, rows: pontoon_common::write_batch::WriteBatch) {
         for row in rows.iter() {
             match row {
                 RowOp::Put { key, value } => drop(self.0.insert(key.into(), value.into())),

@@ -22,10 +22,10 @@ use crate::tls::Identity;
 use crate::tls::peer::{ALPN_GRPC, ALPN_RELAY, Credentials};
 
 /// A future as the traits here return it.
-pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Bytes both ways between two nodes.
-pub trait Bytes: AsyncRead + AsyncWrite + Unpin + Send {
+pub trait PeerStream: AsyncRead + AsyncWrite + Unpin + Send {
     /// Moves it from the runtime that accepted it to the one that calls. Otherwise the thread that accepts would poll
     /// for all of them and wake the others for each request.
     fn rehome(&mut self) -> io::Result<()> {
@@ -34,17 +34,17 @@ pub trait Bytes: AsyncRead + AsyncWrite + Unpin + Send {
 }
 
 /// An in-memory connection, for tests.
-impl Bytes for tokio::io::DuplexStream {}
+impl PeerStream for tokio::io::DuplexStream {}
 
-impl Bytes for tokio_rustls::client::TlsStream<TcpStream> {}
+impl PeerStream for tokio_rustls::client::TlsStream<TcpStream> {}
 
-impl Bytes for tokio_rustls::server::TlsStream<TcpStream> {
+impl PeerStream for tokio_rustls::server::TlsStream<TcpStream> {
     fn rehome(&mut self) -> io::Result<()> {
         rehome(self.get_mut().0)
     }
 }
 
-/// See [`Bytes::rehome`].
+/// See [`PeerStream::rehome`].
 pub fn rehome(tcp: &mut TcpStream) -> io::Result<()> {
     let own = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
     *tcp = TcpStream::from_std(own)?;
@@ -52,11 +52,11 @@ pub fn rehome(tcp: &mut TcpStream) -> io::Result<()> {
 }
 
 /// A connection to another node, or from one.
-pub type Stream = Box<dyn Bytes>;
+pub type Stream = Box<dyn PeerStream>;
 
 /// What a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Carries {
+pub enum Protocol {
     /// gRPC.
     Grpc,
     /// A client's session.
@@ -70,27 +70,27 @@ pub trait Dial: Send + Sync + 'static {
         &self,
         target: NodeId,
         addr: String,
-        carries: Carries,
-    ) -> Later<'static, io::Result<Stream>>;
+        carries: Protocol,
+    ) -> BoxFuture<'static, io::Result<Stream>>;
 }
 
 /// A connection whose other end is known.
-pub struct Arrived {
+pub struct Accepted {
     /// Its bytes.
     pub stream: Stream,
     /// Who is there.
     pub identity: Identity,
     /// What it carries.
-    pub carries: Carries,
+    pub carries: Protocol,
 }
 
 /// Under way; to be awaited in a task of its own.
-pub type Handshake = Later<'static, io::Result<Arrived>>;
+pub type Handshake = BoxFuture<'static, io::Result<Accepted>>;
 
 /// Where others connect to this node.
 pub trait Listen: Send + Sync + 'static {
     /// The next connection, and where it comes from.
-    fn accept(&self) -> Later<'_, io::Result<(Handshake, SocketAddr)>>;
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>>;
 }
 
 /// Mutual TLS over TCP, outwards.
@@ -106,19 +106,19 @@ impl Dial for TlsDial {
         &self,
         target: NodeId,
         addr: String,
-        carries: Carries,
-    ) -> Later<'static, io::Result<Stream>> {
+        carries: Protocol,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         let (credentials, time) = (self.credentials.clone(), self.time);
         let alpn = match carries {
-            Carries::Grpc => ALPN_GRPC,
-            Carries::Relay => ALPN_RELAY,
+            Protocol::Grpc => ALPN_GRPC,
+            Protocol::Relay => ALPN_RELAY,
         };
         Box::pin(async move {
             let connected = tokio::time::timeout(time, async {
                 let tcp = TcpStream::connect(&addr).await?;
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
                 let mut stream = credentials.connect(target, tcp, alpn).await?;
-                if carries == Carries::Grpc {
+                if carries == Protocol::Grpc {
                     let session = stream.get_mut().1;
                     session.set_buffer_limit(Some(PEER_WRITE_LEN));
                 }
@@ -151,7 +151,7 @@ pub struct TlsListen {
 }
 
 impl Listen for TlsListen {
-    fn accept(&self) -> Later<'_, io::Result<(Handshake, SocketAddr)>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>> {
         Box::pin(async move {
             let (tcp, addr) = self.tcp.accept().await?;
             let credentials = self.credentials.clone();
@@ -162,12 +162,12 @@ impl Listen for TlsListen {
                     let why = "it bears this node's own certificate";
                     return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
                 }
-                Ok(Arrived {
+                Ok(Accepted {
                     stream: Box::new(accepted.stream),
                     identity: accepted.identity,
                     carries: match accepted.relay {
-                        true => Carries::Relay,
-                        false => Carries::Grpc,
+                        true => Protocol::Relay,
+                        false => Protocol::Grpc,
                     },
                 })
             });

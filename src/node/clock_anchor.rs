@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::{background, fs};
 use pontoon_engine::Engine;
-use pontoon_engine::clock::Course;
+use pontoon_engine::clock::ClockAnchor;
 
 /// The file in a node's data folder.
 const FILE: &str = "course.json";
@@ -21,16 +21,16 @@ const EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug, Serialize, Deserialize)]
 struct Kept {
     boot: String,
-    course: Course,
+    course: ClockAnchor,
 }
 
 /// What was kept on this boot. A file that cannot be read is as good as none.
-pub fn read(dir: &Path, boot: &str) -> Option<Course> {
+pub fn read(dir: &Path, boot: &str) -> Option<ClockAnchor> {
     let kept: Kept = serde_json::from_slice(&std::fs::read(dir.join(FILE)).ok()?).ok()?;
     (kept.boot == boot).then_some(kept.course)
 }
 
-fn write(dir: &Path, boot: String, course: Course) -> std::io::Result<()> {
+fn write(dir: &Path, boot: String, course: ClockAnchor) -> std::io::Result<()> {
     let text = serde_json::to_vec(&Kept { boot, course })?;
     fs::replace_unsynced(&dir.join(FILE), &text, 0o644)
 }
@@ -64,7 +64,7 @@ mod tests {
     fn only_this_boot_counts() {
         let dir = tempfile::tempdir().unwrap();
         assert!(read(dir.path(), "b").is_none());
-        let mut course = Course::default();
+        let mut course = ClockAnchor::default();
         course.saw(7_000, 9);
         write(dir.path(), "b".into(), course).unwrap();
         assert_eq!(read(dir.path(), "b"), Some(course));

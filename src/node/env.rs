@@ -8,20 +8,20 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::net::TcpListener;
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::{self, Clock};
 use pontoon_config as config;
 use pontoon_net::fd_passing;
 use pontoon_net::tls;
-use pontoon_net::transport::{Dial, Later, Listen, TlsDial, TlsListen};
+use pontoon_net::transport::{BoxFuture, Dial, Listen, TlsDial, TlsListen};
 use pontoon_raft::group::Group;
 use pontoon_server::listener::Pool;
 use pontoon_server::{Server, handoff, tls_policy};
-use pontoon_store::{Base, Rocks};
+use pontoon_store::{Backend, Rocks};
 use pontoon_wal::disk::{self, Disk};
 
 /// The ground under one node.
-pub trait Ground: Send + Sync {
+pub trait Env: Send + Sync {
     /// Its clocks.
     fn clock(&self) -> Clock;
     /// What tells this boot of the machine from others, where a clock goes on across restarts of the node.
@@ -31,34 +31,36 @@ pub trait Ground: Send + Sync {
     /// The log's disk.
     fn disk(&self) -> Arc<dyn Disk>;
     /// What keeps the store's rows.
-    fn base(&self) -> Arc<dyn Base>;
-    /// See [`Pace`]; none where there are threads.
-    fn pace(&self) -> Option<Pace>;
+    fn base(&self) -> Arc<dyn Backend>;
+    /// See [`SimulatedLatency`]; none where there are threads.
+    fn pace(&self) -> Option<SimulatedLatency>;
     /// Reaches the other nodes.
     ///
     /// # Errors
     /// The node's certificate cannot be used.
     fn dial(&self, config: &config::Node) -> anyhow::Result<Arc<dyn Dial>>;
     /// Where the other nodes reach this one.
-    fn listen<'a>(&'a self, config: &'a config::Node)
-    -> Later<'a, anyhow::Result<Box<dyn Listen>>>;
+    fn listen<'a>(
+        &'a self,
+        config: &'a config::Node,
+    ) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>>;
     /// Begins to listen to clients, and names those who serve them.
     fn clients<'a>(
         &'a self,
         config: &'a config::Node,
         server: &'a Arc<Server>,
-    ) -> Later<'a, anyhow::Result<Pool>>;
+    ) -> BoxFuture<'a, anyhow::Result<Pool>>;
     /// The node serves: told once, for whoever watches it.
     fn serving(&self, _group: &Arc<Group>, _server: &Arc<Server>) {}
 }
 
 /// This machine.
 #[derive(Default)]
-pub struct Machine {
+pub struct SystemEnv {
     credentials: OnceLock<Arc<tls::peer::Credentials>>,
 }
 
-impl Machine {
+impl SystemEnv {
     fn credentials(&self, config: &config::Node) -> anyhow::Result<Arc<tls::peer::Credentials>> {
         if let Some(opened) = self.credentials.get() {
             return Ok(opened.clone());
@@ -78,7 +80,7 @@ impl Machine {
     }
 }
 
-impl Ground for Machine {
+impl Env for SystemEnv {
     fn clock(&self) -> Clock {
         Clock::system()
     }
@@ -91,11 +93,11 @@ impl Ground for Machine {
         clock::boot()
     }
 
-    fn base(&self) -> Arc<dyn Base> {
+    fn base(&self) -> Arc<dyn Backend> {
         Arc::new(Rocks)
     }
 
-    fn pace(&self) -> Option<Pace> {
+    fn pace(&self) -> Option<SimulatedLatency> {
         None
     }
 
@@ -109,7 +111,7 @@ impl Ground for Machine {
     fn listen<'a>(
         &'a self,
         config: &'a config::Node,
-    ) -> Later<'a, anyhow::Result<Box<dyn Listen>>> {
+    ) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>> {
         Box::pin(async move {
             let credentials = self.credentials(config)?;
             let tcp = TcpListener::bind(config.peer_addr)
@@ -123,7 +125,7 @@ impl Ground for Machine {
         &'a self,
         config: &'a config::Node,
         server: &'a Arc<Server>,
-    ) -> Later<'a, anyhow::Result<Pool>> {
+    ) -> BoxFuture<'a, anyhow::Result<Pool>> {
         Box::pin(async move {
             let pair = tls::files::Pair {
                 cert: config.tls_cert.clone(),

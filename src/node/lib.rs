@@ -39,12 +39,14 @@ use pontoon_raft::types::Member;
 use pontoon_raft::{listener, log_storage, peer_service};
 use pontoon_server::forward::{self, Dial};
 use pontoon_server::listener::{Job, Pool};
-use pontoon_server::{self as server, Clients, Facts, Peer, Server, View, replicas, staleness};
+use pontoon_server::{
+    self as server, Clients, ClusterView, Peer, RaftStats, Server, replicas, staleness,
+};
 use pontoon_store::Store;
-use pontoon_wal::disk::Share;
+use pontoon_wal::disk::Quota;
 use pontoon_wal::{self as wal, Log};
 
-use self::env::{Ground, Machine};
+use self::env::{Env, SystemEnv};
 
 /// How long handing over leadership may hold up a stop.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
@@ -66,7 +68,7 @@ pub fn check(config: &config::Node) -> anyhow::Result<()> {
 /// # Errors
 /// What kept it from starting, or what stopped it.
 pub async fn run(config: config::Node, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
-    run_on(&Machine::default(), config, shutdown).await
+    run_on(&SystemEnv::default(), config, shutdown).await
 }
 
 /// The same on any ground.
@@ -74,7 +76,7 @@ pub async fn run(config: config::Node, shutdown: impl Future<Output = ()>) -> an
 /// # Errors
 /// The same.
 pub async fn run_on(
-    ground: &impl Ground,
+    ground: &impl Env,
     config: config::Node,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
@@ -90,7 +92,7 @@ pub async fn run_on(
 }
 
 async fn serve_on(
-    ground: &impl Ground,
+    ground: &impl Env,
     config: config::Node,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
@@ -113,10 +115,10 @@ async fn serve_on(
         }
         tokio::spawn(clock_anchor::keep(Arc::downgrade(&engine), dir, boot));
     }
-    let (view_out, view) = watch::channel(View {
+    let (view_out, view) = watch::channel(ClusterView {
         node_id: config.node_id,
         cluster_id: config.cluster_id.clone(),
-        ..View::default()
+        ..ClusterView::default()
     });
     let group_slot: Arc<OnceLock<Arc<Group>>> = Arc::default();
     let proxy_key = config
@@ -322,7 +324,7 @@ async fn serve_on(
 }
 
 /// How the log is kept.
-fn log_options(config: &config::Node, ground: &impl Ground) -> wal::Options {
+fn log_options(config: &config::Node, ground: &impl Env) -> wal::Options {
     let (disk, dir) = (ground.disk(), config.data_dir.clone());
     wal::Options {
         segment_len: config.log_segment_bytes as u32,
@@ -330,7 +332,7 @@ fn log_options(config: &config::Node, ground: &impl Ground) -> wal::Options {
         ballast_len: config.disk_ballast_mib << 20,
         disk: match config.disk_mib {
             0 => disk,
-            most => Arc::new(Share::new(disk, dir, most << 20)),
+            most => Arc::new(Quota::new(disk, dir, most << 20)),
         },
         pace: ground.pace(),
         ..Default::default()
@@ -399,7 +401,7 @@ fn certificates(config: &config::Node) -> Vec<(&'static str, PathBuf)> {
 fn server_of(
     config: &config::Node,
     engine: &Arc<Engine>,
-    view: watch::Receiver<View>,
+    view: watch::Receiver<ClusterView>,
     group: &Arc<OnceLock<Arc<Group>>>,
     proxy_key: Option<Key>,
 ) -> Server {
@@ -410,7 +412,7 @@ fn server_of(
     };
     let facts = {
         let group = group.clone();
-        Arc::new(move || group.get().map_or_else(Facts::default, |g| facts(g)))
+        Arc::new(move || group.get().map_or_else(RaftStats::default, |g| facts(g)))
     };
     let options = server::Options {
         password: config.password.expose().as_bytes().to_vec(),
@@ -461,7 +463,7 @@ async fn propose(group: Arc<Group>, pool: Pool) {
 }
 
 /// Tells the front end who leads and who is there.
-async fn follow(group: Arc<Group>, out: watch::Sender<View>) {
+async fn follow(group: Arc<Group>, out: watch::Sender<ClusterView>) {
     let mut metrics = group.raft.server_metrics();
     loop {
         let view = {
@@ -478,7 +480,7 @@ async fn follow(group: Arc<Group>, out: watch::Sender<View>) {
                         voter: membership.voter_ids().any(|v| v == id),
                     })
             };
-            View {
+            ClusterView {
                 node_id: group.id,
                 cluster_id: group.cluster_id.clone(),
                 leader: m.current_leader.and_then(peer),
@@ -505,7 +507,7 @@ async fn acknowledge(group: Arc<Group>, server: Arc<Server>) {
     }
 }
 
-fn facts(group: &Group) -> Facts {
+fn facts(group: &Group) -> RaftStats {
     let stats = group.log.stats();
     // A copy: with the watch held, a second look at it waits behind a waiting writer, for ever.
     let metrics = group.raft.metrics();
@@ -534,7 +536,7 @@ fn facts(group: &Group) -> Facts {
             .filter(|id| membership.get_node(id).is_some_and(|n| !n.data));
         (voters.len() / 2).saturating_sub(witnesses.count())
     });
-    Facts {
+    RaftStats {
         sure: majorities.max().unwrap_or(0),
         last_log: m.last_log_index.unwrap_or(0),
         applied: m.last_applied.as_ref().map_or(0, |l| l.index),

@@ -10,8 +10,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use pontoon_backup::key::DataKey;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement};
-use pontoon_backup::{Error, Vault, format, object, time_of};
-use pontoon_raft::force_recover::{found_with, shift_after};
+use pontoon_backup::{Error, Repository, format, object, time_of};
+use pontoon_raft::force_recover::{bootstrap_with_rules, shift_after};
 use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
 
@@ -71,7 +71,7 @@ pub struct Restored {
 /// # Errors
 /// When the archive does not reach the target, a part is not what was written, or the disk fails.
 pub async fn restore(
-    vault: &Vault,
+    vault: &Repository,
     target: (Target, bool),
     data_dir: &Path,
     node: (NodeId, Member),
@@ -84,7 +84,7 @@ pub async fn restore(
 
 /// The same, with other rules than those in the backup.
 pub async fn restore_with(
-    vault: &Vault,
+    vault: &Repository,
     target: (Target, bool),
     data_dir: &Path,
     node: (NodeId, Member),
@@ -108,7 +108,7 @@ pub async fn restore_with(
 /// Restores from the backup files that `chain` lists. After a failure it can be repeated in the
 /// same directory.
 async fn attempt(
-    vault: &Vault,
+    vault: &Repository,
     chain: &[Manifest],
     (target, shift_expiry): (Target, bool),
     data_dir: &Path,
@@ -134,7 +134,7 @@ async fn attempt(
     let (out, entries) = sync_channel::<anyhow::Result<Entry>>(ENTRIES_QUEUED_MAX);
     let (dir, cluster, rules) = (data_dir.to_path_buf(), cluster.to_string(), rules.clone());
     let making = tokio::task::spawn_blocking(move || {
-        found_with(
+        bootstrap_with_rules(
             &dir,
             (&unpacked, at),
             entries.into_iter(),
@@ -209,7 +209,7 @@ fn newest_base(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
 /// Gives the log behind `last` to `out`, up to the target, by way of the file `sealed`. Says what is restored then, and how long the parts
 /// were, bytes.
 async fn replay(
-    vault: &Vault,
+    vault: &Repository,
     chain: &[Manifest],
     target: Target,
     sealed: &Path,
@@ -322,7 +322,7 @@ async fn shift(
 
 /// Brings the checkpoint of a base into the folder `to`, by way of the file `sealed`.
 pub(super) async fn unpack(
-    vault: &Vault,
+    vault: &Repository,
     base: &Manifest,
     chain: &[Manifest],
     sealed: &Path,

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use pontoon_backup::manifest::{Kind, Manifest};
-use pontoon_backup::{Error, Vault, scratch};
+use pontoon_backup::{Error, Repository, scratch};
 use pontoon_raft::state_machine;
 
 use super::restore;
@@ -14,8 +14,8 @@ use super::restore;
 ///
 /// # Errors
 /// When there is none, a part is not what was written, or the data is not what was recorded.
-pub async fn prove(
-    vault: &Vault,
+pub async fn verify(
+    vault: &Repository,
     seen: u64,
     number: Option<u64>,
     place: &Path,
@@ -31,7 +31,7 @@ pub async fn prove(
 }
 
 async fn attempt(
-    vault: &Vault,
+    vault: &Repository,
     chain: &[Manifest],
     number: Option<u64>,
     place: &Path,

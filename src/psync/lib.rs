@@ -12,4 +12,4 @@ mod source;
 
 pub use checkpoint::Checkpoint;
 pub use conn::{Conn, PATIENCE, Uri};
-pub use source::{Begun, Change, Data, Place, Source, Told};
+pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply};

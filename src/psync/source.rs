@@ -20,7 +20,7 @@ const LINE_LEN_MAX: usize = 1024;
 
 /// A place in the history of a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct ReplOffset {
     /// Which history.
     pub id: String,
     /// Bytes of it that were taken.
@@ -29,18 +29,18 @@ pub struct Place {
     pub db: u32,
 }
 
-impl Place {
-    /// Reads what [`Place::text`] wrote.
+impl ReplOffset {
+    /// Reads what [`ReplOffset::text`] wrote.
     ///
     /// # Errors
     /// When it is something else.
-    pub fn parse(text: &[u8]) -> anyhow::Result<Place> {
+    pub fn parse(text: &[u8]) -> anyhow::Result<ReplOffset> {
         let text = std::str::from_utf8(text)?;
         let words: Vec<&str> = text.split(' ').collect();
         let [id, offset, db] = words[..] else {
             bail!("{text:?} is no place in the history of a Redis");
         };
-        Ok(Place {
+        Ok(ReplOffset {
             id: id.to_string(),
             offset: offset.parse()?,
             db: db.parse()?,
@@ -55,7 +55,7 @@ impl Place {
 
 /// How a source begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Begun {
+pub enum SyncReply {
     /// With what has happened since the place that it was given.
     Continues,
     /// With all of its data.
@@ -82,7 +82,7 @@ pub struct Change {
 
 /// What the stream of changes says.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum ReplEvent {
     Change(Change),
     /// The transaction that the last changes were of is over.
     Exec,
@@ -91,7 +91,7 @@ pub enum Told {
 /// The source, as its replica sees it.
 pub struct Source {
     conn: Conn,
-    place: Place,
+    place: ReplOffset,
     /// Bytes of its history that are applied.
     applied: u64,
     /// It asks how far that is.
@@ -119,7 +119,7 @@ impl Source {
         parser.args_max = SOURCE_ARGS_MAX;
         Ok(Source {
             conn,
-            place: Place {
+            place: ReplOffset {
                 id: "?".into(),
                 offset: 0,
                 db: 0,
@@ -161,7 +161,7 @@ impl Source {
     ///
     /// # Errors
     /// When the source is lost or refuses both.
-    pub fn begin(&mut self, from: Option<&Place>) -> anyhow::Result<Begun> {
+    pub fn begin(&mut self, from: Option<&ReplOffset>) -> anyhow::Result<SyncReply> {
         let (id, next) = from.map_or(("?", "-1".into()), |place| {
             (&*place.id, (place.offset + 1).to_string())
         });
@@ -178,15 +178,15 @@ impl Source {
                     self.place.id = id.to_string();
                 }
                 self.applied()?;
-                Ok(Begun::Continues)
+                Ok(SyncReply::Continues)
             }
             (Some((&"+FULLRESYNC", &[id, offset])), _) => {
-                self.place = Place {
+                self.place = ReplOffset {
                     id: id.to_string(),
                     offset: offset.parse().context("the place where its data end")?,
                     db: 0,
                 };
-                Ok(Begun::Copies)
+                Ok(SyncReply::Copies)
             }
             _ => bail!("the source refused to be copied: {line}"),
         }
@@ -229,7 +229,7 @@ impl Source {
     }
 
     /// Up to where the history was taken: outside of a transaction a place to go on from.
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &ReplOffset {
         &self.place
     }
 
@@ -285,7 +285,7 @@ impl Source {
     ///
     /// # Errors
     /// When what came is no stream of changes.
-    pub fn next_told(&mut self) -> anyhow::Result<Option<Told>> {
+    pub fn next_told(&mut self) -> anyhow::Result<Option<ReplEvent>> {
         while let Some(request) = self.parser.next(self.conn.buffered(), true)? {
             let words: Vec<Vec<u8>> = request
                 .words(self.conn.buffered())
@@ -303,7 +303,7 @@ impl Source {
     }
 
     /// A command of the stream, unless it is about the stream itself.
-    fn understand(&mut self, mut words: Vec<Vec<u8>>) -> anyhow::Result<Option<Told>> {
+    fn understand(&mut self, mut words: Vec<Vec<u8>>) -> anyhow::Result<Option<ReplEvent>> {
         let Some(name) = words.first().map(|w| w.to_ascii_lowercase()) else {
             return Ok(None);
         };
@@ -313,7 +313,7 @@ impl Source {
             b"multi" => self.multi = true,
             b"exec" => {
                 self.multi = false;
-                return Ok(Some(Told::Exec));
+                return Ok(Some(ReplEvent::Exec));
             }
             b"select" => {
                 let db = words
@@ -325,7 +325,7 @@ impl Source {
                 if matches!(&name[..], b"xadd" | b"xtrim") {
                     drop_limit(&mut words);
                 }
-                return Ok(Some(Told::Change(Change {
+                return Ok(Some(ReplEvent::Change(Change {
                     db: self.place.db,
                     words,
                     within: self.multi,
@@ -403,7 +403,7 @@ mod tests {
         });
         let conn = Conn::open(&uri, None, Duration::from_millis(20)).unwrap();
         let mut source = Source::open(conn, Some(7)).unwrap();
-        let place = Place {
+        let place = ReplOffset {
             id: "old".into(),
             offset: 100,
             db: 2,
@@ -415,13 +415,13 @@ mod tests {
 
     #[test]
     fn a_place_comes_back() {
-        let place = Place {
+        let place = ReplOffset {
             id: "0123abcd".into(),
             offset: 77,
             db: 3,
         };
-        assert_eq!(Place::parse(place.text().as_bytes()).unwrap(), place);
-        assert!(Place::parse(b"something else, of the user").is_err());
+        assert_eq!(ReplOffset::parse(place.text().as_bytes()).unwrap(), place);
+        assert!(ReplOffset::parse(b"something else, of the user").is_err());
     }
 
     #[test]
@@ -430,7 +430,7 @@ mod tests {
         assert_eq!(source.place().text(), "new 100 2");
         let change = |db, key: &[u8], within| {
             let words = vec![b"INCR".to_vec(), key.to_vec()];
-            Told::Change(Change { db, words, within })
+            ReplEvent::Change(Change { db, words, within })
         };
         let mut sent = Vec::new();
         for words in ["PING", "INCR a", "SELECT 5", "MULTI", "INCR b", "EXEC"] {
@@ -445,7 +445,7 @@ mod tests {
         };
         assert_eq!(next(), (change(2, b"a", false), false));
         assert_eq!(next(), (change(5, b"b", true), true));
-        assert_eq!(next(), (Told::Exec, false));
+        assert_eq!(next(), (ReplEvent::Exec, false));
         assert_eq!(source.place().offset, 100 + sent.len() as u64);
         // What was given is not applied before the caller says so.
         assert_eq!(source.applied, 100);
@@ -467,7 +467,7 @@ mod tests {
             }
             source.wait().unwrap();
         };
-        let Told::Change(change) = told else {
+        let ReplEvent::Change(change) = told else {
             panic!("the end of a transaction");
         };
         assert_eq!(change.words.len(), ARGS_MAX + 1);

@@ -22,7 +22,7 @@ use pontoon_proto::{
 };
 
 use super::backup_source;
-use super::group::{Group, Seen};
+use super::group::{EngineStatus, Group};
 use super::state_machine::role_name;
 use super::types::{Config, Member, NodeId};
 use super::witness;
@@ -74,7 +74,7 @@ pub(super) fn needed(
 impl Service {
     async fn status_now(&self) -> StatusReply {
         let g = &self.0;
-        let now = g.engine.locked_soon().await.map(|core| Seen {
+        let now = g.engine.locked_soon().await.map(|core| EngineStatus {
             role: core.role,
             epoch: core.sequence.epoch,
             keys: core.ks.len() as u64,
@@ -92,7 +92,7 @@ impl Service {
         // While a script or a long command has the engine, the node lives and is what it was.
         let mut last = g.seen.lock();
         *last = now.unwrap_or(*last);
-        let Seen {
+        let EngineStatus {
             role,
             epoch,
             keys,

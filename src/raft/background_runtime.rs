@@ -34,7 +34,7 @@ impl Bulk {
             .worker_threads(1)
             .max_blocking_threads(READERS_MAX)
             .thread_name("bulk")
-            .on_thread_start(|| background::rank_lower(background::NICENESS))
+            .on_thread_start(|| background::lower_priority(background::NICENESS))
             .enable_all()
             .build()?;
         Ok(Bulk {

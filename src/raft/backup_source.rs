@@ -18,7 +18,7 @@ use pontoon_wal::Entry;
 
 use super::group::Group;
 use super::snapshot_stream::{self, Progress, Sender, SnapshotDir};
-use super::throttle::Pace;
+use super::throttle::Throttle;
 use crate::limits;
 
 /// A checkpoint is taken for one backup at a time.
@@ -82,7 +82,7 @@ pub async fn base(group: &Arc<Group>) -> Result<Parts<SnapshotChunk>, Status> {
     let load = group.peers.load().clone();
     let reading = group.peers.bulk().spawn(snapshot_stream::send(
         move || Sender::of(dir, header, Arc::<Progress>::default()),
-        move |bytes| Pace::of_base(load, bytes),
+        move |bytes| Throttle::of_base(load, bytes),
         out,
     ));
     let (parts, answer) = mpsc::channel(limits::SNAPSHOT_QUEUE);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
-use pontoon_engine::clock::{Course, middle};
+use pontoon_engine::clock::{ClockAnchor, middle};
 
 use super::group::Group;
 use super::types::StoredMembership;
@@ -61,7 +61,7 @@ impl Group {
             // What this node saw long ago still bounds it.
             course.resume_ms(0, middle(walls) * 1000, boot_us)
         });
-        *course = Course::told(time_ms, boot_us);
+        *course = ClockAnchor::told(time_ms, boot_us);
         tracing::info!(
             time_ms,
             asked = known.is_some(),

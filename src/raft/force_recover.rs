@@ -290,7 +290,7 @@ pub fn shift_after(last: wal::Id, by_ms: u64, (slice, of): (u64, u64)) -> wal::E
 ///
 /// # Errors
 /// When `data_dir` holds a node already, the checkpoint is damaged, entries do not follow, or the disk fails.
-pub fn found(
+pub fn bootstrap_single_node(
     data_dir: &Path,
     base: &Path,
     at: wal::Id,
@@ -299,12 +299,12 @@ pub fn found(
     cluster: &str,
 ) -> anyhow::Result<wal::Id> {
     let rules = Replacement::default();
-    let (last, _) = found_with(data_dir, (base, at), entries, node, cluster, &rules)?;
+    let (last, _) = bootstrap_with_rules(data_dir, (base, at), entries, node, cluster, &rules)?;
     Ok(last)
 }
 
 /// The same, with other rules than those in the backup.
-pub fn found_with(
+pub fn bootstrap_with_rules(
     data_dir: &Path,
     (base, at): (&Path, wal::Id),
     entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,

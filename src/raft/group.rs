@@ -24,7 +24,7 @@ use pontoon_store::Store;
 use pontoon_wal::Log;
 
 use super::lease::Lease;
-use super::log_retention::{Archive, Holds};
+use super::log_retention::{Archive, RetentionBounds};
 use super::log_storage::LogStorage;
 use super::network::Factory;
 use super::peer_service::VoteGate;
@@ -75,7 +75,7 @@ pub struct Group {
     /// Told when another node says that this one is new.
     pub admitted: Notify,
     /// The engine as the operator was last told of it.
-    pub(super) seen: parking_lot::Mutex<Seen>,
+    pub(super) seen: parking_lot::Mutex<EngineStatus>,
     /// Held while a member is added, and while it is asked which version of the mutations all know.
     pub(super) joining: tokio::sync::Mutex<()>,
     last_proposal_ms: AtomicU64,
@@ -87,7 +87,7 @@ pub struct Group {
 
 /// What the operator is told of the engine.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Seen {
+pub(super) struct EngineStatus {
     pub role: Role,
     pub epoch: u64,
     pub keys: u64,
@@ -97,9 +97,9 @@ pub(super) struct Seen {
     pub vocabulary: u32,
 }
 
-impl Default for Seen {
+impl Default for EngineStatus {
     fn default() -> Self {
-        Seen {
+        EngineStatus {
             role: Role::Loading,
             epoch: 0,
             keys: 0,
@@ -256,7 +256,7 @@ impl Group {
             runtime: tokio::runtime::Handle::current(),
             reopen: Notify::new(),
             admitted: Notify::new(),
-            seen: parking_lot::Mutex::new(Seen::default()),
+            seen: parking_lot::Mutex::new(EngineStatus::default()),
             joining: tokio::sync::Mutex::default(),
             last_proposal_ms: AtomicU64::new(0),
             certificate_ends_s: AtomicU64::new(0),
@@ -684,7 +684,7 @@ impl Group {
         let before = std::mem::replace(there, live.collect());
         let is_there = |member| there.contains(&member) || before.contains(&member);
         let purged = self.log.purged().map_or(0, |id| id.index);
-        let holds = Holds {
+        let holds = RetentionBounds {
             durable: self.store.durable().map_or(0, |p| p.index),
             matched: matched(&metrics, is_there),
             archived: self.archive.upto(purged),
@@ -709,7 +709,7 @@ impl Group {
                 .and_then(|m| m.snapshot)
                 .map_or(snapshot, |id| id.index);
         }
-        let upto = self.archive.purge_upto(&Holds {
+        let upto = self.archive.purge_upto(&RetentionBounds {
             durable: snapshot.min(holds.durable),
             ..holds
         });

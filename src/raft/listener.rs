@@ -22,7 +22,7 @@ use tonic::transport::server::Connected;
 
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::Relayed;
-use pontoon_net::transport::{Carries, Handshake, Listen, Stream};
+use pontoon_net::transport::{Handshake, Listen, Protocol, Stream};
 use pontoon_proto::admin_server::{Admin, AdminServer};
 use pontoon_proto::peer_server::{Peer, PeerServer};
 
@@ -153,7 +153,7 @@ impl Acceptor {
         let (identity, mut stream) = (arrived.identity, arrived.stream);
         let refused =
             |why: &str| std::io::Error::new(std::io::ErrorKind::PermissionDenied, why.to_owned());
-        if arrived.carries == Carries::Relay && identity == Identity::Gateway {
+        if arrived.carries == Protocol::Relay && identity == Identity::Gateway {
             // It would speak Redis's protocol, and reads why in that.
             let told = async {
                 stream.write_all(NO_SESSION).await?;
@@ -162,7 +162,7 @@ impl Acceptor {
             let _ = tokio::time::timeout(HANDSHAKE_TIME, told).await;
             return Err(refused("a gateway's certificate opens no session"));
         }
-        if arrived.carries == Carries::Relay {
+        if arrived.carries == Protocol::Relay {
             let slot = self.relay_slots.clone().try_acquire_owned();
             let slot = slot.map_err(|_| refused("there are too many relays"))?;
             let relayed = Relayed {

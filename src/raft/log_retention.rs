@@ -32,7 +32,7 @@ pub struct Archive {
 
 /// What decides how far a log may be purged: log indexes, and its length in bytes.
 #[derive(Debug, Clone, Copy)]
-pub struct Holds {
+pub struct RetentionBounds {
     /// What the store here has on disk.
     pub durable: u64,
     /// What every live member has.
@@ -51,23 +51,23 @@ pub struct Holds {
 
 /// Who no longer holds back a purge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Loser {
+pub enum ReleasedHold {
     Archive,
     Voter,
 }
 
-impl Holds {
+impl RetentionBounds {
     /// Up to where the log may be purged, and who loses something by it.
-    pub fn purge_upto(&self) -> (u64, Option<Loser>) {
+    pub fn purge_upto(&self) -> (u64, Option<ReleasedHold>) {
         let voters = self.durable.min(self.matched);
         let at_cap = self.bytes > self.cap;
         // Writes are refused where the disk is low: a moment in the past is worth less. A short log would not help the disk.
         let yields = at_cap || self.is_disk_low && self.bytes >= self.keep;
         if yields && self.archived < voters {
-            return (voters, Some(Loser::Archive));
+            return (voters, Some(ReleasedHold::Archive));
         }
         if at_cap && self.matched < self.durable {
-            return (self.durable.min(self.archived), Some(Loser::Voter));
+            return (self.durable.min(self.archived), Some(ReleasedHold::Voter));
         }
         (voters.min(self.archived), None)
     }
@@ -149,22 +149,22 @@ impl Archive {
     }
 
     /// How far the log may be purged. Says who loses something by it.
-    pub fn purge_upto(&self, holds: &Holds) -> u64 {
+    pub fn purge_upto(&self, holds: &RetentionBounds) -> u64 {
         let (upto, loser) = holds.purge_upto();
         match loser {
-            Some(Loser::Archive) => tracing::error!(
+            Some(ReleasedHold::Archive) => tracing::error!(
                 archived = holds.archived,
                 upto,
                 "ALARM: the archive no longer holds back the purge: the log has reached its cap, or the disk is low. Moments after \
                  what is archived and before the next base cannot be restored"
             ),
-            Some(Loser::Voter) => tracing::error!(
+            Some(ReleasedHold::Voter) => tracing::error!(
                 matched = holds.matched,
                 "a member that lags no longer holds back the purge: the log has reached its cap"
             ),
             None => {}
         }
-        if loser == Some(Loser::Archive) || holds.waits_for_archive() {
+        if loser == Some(ReleasedHold::Archive) || holds.waits_for_archive() {
             self.due.store(true, Ordering::Relaxed);
         }
         upto
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     /// A log of 100 bytes that may have 1,000, of which entries up to 900 are nobody's any more.
-    const HOLDS: Holds = Holds {
+    const HOLDS: RetentionBounds = RetentionBounds {
         durable: 900,
         matched: 950,
         archived: u64::MAX,
@@ -217,32 +217,32 @@ mod tests {
     #[test]
     fn what_the_archive_lacks_is_kept_up_to_the_cap() {
         assert_eq!(HOLDS.purge_upto(), (900, None), "there is no archive");
-        let archived = Holds {
+        let archived = RetentionBounds {
             archived: 300,
             ..HOLDS
         };
         assert_eq!(archived.purge_upto(), (300, None));
-        let full = Holds {
+        let full = RetentionBounds {
             bytes: 1001,
             ..archived
         };
-        assert_eq!(full.purge_upto(), (900, Some(Loser::Archive)));
-        let lags = Holds {
+        assert_eq!(full.purge_upto(), (900, Some(ReleasedHold::Archive)));
+        let lags = RetentionBounds {
             matched: 200,
             ..full
         };
         assert_eq!(
             lags.purge_upto(),
-            (300, Some(Loser::Voter)),
+            (300, Some(ReleasedHold::Voter)),
             "the archive is not what is in the way"
         );
-        let lags_more = Holds {
+        let lags_more = RetentionBounds {
             matched: 400,
             ..full
         };
         assert_eq!(
             lags_more.purge_upto(),
-            (400, Some(Loser::Archive)),
+            (400, Some(ReleasedHold::Archive)),
             "the archive goes first"
         );
     }
@@ -250,17 +250,17 @@ mod tests {
     #[test]
     fn a_snapshot_is_made_where_the_log_gets_shorter_for_it() {
         assert!(HOLDS.wants_snapshot(899) && !HOLDS.wants_snapshot(900));
-        let lags = Holds {
+        let lags = RetentionBounds {
             matched: 200,
             ..HOLDS
         };
         assert!(lags.wants_snapshot(199) && !lags.wants_snapshot(200));
-        let full = Holds {
+        let full = RetentionBounds {
             bytes: 1001,
             ..lags
         };
         assert!(full.wants_snapshot(200));
-        let low = Holds {
+        let low = RetentionBounds {
             is_disk_low: true,
             ..lags
         };
@@ -269,15 +269,15 @@ mod tests {
 
     #[test]
     fn a_disk_that_is_low_takes_a_long_log_from_the_archive_and_nothing_from_voters() {
-        let low = Holds {
+        let low = RetentionBounds {
             archived: 300,
             is_disk_low: true,
             ..HOLDS
         };
-        assert_eq!(low.purge_upto(), (900, Some(Loser::Archive)));
-        let short = Holds { bytes: 49, ..low };
+        assert_eq!(low.purge_upto(), (900, Some(ReleasedHold::Archive)));
+        let short = RetentionBounds { bytes: 49, ..low };
         assert_eq!(short.purge_upto(), (300, None));
-        let lags = Holds {
+        let lags = RetentionBounds {
             matched: 200,
             ..low
         };
@@ -286,16 +286,16 @@ mod tests {
 
     #[test]
     fn who_archives_is_called_before_the_cap_is_reached() {
-        let half = Holds {
+        let half = RetentionBounds {
             archived: 300,
             purged: 300,
             bytes: 501,
             ..HOLDS
         };
         assert!(half.waits_for_archive());
-        assert!(!Holds { bytes: 500, ..half }.waits_for_archive());
+        assert!(!RetentionBounds { bytes: 500, ..half }.waits_for_archive());
         assert!(
-            !Holds {
+            !RetentionBounds {
                 purged: 299,
                 ..half
             }
@@ -303,7 +303,7 @@ mod tests {
             "what it has goes first"
         );
         assert!(
-            !Holds {
+            !RetentionBounds {
                 matched: 300,
                 ..half
             }
@@ -311,7 +311,7 @@ mod tests {
             "a voter lags as far"
         );
         assert!(
-            !Holds {
+            !RetentionBounds {
                 archived: u64::MAX,
                 ..half
             }
@@ -337,7 +337,7 @@ mod tests {
             assert_eq!(archive.upto(501), u64::MAX, "nothing here continues it");
         }
         let archive = open();
-        let full = Holds {
+        let full = RetentionBounds {
             archived: 300,
             bytes: 1001,
             ..HOLDS

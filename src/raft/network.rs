@@ -33,7 +33,7 @@ use super::lease::Lease;
 use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
 use super::snapshot_stream::{self, Progress, SnapshotDir};
-use super::throttle::{CatchUp, Pace};
+use super::throttle::{CatchUp, Throttle};
 use super::types::{Config, LogId, Member, NodeId, Vote};
 use super::wire;
 use crate::limits;
@@ -346,7 +346,7 @@ impl RaftNetworkV2<Config> for Client {
             false => Ok(snapshot_stream::Sender::marker(dir, header)),
         };
         let load = self.shared.peers.load().clone();
-        let pace = move |_| Pace::of_snapshot(load);
+        let pace = move |_| Throttle::of_snapshot(load);
         // It ends when `parts` is dropped, which is when this future is.
         let reading = self
             .shared

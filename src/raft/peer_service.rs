@@ -24,14 +24,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::{Request, Response, Status, Streaming};
 
-use pontoon_common::disk_space::{Space, SpaceNow};
+use pontoon_common::disk_space::{DiskSpace, Space};
 use pontoon_common::{background, clock::Clock};
 use pontoon_net::tls::Identity;
 use pontoon_proto::{
     ArchivedTo, ExtentReply, ExtentRequest, Frame, Noted, SnapshotChunk, peer_server::Peer,
     snapshot_chunk::Part,
 };
-use pontoon_store::Base;
+use pontoon_store::Backend;
 
 use super::lease::Lease;
 use super::listener::Caller;
@@ -289,11 +289,11 @@ pub struct Service<R> {
     receiving: Arc<tokio::sync::Mutex<()>>,
     received: AtomicU64,
     progress: Arc<Mutex<Option<Arc<Progress>>>>,
-    disk: Arc<SpaceNow>,
+    disk: Arc<DiskSpace>,
     witness: Option<Arc<Watchdog>>,
     extent: Arc<dyn Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync>,
     archive: Option<Arc<Archive>>,
-    store: Option<Arc<dyn Base>>,
+    store: Option<Arc<dyn Backend>>,
 }
 
 impl<R: RaftHandle> Service<R> {
@@ -323,7 +323,7 @@ impl<R: RaftHandle> Service<R> {
 
     /// Refuses entries while this disk is full, so that no append can fail: one that does stops the node. Heartbeats
     /// are taken: the node goes on following, and stands for nothing.
-    pub fn refusing_entries_on_a_full(mut self, disk: Arc<SpaceNow>) -> Self {
+    pub fn refusing_entries_on_a_full(mut self, disk: Arc<DiskSpace>) -> Self {
         self.disk = disk;
         self
     }
@@ -350,7 +350,7 @@ impl<R: RaftHandle> Service<R> {
     }
 
     /// Has `store` read each snapshot as a whole before Raft hears of it: from then on Raft answers nothing until it is installed.
-    pub fn checking_with(mut self, store: Option<Arc<dyn Base>>) -> Self {
+    pub fn checking_with(mut self, store: Option<Arc<dyn Backend>>) -> Self {
         self.store = store;
         self
     }
@@ -394,7 +394,7 @@ fn speaks_for(vote: &Vote, sender: NodeId) -> Result<(), Status> {
     }
 }
 
-fn has_room(disk: &SpaceNow, append: &AppendEntriesRequest<Config>) -> Result<(), Status> {
+fn has_room(disk: &DiskSpace, append: &AppendEntriesRequest<Config>) -> Result<(), Status> {
     match append.entries.is_empty() || disk.get() != Space::Full {
         true => Ok(()),
         false => Err(disk_full()),
@@ -649,7 +649,7 @@ async fn receive(
     mut chunks: Streaming<SnapshotChunk>,
     path: PathBuf,
     progress: Arc<Progress>,
-    disk: &SpaceNow,
+    disk: &DiskSpace,
 ) -> Result<SnapshotDir, Status> {
     let begin = {
         let progress = progress.clone();

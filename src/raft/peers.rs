@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 
-use pontoon_net::transport::{Carries, Dial, Stream};
+use pontoon_net::transport::{Dial, Protocol, Stream};
 use pontoon_proto::peer_client::PeerClient;
 
 use super::background_runtime::Bulk;
@@ -95,7 +95,7 @@ impl Peers {
     /// A connection to `target` at `addr` for a relayed session.
     pub async fn open_relay(&self, target: NodeId, addr: &str) -> io::Result<Stream> {
         self.dial
-            .dial(target, addr.to_owned(), Carries::Relay)
+            .dial(target, addr.to_owned(), Protocol::Relay)
             .await
     }
 
@@ -109,7 +109,7 @@ impl Peers {
         let connector = tower::service_fn(move |_uri| {
             // A task of its own: whoever asked may give up (a heartbeat does within its interval),
             // and the next to ask shall find the handshake further on and not at its beginning.
-            let connecting = tokio::spawn(dial.dial(target, addr.clone(), Carries::Grpc));
+            let connecting = tokio::spawn(dial.dial(target, addr.clone(), Protocol::Grpc));
             async move {
                 match connecting.await {
                     Ok(connected) => connected.map(TokioIo::new),

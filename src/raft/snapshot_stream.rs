@@ -18,11 +18,11 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use pontoon_common::fs::sync_dir;
-use pontoon_common::incremental_sync::Gently;
+use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
 use pontoon_proto::{FileEnd, FileStart, SnapshotChunk, SnapshotEnd, snapshot_chunk::Part};
 
-use super::throttle::Pace;
+use super::throttle::Throttle;
 use crate::limits;
 
 /// What is wrong with a snapshot or its stream.
@@ -343,7 +343,7 @@ impl Outgoing {
 /// the receiver of `out` was dropped, which is how a transfer is cancelled.
 pub async fn send(
     begin: impl FnOnce() -> Result<Sender, Error> + Send + 'static,
-    pace: impl FnOnce(u64) -> Pace,
+    pace: impl FnOnce(u64) -> Throttle,
     out: mpsc::Sender<SnapshotChunk>,
 ) -> Result<(), Error> {
     let gone = |_| Error::Ended;
@@ -369,7 +369,7 @@ pub async fn send(
 struct Incoming {
     name: String,
     path: PathBuf,
-    file: Gently,
+    file: IncrementalSyncWriter,
     length: u64,
     written: u64,
     hasher: Xxh3Default,
@@ -438,7 +438,7 @@ impl Receiver {
             name: start.name,
             path,
             // All at the end would hold up whoever else syncs on that disk, a log above all.
-            file: Gently::new(file, limits::SNAPSHOT_SYNC_LEN),
+            file: IncrementalSyncWriter::new(file, limits::SNAPSHOT_SYNC_LEN),
             length: start.length,
             written: 0,
             hasher: Xxh3Default::new(),
@@ -703,7 +703,7 @@ mod tests {
         let dir = SnapshotDir::at(from.path().into());
         let sent = send(
             || Sender::of(dir, Bytes::new(), Arc::default()),
-            |_| Pace::of_snapshot(Arc::default()),
+            |_| Throttle::of_snapshot(Arc::default()),
             out,
         );
         assert!(matches!(sent.await, Err(Error::Ended)));

@@ -283,7 +283,7 @@ impl RaftSnapshotBuilder<Config> for Builder {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use pontoon_store::{Options, Rows};
+    use pontoon_store::{Options, WriteBatch};
 
     use super::*;
 
@@ -302,7 +302,7 @@ mod tests {
                 index,
                 ..Position::default()
             };
-            store.submit(Rows::default(), at);
+            store.submit(WriteBatch::default(), at);
             snapshots.builder().build().await.unwrap();
         };
         let there = |index: u64| snapshots.dir.join(index.to_string()).exists();

@@ -14,7 +14,7 @@ use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 
 use pontoon_common::background;
-use pontoon_common::write_batch::Rows;
+use pontoon_common::write_batch::WriteBatch;
 use pontoon_engine::{Engine, Role};
 use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
@@ -211,7 +211,7 @@ impl StateMachine {
             membership: self.membership_bytes.clone(),
             ..Position::default()
         };
-        self.store.submit(Rows::default(), position);
+        self.store.submit(WriteBatch::default(), position);
     }
 
     /// LOADING from here on. The old data is freed by a thread of its own: ten million keys take seconds, in which Raft would answer
@@ -267,7 +267,7 @@ impl StateMachine {
 
     fn position(
         &self,
-        core: &pontoon_engine::Core,
+        core: &pontoon_engine::EngineState,
         index: u64,
         term: u64,
         digest: u128,

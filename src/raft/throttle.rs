@@ -61,7 +61,7 @@ impl Load {
 }
 
 /// The pace of one transfer of files.
-pub struct Pace {
+pub struct Throttle {
     load: Arc<Load>,
     /// Bytes a second: at present, and at most while clients write.
     rate: f64,
@@ -71,20 +71,20 @@ pub struct Pace {
     set: Instant,
 }
 
-impl Pace {
+impl Throttle {
     /// Of a snapshot for another node, which begins now: the group is a member short until it has arrived.
-    pub fn of_snapshot(load: Arc<Load>) -> Pace {
-        Pace::new(load, limits::SNAPSHOT_RATE_BUSY)
+    pub fn of_snapshot(load: Arc<Load>) -> Throttle {
+        Throttle::new(load, limits::SNAPSHOT_RATE_BUSY)
     }
 
     /// Of a base of so many bytes, which begins now. Nobody waits for it but the log that is to be archived next.
-    pub fn of_base(load: Arc<Load>, bytes: u64) -> Pace {
+    pub fn of_base(load: Arc<Load>, bytes: u64) -> Throttle {
         let in_time = bytes as f64 / limits::BASE_TIME.as_secs_f64();
         let (least, most) = (limits::SNAPSHOT_RATE_MIN, limits::SNAPSHOT_RATE_MAX);
-        Pace::new(load, in_time.clamp(least, most))
+        Throttle::new(load, in_time.clamp(least, most))
     }
 
-    fn new(load: Arc<Load>, busy_max: f64) -> Pace {
+    fn new(load: Arc<Load>, busy_max: f64) -> Throttle {
         let now = Instant::now();
         let mut seen = load.0.lock();
         seen.sending += 1;
@@ -93,7 +93,7 @@ impl Pace {
             false => limits::SNAPSHOT_RATE_MAX,
         };
         drop(seen);
-        Pace {
+        Throttle {
             load,
             rate,
             busy_max,
@@ -127,7 +127,7 @@ impl Pace {
     }
 }
 
-impl Drop for Pace {
+impl Drop for Throttle {
     fn drop(&mut self) {
         self.load.0.lock().sending -= 1;
     }
@@ -166,7 +166,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// How many seconds `mib` take where so many entries come between two parts, and followers answer them after `ms`.
-    fn sent(mut pace: Pace, mib: usize, (entries, ms): (u64, u32)) -> f64 {
+    fn sent(mut pace: Throttle, mib: usize, (entries, ms): (u64, u32)) -> f64 {
         let (load, began) = (pace.load.clone(), pace.due);
         let mut now = began;
         for _ in 0..mib * 4 {
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_snapshot_takes_what_entries_leave() {
         let load = usual();
-        let pace = || Pace::of_snapshot(load.clone());
+        let pace = || Throttle::of_snapshot(load.clone());
         let busy = sent(pace(), 320, (20, 2));
         assert!((9.5..10.5).contains(&busy), "{busy} s at 32 MiB/s");
         let slow = sent(pace(), 64, (20, 9));
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn a_base_takes_its_time_while_clients_write_and_no_more_than_it_has() {
         let base = |mib: usize, entries| {
-            let pace = Pace::of_base(usual(), (mib * MIB) as u64);
+            let pace = Throttle::of_base(usual(), (mib * MIB) as u64);
             sent(pace, mib, (entries, 2))
         };
         let (busy, idle, large) = (base(80, 20), base(640, 0), base(4800, 20));

@@ -15,7 +15,7 @@ mod value;
 
 pub use parse::Partial;
 pub use parse::{Parser, ProtocolError, Request, Span, words};
-pub use reply::{Deferred, Out, Proto};
+pub use reply::{Deferred, Proto, ReplyBuffer};
 pub use request::put_request;
 pub use skip::Skip;
 pub use value::{Value, ValueError, parse_value};

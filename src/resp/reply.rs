@@ -21,7 +21,7 @@ pub enum Proto {
     Resp3,
 }
 
-/// Where an aggregate of yet unknown length began; see [`Out::deferred`].
+/// Where an aggregate of yet unknown length began; see [`ReplyBuffer::deferred`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use = "an aggregate that was begun must be ended"]
 pub struct Deferred {
@@ -30,7 +30,7 @@ pub struct Deferred {
 
 /// Builds replies. Cheap to write small replies to; grows as needed.
 #[derive(Debug)]
-pub struct Out {
+pub struct ReplyBuffer {
     buffer: BytesMut,
     proto: Proto,
     errors: u64,
@@ -49,7 +49,7 @@ const BULK_FRAMING_MAX: usize = 24;
 /// The bytes kept free for the header of a deferred aggregate: `*N\r\n` with one digit, which most have.
 const DEFERRED_HEADER_LEN: usize = 4;
 
-impl Out {
+impl ReplyBuffer {
     /// An empty buffer that writes `proto`.
     pub fn new(proto: Proto) -> Self {
         Self::with_capacity(proto, 0)
@@ -68,14 +68,14 @@ impl Out {
         }
     }
 
-    /// Holds no more than `limit` bytes; see [`Out::take_overflown`].
+    /// Holds no more than `limit` bytes; see [`ReplyBuffer::take_overflown`].
     pub fn limited(mut self, limit: usize) -> Self {
         self.limit = limit;
         self
     }
 
     /// Also leaves out what does not fit in the node's memory. Only for replies whose writer checks
-    /// [`Out::take_overflown`].
+    /// [`ReplyBuffer::take_overflown`].
     pub fn budgeted(mut self) -> Self {
         self.budgeted = true;
         self
@@ -145,7 +145,7 @@ impl Out {
         self.buffer.extend_from_slice(encoded);
     }
 
-    /// Like [`Out::raw`], but a large reply is moved instead of copied.
+    /// Like [`ReplyBuffer::raw`], but a large reply is moved instead of copied.
     pub fn adopt(&mut self, mut encoded: BytesMut) {
         if encoded.len() < STEP || self.buffer.len() > encoded.len() {
             return self.raw(&encoded);
@@ -476,8 +476,8 @@ impl Out {
 mod tests {
     use super::*;
 
-    fn check(proto: Proto, write: impl FnOnce(&mut Out), expected: &str) {
-        let mut out = Out::new(proto);
+    fn check(proto: Proto, write: impl FnOnce(&mut ReplyBuffer), expected: &str) {
+        let mut out = ReplyBuffer::new(proto);
         write(&mut out);
         assert_eq!(
             String::from_utf8_lossy(out.as_slice()),
@@ -485,7 +485,7 @@ mod tests {
         );
     }
 
-    fn check_both(write: impl Fn(&mut Out), resp2: &str, resp3: &str) {
+    fn check_both(write: impl Fn(&mut ReplyBuffer), resp2: &str, resp3: &str) {
         check(Proto::Resp2, &write, resp2);
         check(Proto::Resp3, &write, resp3);
     }
@@ -536,10 +536,10 @@ mod tests {
         check_both(|o| o.map(3), "*6|", "%3|");
         check_both(|o| o.set(3), "*3|", "~3|");
         check_both(|o| o.push(3), "*3|", ">3|");
-        let mut out = Out::new(Proto::Resp3);
+        let mut out = ReplyBuffer::new(Proto::Resp3);
         assert!(out.attribute(1));
         assert_eq!(out.as_slice(), b"|1\r\n");
-        let mut out = Out::new(Proto::Resp2);
+        let mut out = ReplyBuffer::new(Proto::Resp2);
         assert!(!out.attribute(1));
         assert!(out.is_empty());
     }
@@ -552,7 +552,7 @@ mod tests {
             "-ERR a  +OK  b|",
         );
         check_both(|o| o.simple("\r\n"), "+|", "+|");
-        let mut out = Out::new(Proto::Resp2);
+        let mut out = ReplyBuffer::new(Proto::Resp2);
         out.error("ERR x");
         out.error_bytes(b"ERR \xff");
         assert_eq!(out.error_count(), 2);
@@ -562,7 +562,7 @@ mod tests {
     #[test]
     fn deferred_aggregates_nest_and_grow() {
         for n in [0, 1, 9, 10, 99, 100, 12345] {
-            let mut out = Out::new(Proto::Resp3);
+            let mut out = ReplyBuffer::new(Proto::Resp3);
             out.ok();
             let outer = out.deferred();
             let map = out.deferred();
@@ -576,7 +576,7 @@ mod tests {
             out.end_array(outer, 2);
             out.ok();
 
-            let mut plain = Out::new(Proto::Resp3);
+            let mut plain = ReplyBuffer::new(Proto::Resp3);
             plain.ok();
             plain.array(2);
             plain.map(n);
@@ -592,7 +592,7 @@ mod tests {
 
     #[test]
     fn truncate_and_take() {
-        let mut out = Out::new(Proto::Resp2);
+        let mut out = ReplyBuffer::new(Proto::Resp2);
         out.ok();
         let len = out.len();
         let _abandoned = out.deferred();

@@ -228,15 +228,15 @@ impl<'a> Reader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Out, Proto};
+    use crate::{Proto, ReplyBuffer};
 
     fn bulk(text: &str) -> Value {
         Value::Bulk(text.as_bytes().to_vec())
     }
 
-    /// One reply of every type, written by `Out`.
-    fn everything(proto: Proto) -> Out {
-        let mut out = Out::new(proto);
+    /// One reply of every type, written by `ReplyBuffer`.
+    fn everything(proto: Proto) -> ReplyBuffer {
+        let mut out = ReplyBuffer::new(proto);
         out.array(14);
         out.ok();
         out.error("ERR no");

@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
-use pontoon_resp::{Out, Value as Reply};
+use pontoon_resp::{ReplyBuffer, Value as Reply};
 
 use super::error::err_table;
 use super::interrupt::spend;
@@ -76,11 +76,17 @@ pub fn error_text(mut text: &[u8]) -> Vec<u8> {
 ///
 /// # Errors
 /// Lua's, from reading a table.
-pub fn to_reply(lua: &Lua, value: &Value, resp3: bool, out: &mut Out) -> mlua::Result<()> {
+pub fn to_reply(lua: &Lua, value: &Value, resp3: bool, out: &mut ReplyBuffer) -> mlua::Result<()> {
     write(lua, value, resp3, out, 0)
 }
 
-fn write(lua: &Lua, value: &Value, resp3: bool, out: &mut Out, depth: usize) -> mlua::Result<()> {
+fn write(
+    lua: &Lua,
+    value: &Value,
+    resp3: bool,
+    out: &mut ReplyBuffer,
+    depth: usize,
+) -> mlua::Result<()> {
     // A table may stand at many places in itself.
     spend(lua, 1)?;
     if out.len() > SCRIPT_REPLY_LEN_MAX {
@@ -115,7 +121,7 @@ fn write_table(
     lua: &Lua,
     table: &Table,
     resp3: bool,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     depth: usize,
 ) -> mlua::Result<()> {
     if let Some(err) = text(&table.raw_get("err")?) {

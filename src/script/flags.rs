@@ -2,7 +2,7 @@
 
 /// What a script or function declared of itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Marks(u8);
+pub struct ScriptFlags(u8);
 
 /// The names of the flags, in the order in which Redis lists them.
 const NAMES: [&str; 5] = [
@@ -13,7 +13,7 @@ const NAMES: [&str; 5] = [
     "allow-cross-slot-keys",
 ];
 
-impl Marks {
+impl ScriptFlags {
     /// Adds a flag by its name; says whether there is such.
     pub fn add(&mut self, name: &str) -> bool {
         let at = NAMES.iter().position(|n| *n == name);

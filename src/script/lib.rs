@@ -23,7 +23,7 @@ mod tables;
 mod tests;
 mod vm;
 
-pub use flags::Marks;
+pub use flags::ScriptFlags;
 pub use library::{BAD_NAME, Registered, is_name};
 pub use vm::{Ended, Run, Script, Vm, sha1_hex};
 

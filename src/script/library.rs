@@ -4,7 +4,7 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::limits::LIBRARY_FUNCTIONS_MAX;
 
-use super::Marks;
+use super::ScriptFlags;
 use super::api::Shared;
 use super::convert::text;
 use super::error;
@@ -15,7 +15,7 @@ use super::vm::Script;
 pub struct Registered {
     pub name: Vec<u8>,
     pub description: Option<Vec<u8>>,
-    pub marks: Marks,
+    pub marks: ScriptFlags,
     pub callback: Script,
 }
 
@@ -81,7 +81,7 @@ fn positional(lua: &Lua, name: &Value, callback: &Value) -> mlua::Result<Registe
     Ok(Registered {
         name,
         description: None,
-        marks: Marks::default(),
+        marks: ScriptFlags::default(),
         callback: Script::new(lua, callback)?,
     })
 }
@@ -92,7 +92,8 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
             "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).",
         ));
     };
-    let (mut name, mut description, mut callback, mut marks) = (None, None, None, Marks::default());
+    let (mut name, mut description, mut callback, mut marks) =
+        (None, None, None, ScriptFlags::default());
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let key = string(
@@ -146,8 +147,8 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
     })
 }
 
-fn marks_of(flags: &Table) -> mlua::Result<Marks> {
-    let mut marks = Marks::default();
+fn marks_of(flags: &Table) -> mlua::Result<ScriptFlags> {
+    let mut marks = ScriptFlags::default();
     for at in 1.. {
         let flag: Value = flags.get(at)?;
         if flag.is_nil() {

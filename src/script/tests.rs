@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use pontoon_common::limits::LIBRARY_LOAD_MAX;
-use pontoon_resp::{Out, Proto};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::{Ended, Host, Registered, Run, Vm};
 use crate::limits::SCRIPT_MEMORY_KEPT;
@@ -15,7 +15,7 @@ struct Echo;
 
 impl Host for Echo {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
-        let mut out = Out::new(if resp3 { Proto::Resp3 } else { Proto::Resp2 });
+        let mut out = ReplyBuffer::new(if resp3 { Proto::Resp3 } else { Proto::Resp2 });
         match args[0] {
             b"fail" => out.error("WRONGTYPE bad type"),
             b"null" => out.null(),
@@ -46,7 +46,7 @@ fn eval_within(vm: &Vm, code: &str, limit: Duration) -> String {
         Ok(script) => script,
         Err(e) => return e,
     };
-    let mut out = Out::new(Proto::Resp2);
+    let mut out = ReplyBuffer::new(Proto::Resp2);
     let until = Instant::now() + limit;
     let run = Run {
         name: "sha",
@@ -559,7 +559,7 @@ fn a_script_is_ended_whatever_it_catches() {
 }
 
 fn call(vm: &Vm, f: &Registered) -> String {
-    let mut out = Out::new(Proto::Resp2);
+    let mut out = ReplyBuffer::new(Proto::Resp2);
     let until = Instant::now() + Duration::from_secs(5);
     let run = Run {
         name: "f",

@@ -11,7 +11,7 @@ use sha1::{Digest, Sha1};
 use smallvec::SmallVec;
 
 use pontoon_common::limits::SCRIPT_CODE_MAX;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::api::{self, Exchange, Request};
 use super::interrupt::Watch;
@@ -245,7 +245,13 @@ impl Vm {
     }
 
     /// Runs a script and writes its reply. What it does through `host` stays done, however it ends.
-    pub fn run(&self, script: &Script, run: &Run<'_>, host: &mut dyn Host, out: &mut Out) -> Ended {
+    pub fn run(
+        &self,
+        script: &Script,
+        run: &Run<'_>,
+        host: &mut dyn Host,
+        out: &mut ReplyBuffer,
+    ) -> Ended {
         self.exchange.lock().resp3 = false;
         let from = out.len();
         self.watch.begin(run.until, LATE);
@@ -281,7 +287,7 @@ impl Vm {
         script: &Script,
         run: &Run<'_>,
         host: &mut dyn Host,
-        out: &mut Out,
+        out: &mut ReplyBuffer,
     ) -> mlua::Result<Ended> {
         let list = |items: &[&[u8]]| {
             let table = self.lua.create_table_with_capacity(items.len(), 0)?;

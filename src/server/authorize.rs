@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use pontoon_common::background;
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::acl::{Denied, User, Users, Why};
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::table::Spec;
-use pontoon_engine::command::{Args, Fail};
+use pontoon_engine::command::{Args, CommandError};
 
 use super::acllog::{Context, Entry, Reason};
 use super::clients::Client;
@@ -111,7 +111,7 @@ impl Session {
 /// commands is asked about again.
 pub fn check(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     spec: &'static Spec,
     args: Args<'_>,
@@ -139,7 +139,7 @@ pub fn check(
 /// Counts and notes a refusal.
 pub fn note_denied(
     server: &Server,
-    core: &Core,
+    core: &EngineState,
     session: &Session,
     spec: &'static Spec,
     args: Args<'_>,
@@ -157,7 +157,7 @@ pub fn note_denied(
 /// Notes a refusal in ACL LOG, and counts it: once, where what is refused is done anew.
 pub fn note(
     server: &Server,
-    core: &Core,
+    core: &EngineState,
     session: &Session,
     reason: Reason,
     object: &[u8],
@@ -199,8 +199,8 @@ pub fn note(
 }
 
 /// The error reply to a refused request.
-pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> Fail {
-    Fail::text(format!(
+pub fn fail(denied: Denied, session: &Session, spec: &Spec) -> CommandError {
+    CommandError::text(format!(
         "NOPERM {}",
         denied.message(session.identity.user(), spec)
     ))

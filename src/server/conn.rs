@@ -17,13 +17,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use pontoon_engine::command::blocking::{self, Delivery, Parcel, Unserved};
+use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
-use super::dispatch::{self, Blocked, Step};
-use super::pending_replies::Held;
+use super::dispatch::{self, Blocked, DispatchResult};
+use super::pending_replies::PendingReplies;
 use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, staleness};
@@ -70,7 +70,7 @@ pub struct Conn<S> {
     parser: Parser,
     input: BytesMut,
     intake: Intake,
-    held: Held,
+    held: PendingReplies,
     /// The rest of a large pushed message, which is copied to `held` piece by piece.
     pushing: Bytes,
     eof: bool,
@@ -88,7 +88,7 @@ pub struct Conn<S> {
     /// The engine is yet to be told what replies wait for.
     untold: bool,
     /// Commands that waited and are answered, and are yet to be counted.
-    uncounted: Vec<(CommandId, Delivery)>,
+    uncounted: Vec<(CommandId, BlockedReply)>,
     /// The next request is held back until then; see `dispatch::Step::Held`.
     paused: Option<Instant>,
     /// Counted among the blocked clients.
@@ -105,7 +105,7 @@ pub struct Conn<S> {
     /// Bytes that were read in all.
     taken: u64,
     /// Tells the node that relays this session what becomes of it.
-    teller: Option<forward::Teller>,
+    teller: Option<forward::StateSender>,
     /// Bytes were sent since it was told last.
     unnoted: bool,
     forwarding: forwarding::State,
@@ -113,14 +113,14 @@ pub struct Conn<S> {
 
 /// A request that waits, and until when.
 struct Waiting {
-    parcel: Arc<Parcel>,
+    parcel: Arc<ReplySlot>,
     command: CommandId,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 /// A request that waits on, at the front of the buffer.
 struct Again {
-    request: Unserved,
+    request: UnservedRequest,
     until: Option<tokio::time::Instant>,
     /// Its bytes there. A node that relays the session has it as taken.
     len: usize,
@@ -155,7 +155,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             parser: Parser::new(),
             input: BytesMut::new(),
             intake: Intake::default(),
-            held: Held::new(proto),
+            held: PendingReplies::new(proto),
             pushing: Bytes::new(),
             eof: false,
             behind: false,
@@ -276,7 +276,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
             None => self.held.out.error(error),
         }
-        dispatch::hush(&mut self.session, &mut self.held.out, from);
+        dispatch::suppress_reply(&mut self.session, &mut self.held.out, from);
         self.consume(consumed);
         self.held.mark(0, 0);
     }
@@ -683,11 +683,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     &args,
                     &mut self.held.out,
                 ) {
-                    Step::Replied { wait } => {
+                    DispatchResult::Replied { wait } => {
                         let era = core.era();
                         self.held.mark(era, wait);
                     }
-                    Step::Blocked(Blocked {
+                    DispatchResult::Blocked(Blocked {
                         parcel,
                         command,
                         timeout_ms,
@@ -699,23 +699,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                             deadline: after.map(|d| Box::pin(tokio::time::sleep(d))),
                         });
                     }
-                    Step::NeedsPrimary => {
+                    DispatchResult::NeedsPrimary => {
                         self.stuck = Some(Need::Primary);
                         break;
                     }
-                    Step::WantsPrimary => {
+                    DispatchResult::WantsPrimary => {
                         self.stuck = Some(Need::PrimaryOrHere);
                         break;
                     }
-                    Step::NeedsReadIndex => {
+                    DispatchResult::NeedsReadIndex => {
                         self.stuck = Some(Need::ReadIndex);
                         break;
                     }
-                    Step::Held { until } => {
+                    DispatchResult::Held { until } => {
                         self.paused = Some(until);
                         break;
                     }
-                    Step::Long => {
+                    DispatchResult::Long => {
                         long = Some((blocking::own(&args), ahead.len()));
                         break;
                     }

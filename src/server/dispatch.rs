@@ -16,14 +16,14 @@ use pontoon_common::memory;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Event;
-use pontoon_engine::command::blocking::Parcel;
+use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
-use pontoon_engine::command::{self, Args, Fail};
-use pontoon_engine::{Core, Role};
+use pontoon_engine::command::{self, Args, CommandError};
+use pontoon_engine::{EngineState, Role};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::slot;
-use pontoon_resp::{Out, Proto};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::session::{Multi, Progress, ReplyMode};
 use super::{Server, Session, authorize, commands, invalidation, replicaof, scripts, wait};
@@ -31,7 +31,7 @@ use crate::limits::QUEUED_COMMANDS_MAX;
 
 /// What is to become of the connection after a command.
 #[derive(Debug, Clone)]
-pub enum Step {
+pub enum DispatchResult {
     /// The reply is in `out`; it waits for this batch (0: for none).
     Replied { wait: u64 },
     /// Only the primary can answer this: nothing was done.
@@ -51,7 +51,7 @@ pub enum Step {
 /// A session's side of a command that waits.
 #[derive(Debug, Clone)]
 pub struct Blocked {
-    pub parcel: Arc<Parcel>,
+    pub parcel: Arc<ReplySlot>,
     pub command: CommandId,
     /// Milliseconds; 0: for ever.
     pub timeout_ms: u64,
@@ -60,23 +60,23 @@ pub struct Blocked {
 /// The world of a command about the connection or the server.
 pub struct Exec<'a> {
     pub server: &'a Server,
-    pub core: &'a mut Core,
+    pub core: &'a mut EngineState,
     pub session: &'a mut Session,
     /// The batch that the reply waits for.
     pub wait: u64,
     /// The command wrote no reply: it will be here once a task is done with it.
-    pub parcel: Option<Arc<Parcel>>,
+    pub parcel: Option<Arc<ReplySlot>>,
     /// What of the standbys the command, which then has written no reply, waits for.
-    pub acks: Option<wait::Wanted>,
+    pub acks: Option<wait::WaitTarget>,
 }
 
 /// The error of a write while the disk is full.
-const DISK_FULL: Fail =
-    Fail::new("MISCONF the disk is full: nothing is written until the operator makes room");
+const DISK_FULL: CommandError =
+    CommandError::new("MISCONF the disk is full: nothing is written until the operator makes room");
 
 impl Exec<'_> {
     /// Changes a table beside the databases; the reply waits for it.
-    pub fn change_system(&mut self, mutation: Mutation<'_>) -> Result<(), Fail> {
+    pub fn change_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.server.disk.for_commands() == Space::Full {
             return Err(DISK_FULL);
         }
@@ -93,36 +93,41 @@ impl Exec<'_> {
 }
 
 /// A handler of `server/commands`.
-pub type Handler = fn(&mut Exec<'_>, Args<'_>, &mut Out) -> Result<(), Fail>;
+pub type Handler = fn(&mut Exec<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
 
 /// Runs one request of a session.
 pub fn run(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     args: Args<'_>,
-    out: &mut Out,
-) -> Step {
+    out: &mut ReplyBuffer,
+) -> DispatchResult {
     let from = out.len();
     let errors = out.error_count();
     let mut step = gates(server, core, session, args, out);
     match step {
-        Step::Long => {
+        DispatchResult::Long => {
             session.progress.again();
             session.errors_counted = 0;
         }
         // It is tried again here.
-        Step::Held { .. } | Step::NeedsReadIndex => {}
+        DispatchResult::Held { .. } | DispatchResult::NeedsReadIndex => {}
         _ => session.progress = Progress::default(),
     }
     let ahead = std::mem::take(&mut session.told_ahead);
-    if session.tracking.caching && matches!(step, Step::Replied { .. } | Step::Blocked(_)) {
+    if session.tracking.caching
+        && matches!(
+            step,
+            DispatchResult::Replied { .. } | DispatchResult::Blocked(_)
+        )
+    {
         // CLIENT CACHING is about the next command, be it refused, or about the transaction.
         let spec = table::resolve(args);
         let of_client = spec.is_ok_and(|spec| spec.full_name.starts_with("client|"));
         session.tracking.caching = session.multi.is_some() || of_client;
     }
-    if let Step::Replied { wait } = &mut step {
+    if let DispatchResult::Replied { wait } = &mut step {
         // Whether it was allowed is part of every reply.
         *wait = (*wait).max(core.gate.system());
         session.memory.args = 0;
@@ -167,15 +172,17 @@ pub fn run(
     step
 }
 
-const NO_AUTH: Fail = Fail::new("NOAUTH Authentication required.");
-const NOT_IN_MULTI: Fail = Fail::new("ERR Command not allowed inside a transaction");
-const NO_REPLICAS: Fail = Fail::new("NOREPLICAS Not enough good replicas to write.");
+const NO_AUTH: CommandError = CommandError::new("NOAUTH Authentication required.");
+const NOT_IN_MULTI: CommandError =
+    CommandError::new("ERR Command not allowed inside a transaction");
+const NO_REPLICAS: CommandError =
+    CommandError::new("NOREPLICAS Not enough good replicas to write.");
 /// To who reads the replication stream, or monitors.
-const STREAM_ONLY: Fail = Fail::new("ERR Replica can't interact with the keyspace");
-const REPLIED: Step = Step::Replied { wait: 0 };
+const STREAM_ONLY: CommandError = CommandError::new("ERR Replica can't interact with the keyspace");
+const REPLIED: DispatchResult = DispatchResult::Replied { wait: 0 };
 
 /// What was written from `from` on is a reply, which CLIENT REPLY may keep back.
-pub fn hush(session: &mut Session, out: &mut Out, from: usize) {
+pub fn suppress_reply(session: &mut Session, out: &mut ReplyBuffer, from: usize) {
     match session.reply {
         ReplyMode::On => return,
         ReplyMode::Skip => session.reply = ReplyMode::On,
@@ -189,9 +196,9 @@ pub fn refuse(
     server: &Server,
     session: &mut Session,
     spec: Option<&Spec>,
-    out: &mut Out,
-    fail: &Fail,
-) -> Step {
+    out: &mut ReplyBuffer,
+    fail: &CommandError,
+) -> DispatchResult {
     if let Some(spec) = spec {
         server.counters.calls.of(spec.id)[3].fetch_add(1, Relaxed);
     }
@@ -215,7 +222,13 @@ pub fn refuse(
 }
 
 /// The flags of a command: of EXEC, those of what it will run; of what calls a script, what the script declares.
-fn flags_of(server: &Server, core: &Core, session: &Session, spec: &Spec, args: Args<'_>) -> Flags {
+fn flags_of(
+    server: &Server,
+    core: &EngineState,
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Flags {
     match &session.multi {
         Some(multi) if spec.full_name == "exec" => spec.flags.union(multi.flags),
         _ if spec.has(Flags::NO_MANDATORY_KEYS) => scripts::flags_of(server, core, spec, args),
@@ -225,11 +238,11 @@ fn flags_of(server: &Server, core: &Core, session: &Session, spec: &Spec, args: 
 
 fn gates(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     args: Args<'_>,
-    out: &mut Out,
-) -> Step {
+    out: &mut ReplyBuffer,
+) -> DispatchResult {
     let needs_auth = !session.authenticated && !core.users.open();
     let spec = match table::resolve(args) {
         Ok(spec) => spec,
@@ -241,7 +254,7 @@ fn gates(
             session,
             Some(spec),
             out,
-            &Fail::text(table::wrong_arity(spec)),
+            &CommandError::text(table::wrong_arity(spec)),
         );
     }
     if needs_auth && !spec.has(Flags::NO_AUTH) {
@@ -260,7 +273,7 @@ fn gates(
         return refuse(server, session, Some(spec), out, &fail);
     }
     if core.role == Role::Loading && !spec.has(Flags::LOADING) {
-        return refuse(server, session, Some(spec), out, &Fail::LOADING);
+        return refuse(server, session, Some(spec), out, &CommandError::LOADING);
     }
     if server.live.redirects()
         && let Some(fail) = cross_slot(spec, args)
@@ -282,7 +295,7 @@ fn gates(
     );
     let flags = flags_of(server, core, session, spec, args);
     if let Some(until) = server.live.asleep() {
-        return Step::Held { until };
+        return DispatchResult::Held { until };
     }
     // Whatever the command: the one before may have grown beyond the bound. What is queued takes memory too.
     let queues = session.multi.is_some() && !transaction_word;
@@ -292,7 +305,7 @@ fn gates(
         session.told_ahead = core.tracking.take_own(session.client.id);
     }
     if !fits && (queues || flags.intersects(Flags::DENYOOM)) {
-        return refuse(server, session, Some(spec), out, &Fail::OOM);
+        return refuse(server, session, Some(spec), out, &CommandError::OOM);
     }
     if let Some(fail) = no_room(server.disk.for_commands(), flags) {
         return refuse(server, session, Some(spec), out, &fail);
@@ -315,7 +328,7 @@ fn gates(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
             spec.full_name
         );
-        return refuse(server, session, Some(spec), out, &Fail::text(text));
+        return refuse(server, session, Some(spec), out, &CommandError::text(text));
     }
     let about_data = Flags::READONLY
         .union(Flags::WRITE)
@@ -325,19 +338,19 @@ fn gates(
     }
     // Whatever is refused does not wait for the end of a pause.
     if let Some(until) = held_back(core, flags) {
-        return Step::Held { until };
+        return DispatchResult::Held { until };
     }
     if queues {
         return queue(server, session, spec, flags, args, out);
     }
     if let Some(until) = commands::debug::falls_asleep(server, session, spec, args) {
-        return Step::Held { until };
+        return DispatchResult::Held { until };
     }
     execute(server, core, session, spec, args, out)
 }
 
 /// Why a command cannot run for lack of standbys, where min-replicas-to-write asks for some.
-pub fn no_replicas(server: &Server, core: &Core, flags: Flags) -> Option<Fail> {
+pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<CommandError> {
     let wanted = core.settings.replicas_wanted();
     let asked = wanted > 0 && flags.intersects(Flags::WRITE) && !core.settings.follows;
     let too_few = asked && server.followers_reachable() < wanted;
@@ -345,9 +358,9 @@ pub fn no_replicas(server: &Server, core: &Core, flags: Flags) -> Option<Fail> {
 }
 
 /// Why a command cannot run for lack of disk.
-pub fn no_room(space: Space, flags: Flags) -> Option<Fail> {
+pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
-        Space::Low if flags.intersects(Flags::DENYOOM) => Some(Fail::new(
+        Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
             "MISCONF the disk is nearly full: commands that need more of it are refused; deleting frees some",
         )),
         Space::Full if flags.intersects(Flags::WRITE) => Some(DISK_FULL),
@@ -356,7 +369,7 @@ pub fn no_room(space: Space, flags: Flags) -> Option<Fail> {
 }
 
 /// Until when a command waits for the end of CLIENT PAUSE.
-pub fn held_back(core: &Core, flags: Flags) -> Option<Instant> {
+pub fn held_back(core: &EngineState, flags: Flags) -> Option<Instant> {
     let left = core.settings.paused_until.saturating_sub(core.now_ms());
     if left == 0 {
         return None;
@@ -367,7 +380,7 @@ pub fn held_back(core: &Core, flags: Flags) -> Option<Instant> {
 }
 
 /// In redirect mode clients see a cluster: all keys of a command are in one slot.
-fn cross_slot(spec: &Spec, args: Args<'_>) -> Option<Fail> {
+fn cross_slot(spec: &Spec, args: Args<'_>) -> Option<CommandError> {
     let keys = table::routed_keys(spec, args);
     let first = slot::of(args[keys.first()?.at]);
     keys.iter()
@@ -376,7 +389,12 @@ fn cross_slot(spec: &Spec, args: Args<'_>) -> Option<Fail> {
 }
 
 /// In redirect mode clients reach database 0 alone: none may put keys into another, or that one out of reach.
-fn out_of_reach(server: &Server, session: &Session, spec: &Spec, args: Args<'_>) -> Option<Fail> {
+fn out_of_reach(
+    server: &Server,
+    session: &Session,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Option<CommandError> {
     let to_other = || {
         let mut pairs = args[3..].windows(2);
         pairs.any(|pair| is(pair[0], "db") && pair[1] != b"0")
@@ -390,10 +408,11 @@ fn out_of_reach(server: &Server, session: &Session, spec: &Spec, args: Args<'_>)
         _ => return None,
     };
     // A Redis that the service follows has its own mind.
-    (server.live.redirects() && !session.source).then_some(Fail::new(text))
+    (server.live.redirects() && !session.source).then_some(CommandError::new(text))
 }
 
-pub const CROSS_SLOT: Fail = Fail::new("CROSSSLOT Keys in request don't hash to the same slot");
+pub const CROSS_SLOT: CommandError =
+    CommandError::new("CROSSSLOT Keys in request don't hash to the same slot");
 
 fn queue(
     server: &Server,
@@ -401,8 +420,8 @@ fn queue(
     spec: &Spec,
     flags: Flags,
     args: Args<'_>,
-    out: &mut Out,
-) -> Step {
+    out: &mut ReplyBuffer,
+) -> DispatchResult {
     let Some(multi) = &mut session.multi else {
         return REPLIED;
     };
@@ -416,13 +435,13 @@ fn queue(
     let before = multi.bytes;
     multi.bytes += args.iter().map(|a| a.len() + 32).sum::<usize>();
     let refusal = if multi.queue.len() >= QUEUED_COMMANDS_MAX || multi.bytes > QUEUED_BYTES_MAX {
-        Some(Fail::new(
+        Some(CommandError::new(
             "ERR the transaction is too large: fewer or smaller commands between MULTI and EXEC",
         ))
     } else {
         // EXEC copies the queue twice: into the keyspace and into the log entry.
         let asks = memory::crosses_step(before, multi.bytes);
-        (asks && !memory::fits(2 * multi.bytes)).then_some(Fail::NO_MEMORY)
+        (asks && !memory::fits(2 * multi.bytes)).then_some(CommandError::NO_MEMORY)
     };
     if let Some(fail) = refusal {
         (multi.queue, multi.bytes) = (Vec::new(), 0);
@@ -447,26 +466,26 @@ fn is_primarys(server: &Server, session: &Session, spec: &Spec) -> bool {
 /// What a node that does not lead does with a command; `None`: run it here.
 fn at_standby(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     spec: &Spec,
     args: Args<'_>,
-    out: &mut Out,
-) -> Option<Step> {
+    out: &mut ReplyBuffer,
+) -> Option<DispatchResult> {
     if core.role == Role::Loading {
         return None;
     }
     if commands::is_local(spec.full_name) {
         let alone = std::mem::take(&mut session.alone);
         if !alone && is_primarys(server, session, spec) {
-            return Some(Step::WantsPrimary);
+            return Some(DispatchResult::WantsPrimary);
         }
         // A user that was made, or given a password, a moment ago may not be known here yet.
         core.refresh_users();
         let stale = session.read_index.is_none_or(|i| core.applied.0 < i);
         let wrong = commands::connection::credentials(spec.full_name, args)
             .is_some_and(|(user, password)| core.users.login(user, password).is_none());
-        return (wrong && stale).then_some(Step::NeedsReadIndex);
+        return (wrong && stale).then_some(DispatchResult::NeedsReadIndex);
     }
     // Where another client is told, only the primary can reach it.
     let redirects = session.tracking.redirects;
@@ -478,7 +497,7 @@ fn at_standby(
         if server.options.linearizable {
             // Looked at again here: the data may have been loaded anew from an earlier point since.
             if session.read_index.is_none_or(|i| core.applied.0 < i) {
-                return Some(Step::NeedsReadIndex);
+                return Some(DispatchResult::NeedsReadIndex);
             }
             core.tick();
             return None;
@@ -488,7 +507,7 @@ fn at_standby(
             server.options.staleness_ms,
         );
         if age > allowed && session.read_index.is_none_or(|i| core.applied.0 < i) {
-            return Some(Step::NeedsReadIndex);
+            return Some(DispatchResult::NeedsReadIndex);
         }
         if age > allowed / 2 {
             server.freshness.want();
@@ -497,7 +516,7 @@ fn at_standby(
         return None;
     }
     if !server.live.redirects() {
-        return Some(Step::NeedsPrimary);
+        return Some(DispatchResult::NeedsPrimary);
     }
     let view = server.view.borrow();
     match &view.leader {
@@ -508,9 +527,15 @@ fn at_standby(
             // As Redis writes it, an IPv6 address without its brackets.
             let text = format!("MOVED {slot} {}", leader.announced.replace(['[', ']'], ""));
             drop(view);
-            Some(refuse(server, session, Some(spec), out, &Fail::text(text)))
+            Some(refuse(
+                server,
+                session,
+                Some(spec),
+                out,
+                &CommandError::text(text),
+            ))
         }
-        _ => Some(Step::NeedsPrimary),
+        _ => Some(DispatchResult::NeedsPrimary),
     }
 }
 
@@ -518,11 +543,11 @@ fn at_standby(
 /// A refusal is noted.
 pub fn restricted(
     server: &Server,
-    core: &Core,
+    core: &EngineState,
     session: &mut Session,
     spec: &'static Spec,
     args: Args<'_>,
-) -> Option<Fail> {
+) -> Option<CommandError> {
     if session.operator || !is_restricted(server, spec) {
         return None;
     }
@@ -574,10 +599,10 @@ fn while_subscribed(name: &str) -> bool {
 fn refuse_unknown(
     server: &Server,
     session: &mut Session,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     unknown: Unknown,
     args: Args<'_>,
-) -> Step {
+) -> DispatchResult {
     // An HTTP request that a browser was made to send: what lies behind it are somebody else's commands.
     if is(args[0], "post") || is(args[0], "host:") {
         tracing::debug!("{} speaks HTTP and is cut off", session.client.addr);

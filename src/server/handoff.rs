@@ -16,13 +16,13 @@ use pontoon_net::fd_passing;
 use super::listener::{Job, Pool};
 
 /// A connection's place at the gateway that handed it over. Given back when dropped.
-pub struct Place {
+pub struct GatewayPermit {
     number: u64,
     // Unbounded: it holds a number for each connection that ended, and those are counted.
     ended: mpsc::UnboundedSender<u64>,
 }
 
-impl Drop for Place {
+impl Drop for GatewayPermit {
     fn drop(&mut self) {
         let _ = self.ended.send(self.number);
     }
@@ -52,7 +52,7 @@ async fn take(mut gateway: UnixStream, pool: Pool) {
                     Ok(None) => return,
                     Err(e) => return tracing::warn!("a gateway of this machine was cut off: {e}"),
                 };
-                let place = Place { number, ended: ended.clone() };
+                let place = GatewayPermit { number, ended: ended.clone() };
                 let Some(room) = pool.room() else {
                     tracing::warn!("clients have all the files that they may have open: one more is closed");
                     continue;

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::tracking::{Invalidation, Options};
-use pontoon_resp::{Out, Proto};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::clients::Client;
 use super::session::Tracks;
@@ -34,7 +34,7 @@ impl Message {
 }
 
 fn encode(proto: Proto, keys: Option<&[Bytes]>) -> Bytes {
-    let mut out = Out::new(proto);
+    let mut out = ReplyBuffer::new(proto);
     match proto {
         Proto::Resp2 => {
             out.array(3);
@@ -101,7 +101,7 @@ impl Server {
 fn redirect_is_broken(client: &Client, redirect: u64) {
     client.about.lock().redirect_broken = true;
     if client.resp3() {
-        let mut out = Out::new(Proto::Resp3);
+        let mut out = ReplyBuffer::new(Proto::Resp3);
         out.push(2);
         out.bulk(b"tracking-redir-broken");
         out.int(redirect as i64);
@@ -111,7 +111,7 @@ fn redirect_is_broken(client: &Client, redirect: u64) {
 
 impl Session {
     /// Tracks in this way from now on; `None`: not at all.
-    pub fn track(&mut self, core: &mut Core, options: Option<Options>) {
+    pub fn track(&mut self, core: &mut EngineState, options: Option<Options>) {
         let id = self.client.id;
         let mut about = self.client.about.lock();
         about.tracking = options.is_some();

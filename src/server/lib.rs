@@ -61,14 +61,14 @@ use pontoon_engine::Engine;
 
 pub use clients::Clients;
 pub use monitor::Monitors;
-pub use pubsub::Hub;
-pub use runtime_config::Live;
+pub use pubsub::PubSub;
+pub use runtime_config::RuntimeConfig;
 pub use session::Session;
 pub use stats::Stats;
 
 /// What the cluster looks like from here; the raft module keeps it up to date.
 #[derive(Debug, Clone, Default)]
-pub struct View {
+pub struct ClusterView {
     pub node_id: u64,
     pub cluster_id: String,
     /// The leader, if one is known; this node's own id where it leads.
@@ -87,7 +87,7 @@ pub struct Peer {
     pub voter: bool,
 }
 
-/// Settings of the front end as its node's configuration has them; those of `Live` begin with them.
+/// Settings of the front end as its node's configuration has them; those of `RuntimeConfig` begin with them.
 pub struct Options {
     pub password: Vec<u8>,
     /// Commands that policy refuses, lower case.
@@ -116,13 +116,13 @@ pub struct Server {
     pub engine: Arc<Engine>,
     pub options: Options,
     pub clients: Clients,
-    pub hub: Arc<Hub>,
-    pub view: tokio::sync::watch::Receiver<View>,
+    pub hub: Arc<PubSub>,
+    pub view: tokio::sync::watch::Receiver<ClusterView>,
     pub relay: Arc<dyn forward::Dial>,
     pub started: Instant,
     pub counters: Counters,
     pub stats: Stats,
-    pub live: Live,
+    pub live: RuntimeConfig,
     pub monitors: Monitors,
     /// The Redis that the service follows.
     pub follow: replicaof::Follow,
@@ -134,13 +134,13 @@ pub struct Server {
     pub scripts: scripts::Scripts,
     pub slowlog: parking_lot::Mutex<commands::slowlog::Slowlog>,
     /// Facts for INFO that other modules own: `section -> lines`.
-    pub facts: Arc<dyn Fn() -> Facts + Send + Sync>,
+    pub facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
     /// Clients that wait for standbys.
     pub acks: wait::Acks,
     /// How fresh this node's data certainly is, where it does not lead.
     pub freshness: Arc<staleness::Freshness>,
     /// How much room the disk has.
-    pub disk: Arc<pontoon_common::disk_space::SpaceNow>,
+    pub disk: Arc<pontoon_common::disk_space::DiskSpace>,
     /// Does what DEBUG RELOAD asks: drop memory and load it from store and log.
     pub reload: Arc<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
@@ -154,12 +154,12 @@ impl Server {
         engine: Arc<Engine>,
         options: Options,
         clients: Clients,
-        view: tokio::sync::watch::Receiver<View>,
+        view: tokio::sync::watch::Receiver<ClusterView>,
         relay: Arc<dyn forward::Dial>,
     ) -> Server {
         Server {
             engine,
-            live: Live::new(&options),
+            live: RuntimeConfig::new(&options),
             options,
             clients,
             hub: Arc::default(),
@@ -175,7 +175,7 @@ impl Server {
             acl_log: Default::default(),
             scripts: Default::default(),
             slowlog: Default::default(),
-            facts: Arc::new(Facts::default),
+            facts: Arc::new(RaftStats::default),
             acks: Default::default(),
             freshness: Arc::default(),
             disk: Arc::default(),
@@ -200,7 +200,7 @@ impl Server {
 
 /// What the log, the store and Raft have to say in INFO.
 #[derive(Debug, Clone, Default)]
-pub struct Facts {
+pub struct RaftStats {
     pub last_log: u64,
     pub applied: u64,
     pub committed: u64,

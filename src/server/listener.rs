@@ -19,11 +19,11 @@ use pontoon_common::rlimit::open_files_limit;
 use pontoon_net::socket::tune;
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::Relayed;
-use pontoon_net::transport::{Bytes, Stream, rehome};
+use pontoon_net::transport::{PeerStream, Stream, rehome};
 
 use super::conn::Conn;
 use super::forward;
-use super::handoff::Place;
+use super::handoff::GatewayPermit;
 use super::{Server, Session};
 use crate::limits::HANDSHAKES_MAX;
 
@@ -31,13 +31,17 @@ use crate::limits::HANDSHAKES_MAX;
 pub const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 /// That a client's socket is open, one of those that may be. Given back when dropped.
-pub type Room = OwnedSemaphorePermit;
+pub type ConnectionPermit = OwnedSemaphorePermit;
 
 /// Work for a thread that serves connections.
 pub enum Job {
     /// With its place at a gateway, where one handed it over.
-    Client(TcpStream, SocketAddr, (Room, Option<Place>)),
-    Plain(TcpStream, SocketAddr, Room),
+    Client(
+        TcpStream,
+        SocketAddr,
+        (ConnectionPermit, Option<GatewayPermit>),
+    ),
+    Plain(TcpStream, SocketAddr, ConnectionPermit),
     Relayed(Box<Relayed>),
     /// Something that belongs with what the thread does: see [`Pool::run`].
     Task(Pin<Box<dyn Future<Output = ()> + Send>>),
@@ -101,12 +105,12 @@ impl Pool {
     }
 
     /// Room for one more client's socket, unless as many are open as may be.
-    pub fn room(&self) -> Option<Room> {
+    pub fn room(&self) -> Option<ConnectionPermit> {
         self.sockets.clone().try_acquire_owned().ok()
     }
 
     /// The same, waited for.
-    async fn next_room(&self) -> Option<Room> {
+    async fn next_room(&self) -> Option<ConnectionPermit> {
         let free = self.room();
         if free.is_some() {
             return free;
@@ -304,7 +308,7 @@ struct Slotted {
     _slot: tokio::sync::OwnedSemaphorePermit,
 }
 
-impl Bytes for Slotted {}
+impl PeerStream for Slotted {}
 
 impl tokio::io::AsyncRead for Slotted {
     fn poll_read(

@@ -19,10 +19,10 @@ use tokio::net::TcpListener;
 
 use pontoon_common::telemetry;
 use pontoon_engine::command::table::SPECS;
-use pontoon_engine::{Core, Guard, Role};
+use pontoon_engine::{EngineState, Guard, Role};
 use pontoon_net::http;
 
-use super::{Facts, Server, dispatch};
+use super::{RaftStats, Server, dispatch};
 use crate::limits::METRICS_CONNECTIONS_MAX;
 
 /// Upper bounds of buckets, microseconds: from a tenth of a millisecond to five seconds.
@@ -108,7 +108,7 @@ impl Page {
 }
 
 /// The metrics that need the engine's lock.
-fn data_set(core: &Core) -> String {
+fn data_set(core: &EngineState) -> String {
     let mut page = Page::default();
     page.gauge("pontoon_keys", "Keys of all databases.", core.ks.len());
     page.gauge(
@@ -157,7 +157,7 @@ fn data_set(core: &Core) -> String {
 
 /// All metrics. Without `core`, those of the data set are the `previous` ones.
 fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> String {
-    let facts: Facts = (server.facts)();
+    let facts: RaftStats = (server.facts)();
     let busy = core.is_none();
     let role = match core.as_ref().map(|core| &core.role) {
         Some(Role::Loading) => "loading",
@@ -262,7 +262,7 @@ fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> S
     page.0
 }
 
-fn raft(page: &mut Page, facts: &Facts) {
+fn raft(page: &mut Page, facts: &RaftStats) {
     page.gauge("pontoon_term", "Raft's term.", facts.term);
     for (name, help, value) in [
         (

@@ -10,7 +10,7 @@ use bytes::{Buf, BytesMut};
 
 use pontoon_common::memory::STEP;
 use pontoon_engine::Outcome;
-use pontoon_resp::{Out, Proto};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 /// Room for replies that a connection keeps, bytes: at least, once it has asked for something, and at most.
 const ROOM_MIN: usize = 1024;
@@ -25,9 +25,9 @@ struct Stretch {
 }
 
 /// The held replies of one connection.
-pub struct Held {
+pub struct PendingReplies {
     /// Where commands write their replies.
-    pub out: Out,
+    pub out: ReplyBuffer,
     stretches: VecDeque<Stretch>,
     marked: usize,
     /// The next reply begins a stretch of its own.
@@ -37,10 +37,10 @@ pub struct Held {
     cut: bool,
 }
 
-impl Held {
-    pub fn new(proto: Proto) -> Held {
-        Held {
-            out: Out::new(proto).budgeted(),
+impl PendingReplies {
+    pub fn new(proto: Proto) -> PendingReplies {
+        PendingReplies {
+            out: ReplyBuffer::new(proto).budgeted(),
             stretches: VecDeque::new(),
             marked: 0,
             apart: false,
@@ -66,7 +66,7 @@ impl Held {
         self.apart = false;
     }
 
-    /// Begins a run of replies that [`Held::unproven`] and [`Held::hold_back`] are asked about; answers its start.
+    /// Begins a run of replies that [`PendingReplies::unproven`] and [`PendingReplies::hold_back`] are asked about; answers its start.
     pub fn begin_run(&mut self) -> usize {
         self.apart = true;
         if self.out.buffer_mut().capacity() == 0 {
@@ -197,13 +197,13 @@ impl Held {
 mod tests {
     use super::*;
 
-    fn text(h: &Held) -> String {
+    fn text(h: &PendingReplies) -> String {
         String::from_utf8_lossy(&h.ready).into_owned()
     }
 
     #[test]
     fn only_the_run_is_held_back() {
-        let mut h = Held::new(Proto::Resp2);
+        let mut h = PendingReplies::new(Proto::Resp2);
         let from = h.begin_run();
         h.out.int(1);
         h.mark(1, 5);
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn keeps_little_room() {
-        let mut h = Held::new(Proto::Resp2);
+        let mut h = PendingReplies::new(Proto::Resp2);
         for (len, kept) in [(1, 1024), (1 << 20, 16 * 1024), (1, 16 * 1024)] {
             for _ in 0..3 {
                 h.begin_run();
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn leaves_in_order_at_commit() {
-        let mut h = Held::new(Proto::Resp2);
+        let mut h = PendingReplies::new(Proto::Resp2);
         h.out.int(1);
         h.mark(1, 5);
         h.out.int(2);
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn what_has_no_reply_is_missed_by_nobody() {
-        let mut h = Held::new(Proto::Resp2);
+        let mut h = PendingReplies::new(Proto::Resp2);
         // As after CLIENT REPLY SKIP.
         h.mark(1, 5);
         h.release(|_, _| Outcome::Unknown);

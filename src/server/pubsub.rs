@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::settings::notify;
 use pontoon_resp::glob;
-use pontoon_resp::{Out, Proto};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::clients::Client;
 
@@ -36,12 +36,12 @@ struct Maps {
 
 /// All subscriptions of this node.
 #[derive(Default)]
-pub struct Hub {
+pub struct PubSub {
     maps: Mutex<Maps>,
     settings: Mutex<u32>,
 }
 
-impl Hub {
+impl PubSub {
     /// Which keyspace notifications are wanted, as kept by the settings.
     pub fn set_notify(&self, flags: u32) {
         *self.settings.lock() = flags;
@@ -195,7 +195,7 @@ fn leave(map: &mut HashMap<Bytes, Subscribers>, name: &[u8], client: u64) {
 /// Encodes a message once per protocol and sends it to all.
 fn send_all(subscribers: &Subscribers, parts: &[&[u8]]) {
     let encode = |proto| {
-        let mut out = Out::new(proto);
+        let mut out = ReplyBuffer::new(proto);
         out.push(parts.len());
         parts.iter().for_each(|p| out.bulk(p));
         out.take().freeze()

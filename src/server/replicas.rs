@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::rdb::{self, Writer};
@@ -65,7 +65,7 @@ pub(crate) struct Position {
 impl Position {
     /// The position in the stream that this node sends, or else in the one that it receives. With
     /// neither, it is the `applied` log index.
-    pub fn of(server: &Server, core: &Core, applied: u64) -> Position {
+    pub fn of(server: &Server, core: &EngineState, applied: u64) -> Position {
         let link = server.follow.link();
         let stream = match core.record.on {
             true => Some((server.replicas.id.lock().clone(), core.record.offset)),
@@ -98,7 +98,7 @@ impl Position {
 
 impl Replicas {
     /// Adds a client whose copy holds everything up to now, and has what follows recorded; says whether there was room.
-    pub fn add(&self, core: &mut Core, client: &Arc<Client>, port: u16) -> bool {
+    pub fn add(&self, core: &mut EngineState, client: &Arc<Client>, port: u16) -> bool {
         let mut all = self.all.lock();
         if all.len() >= REPLICAS_MAX && !all.contains_key(&client.id) {
             return false;
@@ -120,7 +120,7 @@ impl Replicas {
     }
 
     /// A client left: without any, nothing is recorded.
-    pub fn remove(&self, core: &mut Core, id: u64) {
+    pub fn remove(&self, core: &mut EngineState, id: u64) {
         let mut all = self.all.lock();
         all.remove(&id);
         core.record.on = !all.is_empty();
@@ -156,7 +156,7 @@ impl Replicas {
         self.all.lock().values().for_each(|r| r.client.kill());
     }
 
-    fn ping(&self, core: &mut Core) {
+    fn ping(&self, core: &mut EngineState) {
         let ping = Bytes::from_static(b"*1\r\n$4\r\nPING\r\n");
         core.record.offset += ping.len() as u64;
         self.all.lock().values().for_each(|r| r.send(&ping));
@@ -191,7 +191,7 @@ pub async fn ping(server: Weak<Server>) {
 ///
 /// # Errors
 /// Never for lack of room: it is written to memory.
-pub fn copy(core: &Core, only: Option<bool>) -> io::Result<Vec<u8>> {
+pub fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
     let ks = &core.ks;
     let seconds = (core.now_ms() / 1000).to_string();
     let about = [

@@ -58,7 +58,7 @@ impl Restricted {
 }
 
 /// What CONFIG SET changed for connections.
-pub struct Live {
+pub struct RuntimeConfig {
     pub restricted: Restricted,
     /// Whether EVAL and its kin are open.
     pub scripting: AtomicBool,
@@ -93,11 +93,11 @@ pub struct Live {
     asleep_until: AtomicU64,
 }
 
-impl Live {
+impl RuntimeConfig {
     /// The settings at the start.
-    pub fn new(options: &Options) -> Live {
+    pub fn new(options: &Options) -> RuntimeConfig {
         let id: [u8; 20] = rand::random();
-        Live {
+        RuntimeConfig {
             restricted: Restricted::new(options.restricted.clone()),
             scripting: AtomicBool::new(options.scripting),
             functions: AtomicBool::new(options.functions),

@@ -12,7 +12,7 @@ use pontoon_engine::command::tracking::Options;
 
 use super::authorize::Identity;
 use super::clients::Client;
-use super::pubsub::{Hub, Kind};
+use super::pubsub::{Kind, PubSub};
 
 /// CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -254,7 +254,7 @@ impl Session {
     }
 
     /// Ends all subscriptions.
-    pub fn unsubscribe_all(&mut self, hub: &Hub) {
+    pub fn unsubscribe_all(&mut self, hub: &PubSub) {
         for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
             for name in std::mem::take(self.names(kind)) {
                 hub.unsubscribe(kind, &name, self.client.id);
@@ -268,7 +268,7 @@ impl Session {
     }
 
     /// Back to a new connection's state, but for its id (RESET).
-    pub fn reset(&mut self, hub: &Hub) {
+    pub fn reset(&mut self, hub: &PubSub) {
         self.unsubscribe_all(hub);
         self.unwatch();
         self.multi = None;

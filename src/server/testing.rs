@@ -18,11 +18,11 @@ use pontoon_engine::{Engine, Outcome};
 use pontoon_keyspace::Keyspace;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
-use pontoon_resp::{self as resp, Out, Proto, parse_value};
+use pontoon_resp::{self as resp, Proto, ReplyBuffer, parse_value};
 
-use super::dispatch::{self, Blocked, Step};
+use super::dispatch::{self, Blocked, DispatchResult};
 use super::forward::Dial;
-use super::{Clients, Facts, Options, Peer, Server, Session, View};
+use super::{Clients, ClusterView, Options, Peer, RaftStats, Server, Session};
 use crate::limits::SCRIPT_RUN_MAX;
 
 /// Nobody is relayed to.
@@ -45,10 +45,10 @@ pub const PORT: u16 = 6379;
 pub fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
     server_knowing(
         change,
-        Arc::new(|| Facts {
+        Arc::new(|| RaftStats {
             applied: 7,
             followers: vec![("10.0.0.2:6379".into(), 7, true)],
-            ..Facts::default()
+            ..RaftStats::default()
         }),
     )
 }
@@ -56,7 +56,7 @@ pub fn server(change: impl FnOnce(&mut Options)) -> Arc<Server> {
 /// A server whose log, store and Raft say this.
 pub fn server_knowing(
     change: impl FnOnce(&mut Options),
-    facts: Arc<dyn Fn() -> Facts + Send + Sync>,
+    facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
     let keyspace = || Keyspace::new(16, Seed::new(1, 2));
     let engine = Engine::new(keyspace(), Settings::default());
@@ -83,7 +83,7 @@ pub fn server_knowing(
         announced: format!("10.0.0.{id}:{PORT}"),
         voter: true,
     };
-    let (_, view) = watch::channel(View {
+    let (_, view) = watch::channel(ClusterView {
         node_id: 1,
         cluster_id: "test".into(),
         leader: Some(peer(1)),
@@ -149,13 +149,13 @@ impl Shell {
     pub fn run(&mut self, line: &str) -> String {
         let words = resp::words(line.as_bytes()).expect("a line that can be read");
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let mut out = Out::new(self.proto);
+        let mut out = ReplyBuffer::new(self.proto);
         let (step, era) = {
             let mut core = self.server.engine.lock();
             core.tick();
             let mut step =
                 dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-            if let Step::Long = step {
+            if let DispatchResult::Long = step {
                 self.session.patient = Some(Instant::now() + self.patience);
                 step = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
                 self.session.patient = None;
@@ -165,7 +165,7 @@ impl Shell {
         self.session.show();
         self.proto = out.proto();
         match step {
-            Step::Replied { wait } => {
+            DispatchResult::Replied { wait } => {
                 self.commit();
                 let outcome = self.server.engine.outcome(era, wait);
                 assert_eq!(
@@ -174,27 +174,27 @@ impl Shell {
                     "{line}: waits for what was not proposed"
                 );
             }
-            Step::NeedsPrimary => return "(needs the primary)".into(),
-            Step::WantsPrimary => return "(wants the primary)".into(),
-            Step::Held { .. } => return "(held)".into(),
-            Step::Blocked(blocked) => {
+            DispatchResult::NeedsPrimary => return "(needs the primary)".into(),
+            DispatchResult::WantsPrimary => return "(wants the primary)".into(),
+            DispatchResult::Held { .. } => return "(held)".into(),
+            DispatchResult::Blocked(blocked) => {
                 self.waiting = Some(blocked);
                 return "(blocked)".into();
             }
-            Step::Long => unreachable!("a patient command"),
-            Step::NeedsReadIndex => return "(needs a read index)".into(),
+            DispatchResult::Long => unreachable!("a patient command"),
+            DispatchResult::NeedsReadIndex => return "(needs a read index)".into(),
         }
         Self::render(out.as_slice())
     }
 
     /// Runs a request without patience, and says whether it is to be begun again with some.
     pub fn is_long(&mut self, name: &str) -> bool {
-        let mut out = Out::new(self.proto);
+        let mut out = ReplyBuffer::new(self.proto);
         let mut core = self.server.engine.lock();
         core.tick();
         let args = [name.as_bytes()];
         let step = dispatch::run(&self.server, &mut core, &mut self.session, &args, &mut out);
-        matches!(step, Step::Long)
+        matches!(step, DispatchResult::Long)
     }
 
     /// The reply of the command that waits, once it has come and its batch has committed; before, `(waits)`.

@@ -49,7 +49,7 @@ pub(super) struct World {
     /// Connections that a test keeps open.
     pub(super) callers: Mutex<Vec<BufReader<DuplexStream>>>,
     asked: Mutex<mpsc::UnboundedReceiver<Answer>>,
-    pub(super) view: watch::Sender<View>,
+    pub(super) view: watch::Sender<ClusterView>,
 }
 
 impl World {
@@ -57,7 +57,7 @@ impl World {
         let (questions, asked) = mpsc::unbounded_channel();
         World::made(
             linearizable,
-            View::default(),
+            ClusterView::default(),
             Arc::new(Played(questions)),
             asked,
         )
@@ -70,9 +70,9 @@ impl World {
 
     /// A node of several, of which number 1 leads, that reaches the others in this way.
     pub(super) fn one_of(node_id: u64, relay: Arc<dyn Dial>) -> World {
-        let view = View {
+        let view = ClusterView {
             node_id,
-            ..View::default()
+            ..ClusterView::default()
         };
         let world = World::made(true, view, relay, mpsc::unbounded_channel().1);
         world.hears_of(1);
@@ -90,7 +90,7 @@ impl World {
 
     fn made(
         linearizable: bool,
-        view: View,
+        view: ClusterView,
         relay: Arc<dyn Dial>,
         asked: mpsc::UnboundedReceiver<Answer>,
     ) -> World {

@@ -271,12 +271,14 @@ fn nothing_is_told_of_rules_that_are_not_committed() {
     let (mut admin, mut other) = (Shell::of(&server), Shell::of(&server));
     let mut core = server.engine.lock();
     core.tick();
-    let mut out = pontoon_resp::Out::new(pontoon_resp::Proto::Resp2);
+    let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
     let request: [&[u8]; 3] = [b"acl", b"setuser", b"bob"];
     super::dispatch::run(&server, &mut core, &mut admin.session, &request, &mut out);
     let step = super::dispatch::run(&server, &mut core, &mut other.session, &[b"ping"], &mut out);
     let batch = core.batch();
-    assert!(matches!(step, super::dispatch::Step::Replied { wait } if wait == batch && wait > 0));
+    assert!(
+        matches!(step, super::dispatch::DispatchResult::Replied { wait } if wait == batch && wait > 0)
+    );
     assert!(core.users.get(b"bob").is_some());
     // The epoch ends before it commits: the user was never there.
     core.end_epoch();
@@ -297,7 +299,7 @@ fn run_at((leader, standby): (&Arc<Server>, &Arc<Server>), line: &str) {
     let request: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     let mut core = leader.engine.lock();
     core.tick();
-    let mut out = pontoon_resp::Out::new(pontoon_resp::Proto::Resp2);
+    let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
     super::dispatch::run(leader, &mut core, &mut admin.session, &request, &mut out);
     let proposal = core.take_proposal().expect("a change");
     for payload in &proposal.payloads {

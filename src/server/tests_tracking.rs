@@ -296,7 +296,7 @@ fn not_before_the_commit() {
     a.run("get k");
     let mut core = server.engine.lock();
     core.tick();
-    let mut out = pontoon_resp::Out::new(pontoon_resp::Proto::Resp2);
+    let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
     let request: [&[u8]; 3] = [b"set", b"k", b"1"];
     super::dispatch::run(&server, &mut core, &mut c.session, &request, &mut out);
     drop(core);
@@ -317,7 +317,7 @@ fn at_a_standby() {
     let mut writer = Shell::of(&leader);
     let mut core = leader.engine.lock();
     core.tick();
-    let mut out = pontoon_resp::Out::new(pontoon_resp::Proto::Resp2);
+    let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
     let request: [&[u8]; 3] = [b"set", b"k", b"1"];
     super::dispatch::run(&leader, &mut core, &mut writer.session, &request, &mut out);
     let proposal = core.take_proposal().expect("a change");

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::Facts;
+use super::RaftStats;
 use super::testing::{Shell, server, server_knowing};
 
 /// A client that gives, and as many who wait.
@@ -404,12 +404,12 @@ fn who_waits_for_a_group_is_told_that_it_is_gone() {
 fn wait_answers_when_enough_standbys_have_what_was_written() {
     let matched = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
     let seen = matched.clone();
-    let facts = move || Facts {
+    let facts = move || RaftStats {
         followers: seen
             .iter()
             .map(|index| ("10.0.0.2:6379".into(), index.load(Relaxed), true))
             .collect(),
-        ..Facts::default()
+        ..RaftStats::default()
     };
     let server = server_knowing(|_| {}, Arc::new(facts));
     let mut a = Shell::of(&server);

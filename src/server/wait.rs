@@ -11,9 +11,9 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use pontoon_engine::command::blocking::{Block, Kind, Parcel};
-use pontoon_engine::{Core, Outcome};
-use pontoon_resp::Out;
+use pontoon_engine::command::blocking::{Block, Kind, ReplySlot};
+use pontoon_engine::{EngineState, Outcome};
+use pontoon_resp::ReplyBuffer;
 
 use super::Server;
 
@@ -28,7 +28,7 @@ pub enum Target {
 
 /// What a command waits for.
 #[derive(Debug, Clone, Copy)]
-pub struct Wanted {
+pub struct WaitTarget {
     pub target: Target,
     pub standbys: usize,
     /// The reply has two numbers: WAITAOF.
@@ -37,7 +37,7 @@ pub struct Wanted {
     pub timeout_ms: u64,
 }
 
-impl Wanted {
+impl WaitTarget {
     /// How its session stands in line: for no key.
     pub fn block(&self) -> Block {
         Block {
@@ -52,7 +52,7 @@ impl Wanted {
     }
 
     /// The reply that so many standbys have it. What is committed is synced here too.
-    pub fn write(&self, out: &mut Out, standbys: usize) {
+    pub fn write(&self, out: &mut ReplyBuffer, standbys: usize) {
         if self.aof {
             out.array(2);
             out.int(1);
@@ -63,12 +63,12 @@ impl Wanted {
 
 struct Waiting {
     client: u64,
-    parcel: Arc<Parcel>,
-    wanted: Wanted,
+    parcel: Arc<ReplySlot>,
+    wanted: WaitTarget,
 }
 
 impl Waiting {
-    fn in_line(&self, core: &Core) -> bool {
+    fn in_line(&self, core: &EngineState) -> bool {
         let waiter = core.blocking.get(self.client);
         waiter.is_some_and(|w| Arc::ptr_eq(&w.parcel, &self.parcel))
     }
@@ -85,7 +85,7 @@ pub struct Acks {
 
 impl Acks {
     /// A client waits, and stands in line with this parcel.
-    pub fn add(&self, client: u64, parcel: Arc<Parcel>, wanted: Wanted) {
+    pub fn add(&self, client: u64, parcel: Arc<ReplySlot>, wanted: WaitTarget) {
         self.waiting.lock().push(Waiting {
             client,
             parcel,
@@ -110,7 +110,7 @@ impl Server {
     }
 
     /// Answers those in WAIT for whom enough standbys have enough. To be called when a standby, or this node, has more.
-    pub fn serve_acks(&self, core: &mut Core) {
+    pub fn serve_acks(&self, core: &mut EngineState) {
         // Looked at once for all of them: the engine is held meanwhile.
         let followers = (self.facts)().followers;
         let standbys_with = |index: u64| followers.iter().filter(|f| f.1 >= index).count();
@@ -128,7 +128,7 @@ impl Server {
     }
 
     /// Ends a client's wait, whatever for, as if its time were over; says whether it waited.
-    pub fn end_wait(&self, core: &mut Core, client: u64) -> bool {
+    pub fn end_wait(&self, core: &mut EngineState, client: u64) -> bool {
         let mut waiting = self.acks.waiting.lock();
         let at = waiting
             .iter()
@@ -142,7 +142,7 @@ impl Server {
                 true => core.unsettled().unwrap_or(0),
                 false => core.want_mark(),
             };
-            return core.unblock_after(client, wait, Out::null_array);
+            return core.unblock_after(client, wait, ReplyBuffer::null_array);
         };
         let n = has(core, &mut ended.wanted, |index| self.standbys_with(index));
         core.unblock(client, |out| ended.wanted.write(out, n))
@@ -150,7 +150,7 @@ impl Server {
 }
 
 /// Standbys that have what is wanted.
-fn has(core: &Core, wanted: &mut Wanted, standbys_with: impl Fn(u64) -> usize) -> usize {
+fn has(core: &EngineState, wanted: &mut WaitTarget, standbys_with: impl Fn(u64) -> usize) -> usize {
     if let Target::Batch { era, batch } = wanted.target
         && core.outcome(era, batch) == Outcome::Committed
     {

@@ -6,11 +6,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::write_buffer::Window;
+use super::write_buffer::WriteBuffer;
 use super::{Error, Position};
 
 /// Opens directories.
-pub trait Base: Send + Sync + 'static {
+pub trait Backend: Send + Sync + 'static {
     /// Fills the empty directory `dir` with a store without rows, durably.
     fn create(&self, dir: &Path) -> Result<(), Error>;
     /// Opens `dir` for writing. Also the position that it holds, none if no window was ever written.
@@ -30,7 +30,7 @@ pub trait Directory: Send + Sync {
     fn dir(&self) -> &Path;
     /// Writes all changes of `window` and the position after them, in one step. After each part that it puts on the disk before that
     /// it calls `rest`, which may take a moment.
-    fn write(&self, window: &Window, at: &Position, rest: &dyn Fn()) -> Result<(), Error>;
+    fn write(&self, window: &WriteBuffer, at: &Position, rest: &dyn Fn()) -> Result<(), Error>;
     /// A consistent copy in the new directory `to`, on disk on return.
     fn checkpoint(&self, to: &Path) -> Result<(), Error>;
     /// Gives the rows from `from` on and before `to` in ascending order.

@@ -8,7 +8,7 @@
 use pontoon_common::memory::{self, StoreReservation};
 
 use super::backend::Directory;
-use super::{RowOp, Rows};
+use super::{RowOp, WriteBatch};
 
 /// How often a row is in memory while RocksDB writes it: as read, in a block, and compressed.
 const WRITE_COPIES: usize = 3;
@@ -25,7 +25,7 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    pub(super) fn add(&mut self, rows: &Rows) {
+    pub(super) fn add(&mut self, rows: &WriteBatch) {
         if rows.len() < LARGE_ROW {
             return;
         }

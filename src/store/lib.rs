@@ -32,14 +32,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-pub use self::backend::Base;
+pub use self::backend::Backend;
 pub use error::Error;
-pub use pontoon_common::write_batch::{RESERVED, RowOp, Rows};
+pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
 pub use position::Position;
 pub use rocks::Rocks;
-pub use write_buffer::Window;
+pub use write_buffer::WriteBuffer;
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 
 use writer::{Reply, Request, Shared};
 
@@ -58,9 +58,9 @@ pub struct Options {
     /// The longest that a row waits to be written. Positions without rows wait six times as long.
     pub flush_interval: Duration,
     /// What keeps the rows.
-    pub base: Arc<dyn Base>,
+    pub base: Arc<dyn Backend>,
     /// In a simulation: a task of the caller's runtime does what else a thread does.
-    pub pace: Option<Pace>,
+    pub pace: Option<SimulatedLatency>,
     /// Free bytes of the disk that merges may take; 0: it is nearly full.
     pub disk_room: Arc<dyn Fn() -> u64 + Send + Sync>,
 }
@@ -131,7 +131,7 @@ impl Store {
     /// fails: after a failure, which the fatal hook was told, it does nothing.
     ///
     /// Entries come in the order of their index. Parts of a split batch are submitted together at the last.
-    pub fn submit(&self, rows: Rows, at: Position) {
+    pub fn submit(&self, rows: WriteBatch, at: Position) {
         self.shared.submit(rows, at);
     }
 
@@ -215,7 +215,7 @@ impl Store {
     }
 
     /// What opens this store's directories, and checks one that was received.
-    pub fn base(&self) -> Arc<dyn Base> {
+    pub fn base(&self) -> Arc<dyn Backend> {
         self.shared.base.clone()
     }
 

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use pontoon_common::background::{NICENESS, rank_lower};
+use pontoon_common::background::{NICENESS, lower_priority};
 
 use super::Error;
 use super::backend::Directory;
@@ -44,7 +44,7 @@ where
     std::thread::scope(|scope| {
         let lower = || {
             // A node that loads may share its cores with one that serves.
-            rank_lower(NICENESS);
+            lower_priority(NICENESS);
             work()
         };
         let workers: Vec<_> = (0..threads.max(1)).map(|_| scope.spawn(lower)).collect();

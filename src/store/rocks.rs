@@ -23,11 +23,11 @@ use rocksdb::{
     UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
 };
 
-use pontoon_common::incremental_sync::Gently;
+use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
 
-use super::backend::{Base, Directory, OnRow};
-use super::write_buffer::Window;
+use super::backend::{Backend, Directory, OnRow};
+use super::write_buffer::WriteBuffer;
 use super::{Error, Position, RowOp, current, error};
 use crate::limits;
 
@@ -176,7 +176,7 @@ impl Db {
 
     fn write_rows(
         &self,
-        window: &Window,
+        window: &WriteBuffer,
         at: &Position,
         rest: &dyn Fn(),
     ) -> Result<(), rocksdb::Error> {
@@ -188,7 +188,7 @@ impl Db {
         // RocksDB would leave the whole run to one sync, and the log's would wait behind it.
         let mut file = File::open(&self.scratch)
             .ok()
-            .map(|f| Gently::new(f, SYNC_BYTES));
+            .map(|f| IncrementalSyncWriter::new(f, SYNC_BYTES));
         run.put(POSITION_ROW, at.encode())?;
         window.drain(|op| match op {
             RowOp::Put { key, value } => {
@@ -256,7 +256,7 @@ impl Db {
 /// RocksDB.
 pub struct Rocks;
 
-impl Base for Rocks {
+impl Backend for Rocks {
     fn create(&self, dir: &Path) -> Result<(), Error> {
         Db::create(dir)
     }
@@ -276,7 +276,7 @@ impl Base for Rocks {
 }
 
 impl Directory for Db {
-    fn write(&self, window: &Window, at: &Position, rest: &dyn Fn()) -> Result<(), Error> {
+    fn write(&self, window: &WriteBuffer, at: &Position, rest: &dyn Fn()) -> Result<(), Error> {
         let written = self.write_rows(window, at, rest);
         if written.is_err() {
             // Where the disk is full, what there is of the run takes the room of the deletes that are to make some.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 
 use super::writer::Shared;
 
@@ -14,7 +14,7 @@ use super::writer::Shared;
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The writer's task, until it is told to close or has failed.
-pub(super) async fn write(shared: Arc<Shared>, pace: Pace) {
+pub(super) async fn write(shared: Arc<Shared>, pace: SimulatedLatency) {
     loop {
         let _ = tokio::time::timeout(LOOK, shared.bell.notified()).await;
         if !shared.due() {

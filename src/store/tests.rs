@@ -49,8 +49,8 @@ fn at(index: u64) -> Position {
 }
 
 /// What entry `index` changes: made from its number alone, so that the state after it can be worked out.
-fn entry(index: u64) -> Rows {
-    let mut rows = Rows::new();
+fn entry(index: u64) -> WriteBatch {
+    let mut rows = WriteBatch::new();
     let key = |n: u64| format!("key:{:04}", n % 2000).into_bytes();
     let mixed = index.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
     rows.put(
@@ -68,7 +68,7 @@ fn entry(index: u64) -> Rows {
     rows
 }
 
-fn apply(model: &mut Model, rows: &Rows) {
+fn apply(model: &mut Model, rows: &WriteBatch) {
     for op in rows.iter() {
         match op {
             RowOp::Put { key, value } => {
@@ -137,7 +137,7 @@ fn what_was_removed_gives_its_disk_back() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     let key = |n: u64| format!("key:{n:04}").into_bytes();
-    let (mut put, mut delete) = (Rows::new(), Rows::new());
+    let (mut put, mut delete) = (WriteBatch::new(), WriteBatch::new());
     for n in 0..2000 {
         // What compression makes nothing of.
         let value: Vec<u8> = (0..64).flat_map(|_| rand::random::<[u8; 16]>()).collect();
@@ -164,11 +164,11 @@ fn a_run_leaves_the_disk_to_others_after_each_part() {
     let temp = tempfile::tempdir().unwrap();
     Db::create(temp.path()).unwrap();
     let (db, _) = Db::open(temp.path()).unwrap();
-    let mut rows = Rows::new();
+    let mut rows = WriteBatch::new();
     for n in 0..4500 {
         rows.put(format!("key:{n:04}").as_bytes(), &[1; 1000]);
     }
-    let mut window = Window::default();
+    let mut window = WriteBuffer::default();
     window.push(rows);
     let rests = std::cell::Cell::new(0);
     let rest = || rests.set(rests.get() + 1);
@@ -236,7 +236,7 @@ async fn windows_are_written_by_size_and_by_time() {
         .await
         .unwrap();
     // A position without rows, too.
-    store.submit(Rows::new(), at(2));
+    store.submit(WriteBatch::new(), at(2));
     durable
         .wait_for(|at| at.as_ref().is_some_and(|at| at.index == 2))
         .await
@@ -455,7 +455,7 @@ fn verify_finds_a_changed_byte_anywhere() {
     let (store, _) = open(&temp.path().join("store"));
     // The first two runs are hidden by the third: overwritten, and removed by a range.
     for index in 1..=3 {
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.delete_range(b"k", b"l");
         for key in 0..300u64 {
             rows.put(format!("k{key}").as_bytes(), &[index as u8; 100]);
@@ -527,7 +527,7 @@ fn a_load_gives_each_row_once_and_to_its_part() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     for index in 1..=20_000u32 {
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put(
             &[&[1][..], &(index.wrapping_mul(2_654_435_761)).to_be_bytes()].concat(),
             b"v",
@@ -663,7 +663,7 @@ proptest! {
         let (store, _) = open(temp.path());
         let mut model = Model::new();
         for (index, change) in changes.iter().enumerate() {
-            let mut rows = Rows::new();
+            let mut rows = WriteBatch::new();
             match *change {
                 Change::Put(key, value) => rows.put(&[key], &[value]),
                 Change::Delete(key) => rows.delete(&[key]),

@@ -7,7 +7,7 @@
 use std::collections::BinaryHeap;
 
 use pontoon_common::background;
-use pontoon_common::write_batch::{RowOp, Rows};
+use pontoon_common::write_batch::{RowOp, WriteBatch};
 
 use super::large_rows::Queued;
 
@@ -21,8 +21,8 @@ const AT_ONCE: usize = 16;
 
 /// The batches submitted since the last run, in order.
 #[derive(Debug, Default)]
-pub struct Window {
-    buffers: Vec<Rows>,
+pub struct WriteBuffer {
+    buffers: Vec<WriteBatch>,
     /// Whether the last buffer may be appended to.
     open: bool,
     bytes: usize,
@@ -91,9 +91,9 @@ fn shared<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
     })
 }
 
-impl Window {
+impl WriteBuffer {
     /// Adds a batch after all that are here.
-    pub fn push(&mut self, rows: Rows) {
+    pub fn push(&mut self, rows: WriteBatch) {
         if rows.is_empty() {
             return;
         }
@@ -190,7 +190,7 @@ impl Window {
 
     /// All changes, points apart from ranges, unsorted.
     fn slots(&self) -> (Vec<Slot>, Vec<Slot>) {
-        let rows = self.buffers.iter().flat_map(Rows::iter);
+        let rows = self.buffers.iter().flat_map(WriteBatch::iter);
         let common = shared(rows.filter_map(|op| match op {
             RowOp::Put { key, .. } | RowOp::Delete { key } => Some(key),
             RowOp::DeleteRange { .. } => None,
@@ -251,7 +251,7 @@ mod tests {
 
     type Drained = (Vec<(Vec<u8>, Vec<u8>)>, Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
-    fn drain(window: &Window) -> Drained {
+    fn drain(window: &WriteBuffer) -> Drained {
         let mut ranges = Vec::new();
         let mut points = Vec::new();
         window
@@ -269,12 +269,12 @@ mod tests {
 
     #[test]
     fn the_last_change_wins_and_ranges_keep_their_place() {
-        let mut window = Window::default();
-        let mut rows = Rows::new();
+        let mut window = WriteBuffer::default();
+        let mut rows = WriteBatch::new();
         rows.put(b"a", b"1");
         rows.put(b"b", b"1");
         window.push(rows);
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.delete_range(b"a", b"c");
         rows.put(b"b", b"2");
         rows.put(b"c", b"1");
@@ -290,17 +290,17 @@ mod tests {
 
     #[test]
     fn small_batches_share_a_buffer_and_order_survives_large_ones() {
-        let mut window = Window::default();
+        let mut window = WriteBuffer::default();
         for value in 0..100u8 {
-            let mut rows = Rows::new();
+            let mut rows = WriteBatch::new();
             rows.put(b"k", &[value]);
             window.push(rows);
         }
         assert_eq!(window.buffers.len(), 1);
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put(b"k", &[1; SMALL]);
         window.push(rows);
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put(b"k", b"last");
         window.push(rows);
         assert_eq!(window.buffers.len(), 3);
@@ -310,10 +310,10 @@ mod tests {
     /// Some differ only behind all that is looked at before whole keys are compared, some by a zero byte at the end.
     #[test]
     fn rows_are_in_order_however_late_their_keys_differ() {
-        let mut window = Window::default();
+        let mut window = WriteBuffer::default();
         let mut model = Points::new();
         for value in 0..3u8 {
-            let mut rows = Rows::new();
+            let mut rows = WriteBatch::new();
             for n in (0..40).map(|n| n * 7 % 40) {
                 let mut key = vec![1u8; 1 + n / 2 * 10];
                 if n % 2 == 1 {
@@ -360,11 +360,11 @@ mod tests {
         fn has_the_effect_of_the_changes_in_order(
             batches in prop::collection::vec(prop::collection::vec(change(), 0..6), 0..12),
         ) {
-            let mut window = Window::default();
+            let mut window = WriteBuffer::default();
             let mut model = Points::new();
             let mut removed = BTreeSet::new();
             for batch in batches {
-                let mut rows = Rows::new();
+                let mut rows = WriteBatch::new();
                 for change in batch {
                     match change {
                         Change::Put(key, value) => {

@@ -15,10 +15,10 @@ use tokio::sync::{Notify, watch};
 
 use pontoon_common::background;
 
-use super::backend::{Base, Directory};
+use super::backend::{Backend, Directory};
 use super::large_rows::LargeRows;
-use super::write_buffer::Window;
-use super::{Error, FatalHook, Position, Rows, current};
+use super::write_buffer::WriteBuffer;
+use super::{Error, FatalHook, Position, WriteBatch, current};
 use crate::limits;
 
 /// How often a failed merge in the background is looked for.
@@ -57,7 +57,7 @@ pub enum Request {
 
 #[derive(Default)]
 struct Queue {
-    window: Window,
+    window: WriteBuffer,
     last: Option<Position>,
     /// When the first thing that is not written yet was submitted.
     since: Option<Instant>,
@@ -75,7 +75,7 @@ pub struct Shared {
     wake: Condvar,
     /// The same, where the writer is a task.
     pub bell: Notify,
-    pub base: Arc<dyn Base>,
+    pub base: Arc<dyn Backend>,
     backlog: AtomicUsize,
     pub room: Notify,
     pub durable: watch::Sender<Option<Position>>,
@@ -110,7 +110,7 @@ impl Shared {
     }
 
     /// Queues the rows of one entry. Dropped once the store has stopped.
-    pub fn submit(&self, rows: Rows, at: Position) {
+    pub fn submit(&self, rows: WriteBatch, at: Position) {
         let mut queue = self.queue.lock();
         if queue.stopped.is_some() {
             return;
@@ -188,7 +188,7 @@ impl Shared {
     /// The thread: opens the store, says how that went, writes until it is told to close.
     pub fn run(&self, opened: impl FnOnce(Result<Option<Position>, Error>)) {
         // Threads that RocksDB starts while opening inherit this.
-        background::rank_lower(NICENESS);
+        background::lower_priority(NICENESS);
         let begun = self.begin();
         let failed = begun.is_err();
         opened(begun);
@@ -317,7 +317,7 @@ impl Shared {
     }
 
     /// What is to be done now. Requests that come after one that changes what a window means wait for the next turn.
-    fn next(&self) -> (Window, Option<Position>, Vec<Request>) {
+    fn next(&self) -> (WriteBuffer, Option<Position>, Vec<Request>) {
         let mut queue = self.queue.lock();
         let single = |request: &Request| !matches!(request, Request::Flush(_));
         let count = match queue.requests.iter().position(single) {
@@ -356,7 +356,7 @@ impl Shared {
     }
 
     /// `awaited`: somebody asked for it.
-    fn write(&self, window: &Window, last: Position, awaited: bool) -> Result<(), Error> {
+    fn write(&self, window: &WriteBuffer, last: Position, awaited: bool) -> Result<(), Error> {
         let db = self.db()?;
         db.health()?;
         // A merge that is under way cannot be ended, and deletes would find no room. `Store::reclaim` merges what has it.
@@ -450,7 +450,7 @@ impl Shared {
         let mut queue = self.queue.lock();
         queue.stopped = Some(why.to_string());
         let requests = std::mem::take(&mut queue.requests);
-        queue.window = Window::default();
+        queue.window = WriteBuffer::default();
         queue.last = None;
         drop(queue);
         self.backlog.store(0, Ordering::Relaxed);
@@ -482,7 +482,7 @@ mod tests {
         options.window_bytes = 8000;
         let may_rest = |shared: &Shared| shared.may_rest(&shared.queue.lock());
         let shared = Shared::new(&options, Box::new(|_| ()));
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put(b"key", &[1; 8000]);
         shared.submit(rows.clone(), Position::default());
         assert!(may_rest(&shared), "a window and no more");

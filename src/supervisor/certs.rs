@@ -13,7 +13,7 @@ use pontoon_common::secret;
 use pontoon_config as config;
 use pontoon_net::tls::ca::{Authority, CA_CERT, Issued, LEAF_VALID};
 use pontoon_net::tls::{Identity, files};
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 /// Which certificates that there are are issued anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,7 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 }
 
 /// Carries it out.
-pub fn run(args: &Args) -> anyhow::Result<Answer> {
+pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     // With certificates of another cluster no node would start again, and no operator be let in.
     let whose = Identity::Admin.dns_name(&args.cluster_id);
     if let Ok(names) = files::names(&args.dir.join("admin.pem")) {
@@ -110,7 +110,7 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
         },
         || json!({ "dir": args.dir, "made": made }),
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 /// The nodes that have a certificate in `dir`.

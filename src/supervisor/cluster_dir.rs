@@ -21,7 +21,7 @@ use pontoon_net::tls::proxy::Key;
 use super::container;
 use super::process::Identity;
 use super::run::read_processes;
-use super::spec::{self, Node, Spec, Wanted, change, edit, read_spec, replace};
+use super::spec::{self, Node, Spec, SpecOverrides, change, edit, read_spec, replace};
 use super::status_file::{node_dir, node_name};
 use crate::certs;
 use crate::limits;
@@ -32,7 +32,7 @@ const LOCK: &str = "lock";
 
 /// The folder, held by this process.
 #[derive(Debug)]
-pub struct Folder {
+pub struct ClusterDir {
     /// Its absolute path.
     pub dir: PathBuf,
     /// What the cluster is.
@@ -44,12 +44,12 @@ pub struct Folder {
     _lock: File,
 }
 
-impl Folder {
+impl ClusterDir {
     /// Makes `dir` as `wanted`, or opens it where it exists and checks that `wanted` fits.
     ///
     /// # Errors
     /// When another process holds it, when `wanted` is for another cluster, or a file cannot be written.
-    pub fn open(dir: &Path, wanted: &Wanted) -> anyhow::Result<Folder> {
+    pub fn open(dir: &Path, wanted: &SpecOverrides) -> anyhow::Result<ClusterDir> {
         if dir.join("console.db").exists() {
             // Both have a CA and a lock, in files of the same names.
             bail!(
@@ -79,7 +79,7 @@ impl Folder {
         if wanted.unrestricted {
             settings.push(("unrestricted".into(), "true".into()));
         }
-        let folder = Folder {
+        let folder = ClusterDir {
             dir,
             spec,
             settings,
@@ -199,7 +199,7 @@ impl Folder {
         self.rename(cluster)
     }
 
-    /// A node beside those that there are, for [`Folder::become_restored`].
+    /// A node beside those that there are, for [`ClusterDir::become_restored`].
     ///
     /// # Errors
     /// When no port is free.
@@ -430,7 +430,7 @@ pub(super) fn is_lost(dir: &Path, node: &Node) -> bool {
 ///
 /// # Errors
 /// When it runs, or there is none.
-pub fn hold(dir: &Path) -> anyhow::Result<Folder> {
+pub fn hold(dir: &Path) -> anyhow::Result<ClusterDir> {
     if read_spec(dir)?.is_none() {
         bail!("{} holds no cluster", dir.display());
     }
@@ -449,7 +449,7 @@ pub fn hold(dir: &Path) -> anyhow::Result<Folder> {
         );
     }
     let spec = read_spec(&dir)?.with_context(|| format!("{} holds no cluster", dir.display()))?;
-    Ok(Folder {
+    Ok(ClusterDir {
         check: None,
         dir,
         spec,
@@ -458,7 +458,7 @@ pub fn hold(dir: &Path) -> anyhow::Result<Folder> {
     })
 }
 
-/// See [`Folder::damage`].
+/// See [`ClusterDir::damage`].
 pub fn damage(dir: &Path, node: &Node) -> PathBuf {
     let own = node_dir(dir, node.id);
     let holder = match node.home {
@@ -519,13 +519,13 @@ mod tests {
     use std::net::{Ipv4Addr, TcpListener};
 
     /// A port for each test, which has a thread of its own: tests that run at once do not meet.
-    fn wanted() -> Wanted {
+    fn wanted() -> SpecOverrides {
         thread_local!(static PORT: u16 =
             free_port(Ipv4Addr::LOCALHOST.into(), true, &mut Vec::new()).unwrap());
-        Wanted {
+        SpecOverrides {
             plan: Some(Plan::Premium),
             port: Some(PORT.with(|p| *p)),
-            ..Wanted::default()
+            ..SpecOverrides::default()
         }
     }
 
@@ -534,25 +534,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let other = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = other.local_addr().unwrap().port();
-        let taken = Wanted {
+        let taken = SpecOverrides {
             port: Some(port),
             ..wanted()
         };
-        let error = format!("{:#}", Folder::open(dir.path(), &taken).unwrap_err());
+        let error = format!("{:#}", ClusterDir::open(dir.path(), &taken).unwrap_err());
         assert!(error.contains("give another --port"), "{error}");
-        let taken = Wanted {
+        let taken = SpecOverrides {
             console: Some(port),
             ..wanted()
         };
-        let error = format!("{:#}", Folder::open(dir.path(), &taken).unwrap_err());
+        let error = format!("{:#}", ClusterDir::open(dir.path(), &taken).unwrap_err());
         assert!(error.contains("give another --console"), "{error}");
         assert!(read_spec(dir.path()).unwrap().is_none());
-        Folder::open(dir.path(), &wanted()).unwrap();
-        let own = Wanted {
+        ClusterDir::open(dir.path(), &wanted()).unwrap();
+        let own = SpecOverrides {
             console: wanted().port,
             ..wanted()
         };
-        let error = format!("{:#}", Folder::open(dir.path(), &own).unwrap_err());
+        let error = format!("{:#}", ClusterDir::open(dir.path(), &own).unwrap_err());
         assert!(error.contains("give another --console"), "{error}");
     }
 
@@ -566,7 +566,9 @@ mod tests {
         }
         assert_eq!(files(), 0);
         std::fs::write(dir.path().join("console.db"), "").unwrap();
-        let error = Folder::open(dir.path(), &wanted()).unwrap_err().to_string();
+        let error = ClusterDir::open(dir.path(), &wanted())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("is a console's folder"), "{error}");
         assert_eq!(files(), 1);
     }
@@ -575,12 +577,12 @@ mod tests {
     fn the_same_folder_is_the_same_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
-        let first = Folder::open(dir.path(), &wanted()).unwrap();
+        let first = ClusterDir::open(dir.path(), &wanted()).unwrap();
         let spec = first.spec.clone();
         let (ca, password, node) = (read("ca.pem"), read("password"), read("node-2/node.toml"));
         drop(first);
 
-        let again = Folder::open(dir.path(), &Wanted::default()).unwrap();
+        let again = ClusterDir::open(dir.path(), &SpecOverrides::default()).unwrap();
         assert_eq!(again.spec, spec);
         assert_eq!(
             (read("ca.pem"), read("password"), read("node-2/node.toml")),
@@ -591,36 +593,38 @@ mod tests {
     #[test]
     fn what_a_cluster_keeps_for_life_cannot_be_changed_by_a_flag() {
         let dir = tempfile::tempdir().unwrap();
-        drop(Folder::open(dir.path(), &wanted()).unwrap());
+        drop(ClusterDir::open(dir.path(), &wanted()).unwrap());
         for (other, what) in [
             (
-                Wanted {
+                SpecOverrides {
                     plan: Some(Plan::Hobbyist),
                     ..wanted()
                 },
                 "--plan hobbyist",
             ),
             (
-                Wanted {
+                SpecOverrides {
                     port: Some(1),
                     ..wanted()
                 },
                 "--port 1",
             ),
             (
-                Wanted {
+                SpecOverrides {
                     bind: Some("0.0.0.0".parse().unwrap()),
                     ..wanted()
                 },
                 "--bind 0.0.0.0",
             ),
         ] {
-            let error = Folder::open(dir.path(), &other).unwrap_err().to_string();
+            let error = ClusterDir::open(dir.path(), &other)
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(what), "{error}");
         }
-        let more = Folder::open(
+        let more = ClusterDir::open(
             dir.path(),
-            &Wanted {
+            &SpecOverrides {
                 memory_mib: Some(2048),
                 ..wanted()
             },
@@ -632,19 +636,19 @@ mod tests {
     #[test]
     fn clients_are_led_by_the_host_that_was_named() {
         let dir = tempfile::tempdir().unwrap();
-        let any = Wanted {
+        let any = SpecOverrides {
             bind: Some("0.0.0.0".parse().unwrap()),
             ..wanted()
         };
-        let before = Folder::open(dir.path(), &any).unwrap();
+        let before = ClusterDir::open(dir.path(), &any).unwrap();
         assert_eq!(before.spec.host(), "localhost");
         drop(before);
-        let named = Wanted {
+        let named = SpecOverrides {
             service_host: Some("cache.example.com".into()),
-            ..Wanted::default()
+            ..SpecOverrides::default()
         };
-        drop(Folder::open(dir.path(), &named).unwrap());
-        let folder = Folder::open(dir.path(), &Wanted::default()).unwrap();
+        drop(ClusterDir::open(dir.path(), &named).unwrap());
+        let folder = ClusterDir::open(dir.path(), &SpecOverrides::default()).unwrap();
         assert_eq!(folder.spec.host(), "cache.example.com");
         let shown = pontoon_net::tls::files::names(&dir.path().join("server.pem")).unwrap();
         assert!(shown.iter().any(|n| n == "cache.example.com"), "{shown:?}");
@@ -658,19 +662,21 @@ mod tests {
     #[test]
     fn one_process_at_a_time_holds_a_folder() {
         let dir = tempfile::tempdir().unwrap();
-        let held = Folder::open(dir.path(), &wanted()).unwrap();
-        let error = Folder::open(dir.path(), &wanted()).unwrap_err().to_string();
+        let held = ClusterDir::open(dir.path(), &wanted()).unwrap();
+        let error = ClusterDir::open(dir.path(), &wanted())
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("is running already"), "{error}");
         assert_eq!(lock_holder(dir.path()), Some(std::process::id()));
         drop(held);
-        Folder::open(dir.path(), &wanted()).unwrap();
+        ClusterDir::open(dir.path(), &wanted()).unwrap();
     }
 
     #[test]
     fn one_node_makes_the_cluster_and_only_once() {
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = Folder::open(dir.path(), &wanted()).unwrap();
-        let makers = |folder: &Folder| -> Vec<u64> {
+        let mut folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
+        let makers = |folder: &ClusterDir| -> Vec<u64> {
             let load = |id| config::Node::load(Some(&folder.config_path(id)), &[], &[]).unwrap();
             (1..=3)
                 .map(load)
@@ -682,29 +688,29 @@ mod tests {
         folder.set_formed(&[1, 2]).unwrap();
         assert!(makers(&folder).is_empty());
         drop(folder);
-        assert!(makers(&Folder::open(dir.path(), &wanted()).unwrap()).is_empty());
+        assert!(makers(&ClusterDir::open(dir.path(), &wanted()).unwrap()).is_empty());
     }
 
     #[test]
     fn a_single_node_is_told_that_it_is_new_until_it_has_served() {
         let dir = tempfile::tempdir().unwrap();
-        let one = Wanted {
+        let one = SpecOverrides {
             plan: Some(Plan::Hobbyist),
             ..wanted()
         };
-        let mut folder = Folder::open(dir.path(), &one).unwrap();
+        let mut folder = ClusterDir::open(dir.path(), &one).unwrap();
         let data = folder.node_dir(1).join("data");
         assert!(data_dir::take_new(&data) && !data_dir::take_new(&data));
         folder.set_formed(&[1]).unwrap();
         drop(folder);
-        drop(Folder::open(dir.path(), &one).unwrap());
+        drop(ClusterDir::open(dir.path(), &one).unwrap());
         assert!(!data_dir::take_new(&data));
     }
 
     #[test]
     fn nodes_come_and_go_and_no_id_comes_twice() {
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = Folder::open(dir.path(), &wanted()).unwrap();
+        let mut folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
         let early = add_node(dir.path(), false).unwrap_err().to_string();
         assert!(early.contains("has not served yet"), "{early}");
         folder.set_formed(&[1, 2, 3]).unwrap();
@@ -728,16 +734,17 @@ mod tests {
     #[test]
     fn a_plan_changes_and_nodes_follow_one_by_one() {
         let dir = tempfile::tempdir().unwrap();
-        let mut folder = Folder::open(dir.path(), &wanted()).unwrap();
+        let mut folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
         folder.set_formed(&[1, 2, 3]).unwrap();
         set_plan(dir.path(), Plan::Business, (2048, None, None), None).unwrap();
         folder.reload().unwrap();
-        let memory = |folder: &Folder| -> Vec<u64> {
+        let memory = |folder: &ClusterDir| -> Vec<u64> {
             let spec = &folder.spec;
             spec.nodes.iter().map(|n| spec.memory_of(n)).collect()
         };
         assert_eq!(memory(&folder), [1024; 3]);
-        let witnesses = |f: &Folder| f.spec.nodes.iter().filter(|n| f.spec.is_witness(n)).count();
+        let witnesses =
+            |f: &ClusterDir| f.spec.nodes.iter().filter(|n| f.spec.is_witness(n)).count();
         assert_eq!(witnesses(&folder), 0, "no data node becomes a witness");
         restart_node(dir.path(), 2).unwrap();
         add_node(dir.path(), true).unwrap();
@@ -751,11 +758,11 @@ mod tests {
         assert_eq!(memory(&folder), [1024, 2048, 1024, 2048]);
         drop(folder);
         // All are begun anew then.
-        let asked = Wanted {
+        let asked = SpecOverrides {
             memory_mib: Some(4096),
-            ..Wanted::default()
+            ..SpecOverrides::default()
         };
-        let folder = Folder::open(dir.path(), &asked).unwrap();
+        let folder = ClusterDir::open(dir.path(), &asked).unwrap();
         assert_eq!(memory(&folder), [4096; 4]);
     }
 
@@ -770,15 +777,15 @@ mod tests {
                 "no command \"flushal\"",
             ),
         ] {
-            let bad = Wanted {
+            let bad = SpecOverrides {
                 settings: vec![(key.into(), value.into())],
                 ..wanted()
             };
-            let error = Folder::open(dir.path(), &bad).unwrap_err().to_string();
+            let error = ClusterDir::open(dir.path(), &bad).unwrap_err().to_string();
             assert!(error.contains(wrong), "{error}");
         }
         // What that start made for a cluster that never was is in nobody's way.
-        let folder = Folder::open(dir.path(), &wanted()).unwrap();
+        let folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
         pontoon_net::tls::peer::Credentials::open(&folder.spec.cluster_id, folder.credentials())
             .unwrap();
     }
@@ -786,7 +793,7 @@ mod tests {
     #[test]
     fn sizes_that_no_node_would_take_change_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = Folder::open(dir.path(), &wanted()).unwrap();
+        let folder = ClusterDir::open(dir.path(), &wanted()).unwrap();
         for sizes in [(16, None, None), (1024, None, Some(1))] {
             set_plan(dir.path(), Plan::Premium, sizes, None).unwrap_err();
         }
@@ -796,7 +803,7 @@ mod tests {
     #[test]
     fn a_cluster_that_is_stopped_keeps_its_ports() {
         let top = tempfile::tempdir().unwrap();
-        let folder = Folder::open(&top.path().join("one"), &wanted()).unwrap();
+        let folder = ClusterDir::open(&top.path().join("one"), &wanted()).unwrap();
         let kept: Vec<u16> = folder.spec.nodes.iter().flat_map(Node::ports).collect();
         drop(folder);
         assert_eq!(ports_beside(&top.path().join("two")), kept);

@@ -39,10 +39,10 @@ use tokio::sync::mpsc;
 
 use pontoon_common::clock::Clock;
 use pontoon_common::telemetry::file::Rotating;
-use pontoon_term::told_to_stop;
+use pontoon_term::shutdown_signal;
 
 use super::cluster_dir::{PROXY_KEY, config_text};
-use super::docker_host::{Engines, Home};
+use super::docker_host::{DockerHosts, NodePlacement};
 use super::spec::{Node, Spec, read_spec, replace};
 use super::status_file::{self, node_dir};
 use crate::certs;
@@ -82,7 +82,7 @@ const MADE: &str = "pontoon.made";
 
 /// Which engines a cluster's nodes are at.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ground {
+pub struct Placement {
     /// The file of the engines.
     pub file: PathBuf,
     /// What containers and volumes of the cluster are found by, whatever it is called later.
@@ -108,7 +108,7 @@ struct Container {
 /// # Errors
 /// When the container could not be begun or ended by itself, with why.
 pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow::Result<()> {
-    let told = told_to_stop();
+    let told = shutdown_signal();
     let mut told = pin!(told);
     let container = tokio::select! {
         opened = Container::open(dir, id, settings) => opened?,
@@ -142,7 +142,7 @@ impl Container {
         let node = spec.nodes.iter().find(|n| n.id == id).cloned();
         let node = node.with_context(|| format!("the cluster has no node {id}"))?;
         let home = node.home.clone().context("the node is no container")?;
-        let engines = Engines::read(&ground.file)?;
+        let engines = DockerHosts::read(&ground.file)?;
         let away = node_dir(dir, id).join(AWAY);
         let docker = match engines.get(&home.engine) {
             Ok(engine) => engine.connect().await,
@@ -455,7 +455,7 @@ pub async fn halt_left(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> 
     let Some(ground) = &spec.engines else {
         return Ok(left);
     };
-    let engines = Engines::read(&ground.file)?;
+    let engines = DockerHosts::read(&ground.file)?;
     for node in &spec.nodes {
         // What an engine has that was taken out of the file is its operator's.
         let home = node.home.as_ref().map(|home| engines.get(&home.engine));
@@ -470,7 +470,7 @@ pub async fn halt_left(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> 
 }
 
 /// The cluster of `dir`, on which engine its node `id` is, and the engines' file; nothing where it is a process.
-fn located(dir: &Path, id: u64) -> anyhow::Result<Option<(Spec, Home, PathBuf)>> {
+fn located(dir: &Path, id: u64) -> anyhow::Result<Option<(Spec, NodePlacement, PathBuf)>> {
     let spec = read_spec(dir)?.with_context(|| format!("{} holds no cluster", dir.display()))?;
     let node = spec.nodes.iter().find(|n| n.id == id);
     let home = node.and_then(|n| n.home.clone());
@@ -486,7 +486,7 @@ pub async fn ready(dir: &Path, id: u64) -> anyhow::Result<()> {
     let Some((spec, home, file)) = located(dir, id)? else {
         return Ok(());
     };
-    let engines = Engines::read(&file)?;
+    let engines = DockerHosts::read(&file)?;
     // Not what it runs now.
     let image = engines.image_of(&spec.program);
     engines.get(&home.engine)?.has(image).await
@@ -511,7 +511,7 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
             std::fs::remove_dir_all(left).with_context(|| left.display().to_string())?;
         }
     }
-    let engines = Engines::read(&file)?;
+    let engines = DockerHosts::read(&file)?;
     let docker = engines.get(&home.engine)?.connect().await?;
     let name = name_of(&spec, id);
     // What stood for it may have been killed: then it runs still.
@@ -543,7 +543,7 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
 fn body(
     spec: &Spec,
     node: &Node,
-    home: &Home,
+    home: &NodePlacement,
     (image, label, name): (&str, &str, &str),
     settings: &[(String, String)],
 ) -> anyhow::Result<ContainerCreateBody> {
@@ -644,7 +644,7 @@ pub async fn sweep(
     let Some(ground) = &spec.engines else {
         return Ok((answered, failed));
     };
-    let engines = Engines::read(&ground.file)?;
+    let engines = DockerHosts::read(&ground.file)?;
     for engine in &engines.all {
         let swept = async {
             let docker = engine.connect().await?;

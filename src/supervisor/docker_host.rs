@@ -23,18 +23,18 @@ const SOON: Duration = Duration::from_secs(5);
 /// The file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Engines {
+pub struct DockerHosts {
     /// The image of a node where the cluster has no other program.
     pub image: String,
     /// The engines, the ones to be used first in front.
     #[serde(rename = "engine")]
-    pub all: Vec<Engine>,
+    pub all: Vec<DockerHost>,
 }
 
 /// One engine.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Engine {
+pub struct DockerHost {
     /// Its name; nodes are found by it, so it stays.
     pub name: String,
     /// What fails with it: a rack, a building. Left out, it stands for itself.
@@ -57,7 +57,7 @@ pub struct Engine {
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Home {
+pub struct NodePlacement {
     /// Its engine's name.
     pub engine: String,
     /// Its engine's address.
@@ -66,18 +66,18 @@ pub struct Home {
     pub zone: String,
 }
 
-impl Engines {
+impl DockerHosts {
     /// Reads the file.
     ///
     /// # Errors
     /// When it cannot be read, or what it says cannot be.
-    pub fn read(path: &Path) -> anyhow::Result<Engines> {
+    pub fn read(path: &Path) -> anyhow::Result<DockerHosts> {
         let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        Engines::parse(&text).with_context(|| path.display().to_string())
+        DockerHosts::parse(&text).with_context(|| path.display().to_string())
     }
 
-    fn parse(text: &str) -> anyhow::Result<Engines> {
-        let mut engines: Engines = toml::from_str(text)?;
+    fn parse(text: &str) -> anyhow::Result<DockerHosts> {
+        let mut engines: DockerHosts = toml::from_str(text)?;
         ensure!(!engines.all.is_empty(), "it names no engine");
         let mut names = std::collections::BTreeSet::new();
         for engine in &mut engines.all {
@@ -118,7 +118,7 @@ impl Engines {
     ///
     /// # Errors
     /// When there is none.
-    pub fn get(&self, name: &str) -> anyhow::Result<&Engine> {
+    pub fn get(&self, name: &str) -> anyhow::Result<&DockerHost> {
         let found = self.all.iter().find(|e| e.name == name);
         found.with_context(|| format!("no engine is called {name:?} any more"))
     }
@@ -135,7 +135,7 @@ impl Engines {
     ///
     /// # Errors
     /// When there is none, with what is wrong with each.
-    pub fn able(mut self, program: &str) -> anyhow::Result<Engines> {
+    pub fn able(mut self, program: &str) -> anyhow::Result<DockerHosts> {
         let image = self.image_of(program);
         // On a thread of its own, since who asks may be on one of a runtime.
         let asked = std::thread::scope(|scope| {
@@ -169,7 +169,10 @@ impl Engines {
     ///
     /// # Errors
     /// When there is no engine.
-    pub fn pick<'a>(&self, homes: impl Iterator<Item = &'a Home>) -> anyhow::Result<Home> {
+    pub fn pick<'a>(
+        &self,
+        homes: impl Iterator<Item = &'a NodePlacement>,
+    ) -> anyhow::Result<NodePlacement> {
         let (mut zones, mut hosts) = (BTreeMap::new(), BTreeMap::new());
         for home in homes {
             *zones.entry(home.zone.as_str()).or_insert(0) += 1;
@@ -179,7 +182,7 @@ impl Engines {
         let all = self.all.iter();
         let best = all.min_by_key(|e| (count(&hosts, &e.name), count(&zones, &e.zone)));
         let best = best.context("there is no Docker engine")?;
-        Ok(Home {
+        Ok(NodePlacement {
             engine: best.name.clone(),
             address: best.address,
             zone: best.zone.clone(),
@@ -187,7 +190,7 @@ impl Engines {
     }
 }
 
-impl Engine {
+impl DockerHost {
     /// Makes sure that it answers and has that image.
     ///
     /// # Errors
@@ -262,8 +265,8 @@ mod tests {
 
     #[test]
     fn nodes_are_spread_over_hosts_and_then_over_zones() {
-        let engines = Engines::parse(TWO).unwrap();
-        let mut homes: Vec<Home> = Vec::new();
+        let engines = DockerHosts::parse(TWO).unwrap();
+        let mut homes: Vec<NodePlacement> = Vec::new();
         for _ in 0..4 {
             let next = engines.pick(homes.iter()).unwrap();
             homes.push(next);
@@ -285,7 +288,7 @@ mod tests {
             ),
             ("zone = \"west\"", "sone = \"west\"", "unknown field"),
         ] {
-            let error = Engines::parse(&TWO.replacen(from, to, 1)).unwrap_err();
+            let error = DockerHosts::parse(&TWO.replacen(from, to, 1)).unwrap_err();
             assert!(format!("{error:#}").contains(why), "{error:#}");
         }
     }

@@ -27,14 +27,14 @@ use anyhow::anyhow;
 use clap::Subcommand;
 
 use pontoon_common::telemetry;
-use pontoon_term::{Answer, LogFormat, Output};
+use pontoon_term::{ExitStatus, LogFormat, Output};
 
-pub use cluster_dir::{Folder, credentials, hold};
+pub use cluster_dir::{ClusterDir, credentials, hold};
 pub use container::fetch;
 pub use pontoon_control::plan::Plan;
-use spec::Given;
-pub use spec::{Wanted, free_ports, new_cluster_id, read_spec, replace};
-pub use status_file::Service;
+use spec::ExternalCert;
+pub use spec::{SpecOverrides, free_ports, new_cluster_id, read_spec, replace};
+pub use status_file::StatusFile;
 
 /// Runs a whole cluster on this machine: one or three nodes, one of them perhaps a witness, and a gateway at the stable address.
 ///
@@ -149,8 +149,8 @@ pub struct GivenArgs {
 }
 
 impl GivenArgs {
-    fn given(self) -> Option<Given> {
-        Some(Given {
+    fn given(self) -> Option<ExternalCert> {
+        Some(ExternalCert {
             cert: self.service_cert?,
             key: self.service_key?,
             ca: self.service_ca?,
@@ -296,7 +296,7 @@ pub fn default_dir() -> anyhow::Result<PathBuf> {
 }
 
 /// Carries it out.
-pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
+pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<ExitStatus> {
     let dir = |given: Option<PathBuf>| given.map_or_else(default_dir, Ok);
     match args.action {
         Some(Action::Stop(place)) => run::stop(&dir(place.dir)?, place.output),
@@ -319,7 +319,7 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
                 || format!("the plan is {} with {memory} MiB", plan.name()),
                 || serde_json::json!({"plan": plan.name(), "memory_mib": memory}),
             );
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
         Some(Action::RestartNode { place, node }) => {
             run::restart_node(&dir(place.dir)?, node)?;
@@ -328,7 +328,7 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
                 || format!("node {node} was begun anew"),
                 || serde_json::json!({"restarted": node}),
             );
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
         Some(Action::AddNode { place, witness }) => {
             let dir = dir(place.dir)?;
@@ -350,7 +350,7 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
                 },
                 || serde_json::json!({"id": node.id, "client_addr": client, "peer_addr": peer, "announced": told}),
             );
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
         Some(Action::RemoveNode { place, node }) => {
             let dir = dir(place.dir)?;
@@ -362,7 +362,7 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
                 || format!("node {node} is taken out"),
                 || serde_json::json!({"removed": node}),
             );
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
         Some(Action::Hold {
             dir,
@@ -371,7 +371,7 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
         }) => {
             telemetry::start(LogFormat::default().into(), "info", None).map_err(|e| anyhow!(e))?;
             pontoon_term::runtime(1)?.block_on(container::hold(&dir, node, &settings))?;
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
         Some(Action::Purge(place)) => {
             let dir = dir(place.dir)?;
@@ -383,12 +383,12 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
                 || "what it had on engines is removed".to_string(),
                 || serde_json::json!({"purged": true}),
             );
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
         Some(Action::Status(place)) => status_file::status(&dir(place.dir)?, place.output),
         None => {
             let start = args.start;
-            let wanted = Wanted {
+            let wanted = SpecOverrides {
                 check: Some(check),
                 plan: start.plan,
                 port: start.port,
@@ -405,12 +405,12 @@ pub fn run(args: Args, check: spec::ConfigCheck) -> anyhow::Result<Answer> {
                 name: start.name,
                 engines: start.engines,
             };
-            let folder = Folder::open(&dir(start.dir)?, &wanted)?;
+            let folder = ClusterDir::open(&dir(start.dir)?, &wanted)?;
             // Not before: a log within the folder would make that, and for everybody to read.
             let log_file = start.log_file.as_deref();
             telemetry::start(start.log_format.into(), "info", log_file).map_err(|e| anyhow!(e))?;
             pontoon_term::runtime(2)?.block_on(run::run(folder, start.output))?;
-            Ok(Answer::Yes)
+            Ok(ExitStatus::Yes)
         }
     }
 }

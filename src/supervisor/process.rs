@@ -54,7 +54,7 @@ impl Identity {
 
 /// How to begin a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct ProcessSpec {
     /// What it is called in logs: `node 2`, `gateway 1`.
     pub name: String,
     /// Its program; `None` is this one.
@@ -72,7 +72,7 @@ pub struct Running {
     handle: Handle,
 }
 
-impl Plan {
+impl ProcessSpec {
     fn program(&self) -> std::io::Result<PathBuf> {
         self.program.clone().map_or_else(self_exec::path, Ok)
     }
@@ -93,7 +93,7 @@ impl Running {
     ///
     /// # Errors
     /// When it cannot be begun.
-    pub fn begin(plan: &Plan) -> anyhow::Result<Running> {
+    pub fn begin(plan: &ProcessSpec) -> anyhow::Result<Running> {
         if let Some(parent) = plan.printed.parent() {
             std::fs::create_dir_all(parent)?;
         }
@@ -193,7 +193,7 @@ impl Running {
     }
 
     /// Whether it is what `plan` would begin: the same program, not replaced since, with the same arguments.
-    pub fn fits(&self, plan: &Plan) -> bool {
+    pub fn fits(&self, plan: &ProcessSpec) -> bool {
         let proc = PathBuf::from(format!("/proc/{}", self.identity.pid));
         let same_program = match (
             std::fs::read_link(proc.join("exe")),

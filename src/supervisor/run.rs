@@ -13,19 +13,19 @@ use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use pontoon_admin_client::{Address, View, Watch, grpc};
+use pontoon_admin_client::{Address, Topology, Watcher, grpc};
 use pontoon_config as config;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::Empty;
 use pontoon_term::progress::SILENCE;
-use pontoon_term::{Answer, Output, print, told_to_stop};
+use pontoon_term::{ExitStatus, Output, print, shutdown_signal};
 
-use super::cluster_dir::{self, Folder};
+use super::cluster_dir::{self, ClusterDir};
 use super::container;
-use super::process::{Identity, Plan, Running};
+use super::process::{Identity, ProcessSpec, Running};
 use super::spec::{self, Node, Spec, replace};
-use super::status_file::{self, Service, gateway_name, node_name};
-use super::supervise::{Event, Order, Shared, supervise};
+use super::status_file::{self, StatusFile, gateway_name, node_name};
+use super::supervise::{Control, Event, Shared, supervise};
 use crate::limits;
 
 const PROCESSES: &str = "processes.json";
@@ -48,9 +48,9 @@ const SLOW_START: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// When it cannot be started. What fails later is begun again.
-pub async fn run(folder: Folder, output: Output) -> anyhow::Result<()> {
+pub async fn run(folder: ClusterDir, output: Output) -> anyhow::Result<()> {
     // Listened for from the beginning: nothing that was begun is left behind.
-    let told = told_to_stop();
+    let told = shutdown_signal();
     tokio::pin!(told);
 
     // All that can be wrong is found before something is begun.
@@ -88,8 +88,8 @@ pub async fn run(folder: Folder, output: Output) -> anyhow::Result<()> {
             },
         )
     });
-    let watch = Watch::start(credentials, nodes.collect(), false);
-    let mut keeper = Keeper {
+    let watch = Watcher::start(credentials, nodes.collect(), false);
+    let mut keeper = Supervisor {
         password,
         folder,
         gateways,
@@ -114,11 +114,11 @@ pub async fn run(folder: Folder, output: Output) -> anyhow::Result<()> {
     } = crew;
     drop(events);
     for (orders, _) in stops.values() {
-        let _ = orders.send(Order::Stop);
+        let _ = orders.send(Control::Stop);
     }
     tracing::info!("the cluster is being stopped");
     // A second signal does not wait.
-    let again = told_to_stop();
+    let again = shutdown_signal();
     tokio::pin!(again);
     loop {
         tokio::select! {
@@ -137,16 +137,16 @@ pub async fn run(folder: Folder, output: Output) -> anyhow::Result<()> {
 /// The tasks that keep the processes running, by name.
 struct Crew {
     events: mpsc::Sender<Event>,
-    stops: BTreeMap<String, (watch::Sender<Order>, Shared)>,
+    stops: BTreeMap<String, (watch::Sender<Control>, Shared)>,
     tasks: JoinSet<()>,
     /// How many gateways there are: as at the start, whatever the plan becomes, since they share the address or do not.
     gateways: usize,
 }
 
 impl Crew {
-    fn begin(&mut self, folder: &Folder, plan: Plan, running: Option<Running>) {
+    fn begin(&mut self, folder: &ClusterDir, plan: ProcessSpec, running: Option<Running>) {
         let restarts = restarts(folder, &plan.name);
-        let (orders, told) = watch::channel(Order::Run(restarts));
+        let (orders, told) = watch::channel(Control::Run(restarts));
         let lost = folder.lost(&plan.name);
         let (name, shared) = (plan.name.clone(), Shared::new(plan.into()));
         self.stops.insert(name, (orders, shared.clone()));
@@ -157,8 +157,8 @@ impl Crew {
 
     /// Begins the nodes that came, stops those that went, and begins those anew that are to be; whatever is begun from now
     /// on, the gateway too, is begun as the folder has it.
-    fn follow(&mut self, folder: &Folder) {
-        let mut plans: BTreeMap<String, Plan> = plans(folder, self.gateways)
+    fn follow(&mut self, folder: &ClusterDir) {
+        let mut plans: BTreeMap<String, ProcessSpec> = plans(folder, self.gateways)
             .into_iter()
             .map(|p| (p.name.clone(), p))
             .collect();
@@ -166,13 +166,13 @@ impl Crew {
             let Some(plan) = plans.remove(name) else {
                 if name.starts_with("node") {
                     tracing::info!(name, "it was taken out of the cluster and is stopped");
-                    let _ = orders.send(Order::Stop);
+                    let _ = orders.send(Control::Stop);
                     return false;
                 }
                 return true;
             };
             *shared.lock() = plan;
-            let order = Order::Run(restarts(folder, name));
+            let order = Control::Run(restarts(folder, name));
             orders.send_if_modified(|now| std::mem::replace(now, order) != order);
             true
         });
@@ -184,12 +184,12 @@ impl Crew {
 }
 
 /// How often the process of that name was told to begin anew.
-fn restarts(folder: &Folder, name: &str) -> u64 {
+fn restarts(folder: &ClusterDir, name: &str) -> u64 {
     let node = folder.spec.nodes.iter().find(|n| node_name(n.id) == name);
     node.map_or(0, |n| n.restarts)
 }
 
-fn node_plan(folder: &Folder, node: &Node) -> Plan {
+fn node_plan(folder: &ClusterDir, node: &Node) -> ProcessSpec {
     let (id, dir) = (node.id, folder.node_dir(node.id));
     if node.home.is_some() {
         let mut args = vec!["dev".to_string(), "hold".into()];
@@ -197,7 +197,7 @@ fn node_plan(folder: &Folder, node: &Node) -> Plan {
         args.push(format!("--node={id}"));
         let set = |(key, value): &(String, String)| format!("--set={key}={value}");
         args.extend(folder.settings.iter().map(set));
-        return Plan {
+        return ProcessSpec {
             name: node_name(id),
             program: None,
             args,
@@ -219,7 +219,7 @@ fn node_plan(folder: &Folder, node: &Node) -> Plan {
         args.push(format!("--{}={value}", key.replace('_', "-")));
     }
     let program = folder.spec.program_of(node);
-    Plan {
+    ProcessSpec {
         name: node_name(id),
         program: (!program.is_empty()).then(|| program.into()),
         args,
@@ -228,9 +228,9 @@ fn node_plan(folder: &Folder, node: &Node) -> Plan {
 }
 
 /// Everything that this cluster consists of.
-fn plans(folder: &Folder, count: usize) -> Vec<Plan> {
+fn plans(folder: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
     let nodes = folder.spec.nodes.iter();
-    let mut plans: Vec<Plan> = nodes.map(|n| node_plan(folder, n)).collect();
+    let mut plans: Vec<ProcessSpec> = nodes.map(|n| node_plan(folder, n)).collect();
     for number in 1..=count {
         let dir = folder.dir.join("gateway");
         let path = |name: &str| folder.dir.join(name).display().to_string();
@@ -265,7 +265,7 @@ fn plans(folder: &Folder, count: usize) -> Vec<Plan> {
             args.push("--shared".into());
         }
         let printed = dir.join(format!("printed-{number}.log"));
-        plans.push(Plan {
+        plans.push(ProcessSpec {
             name: gateway_name(number),
             program: None,
             args,
@@ -274,7 +274,7 @@ fn plans(folder: &Folder, count: usize) -> Vec<Plan> {
     }
     if folder.spec.console_port != 0 {
         let dir = folder.console_dir();
-        plans.push(Plan {
+        plans.push(ProcessSpec {
             name: CONSOLE.into(),
             program: None,
             args: vec![
@@ -309,7 +309,7 @@ fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-fn check_port(folder: &Folder) -> anyhow::Result<()> {
+fn check_port(folder: &ClusterDir) -> anyhow::Result<()> {
     let addr = SocketAddr::new(folder.spec.bind, folder.spec.port);
     TcpListener::bind(addr).with_context(|| {
         format!("{addr} cannot be listened on, and this cluster keeps its address: stop what listens there")
@@ -318,7 +318,7 @@ fn check_port(folder: &Folder) -> anyhow::Result<()> {
 }
 
 /// Finds the processes of an earlier run. Those that are what would be begun now go on; the others are stopped.
-async fn take_over(dir: &Path, plans: &[Plan]) -> anyhow::Result<BTreeMap<String, Running>> {
+async fn take_over(dir: &Path, plans: &[ProcessSpec]) -> anyhow::Result<BTreeMap<String, Running>> {
     let mut kept = BTreeMap::new();
     for (name, identity) in read_processes(dir) {
         let Some(mut running) = Running::find(&identity) else {
@@ -346,22 +346,22 @@ pub(super) fn read_processes(dir: &Path) -> BTreeMap<String, Identity> {
 }
 
 /// Keeps the files up to date with what happens.
-struct Keeper {
-    folder: Folder,
+struct Supervisor {
+    folder: ClusterDir,
     password: String,
     gateways: usize,
-    view: watch::Receiver<View>,
+    view: watch::Receiver<Topology>,
     inbox: mpsc::Receiver<Event>,
     engines: watch::Receiver<Vec<status_file::Engine>>,
     pids: BTreeMap<String, Identity>,
-    written: Option<Service>,
+    written: Option<StatusFile>,
     announced: bool,
     /// What could not be done at the last try, and why.
     troubles: BTreeMap<&'static str, String>,
     output: Output,
 }
 
-impl Keeper {
+impl Supervisor {
     /// Follows events and roles until the process ends.
     async fn keep(&mut self, crew: &mut Crew) -> anyhow::Result<()> {
         let began = Instant::now();
@@ -473,8 +473,8 @@ impl Keeper {
         )
     }
 
-    fn service(&self, running: bool) -> Service {
-        let service = Service::of(
+    fn service(&self, running: bool) -> StatusFile {
+        let service = StatusFile::of(
             &self.folder,
             &self.password,
             &self.pids,
@@ -485,7 +485,7 @@ impl Keeper {
         let mut engines = self.engines.borrow().clone();
         // No node is to move to one that would refuse it.
         engines.retain(|e| !container::has_refused(&self.folder.dir, &e.name));
-        Service { engines, ..service }
+        StatusFile { engines, ..service }
     }
 
     /// Replaces `service.json` where anything changed.
@@ -519,9 +519,9 @@ impl Keeper {
 ///
 /// # Errors
 /// Where it does not come.
-pub fn settled(dir: &Path, done: impl Fn(&Service) -> bool) -> anyhow::Result<()> {
+pub fn settled(dir: &Path, done: impl Fn(&StatusFile) -> bool) -> anyhow::Result<()> {
     let (began, mut told) = (Instant::now(), false);
-    while cluster_dir::held(dir) && !Service::read(dir).is_ok_and(|s| done(&s)) {
+    while cluster_dir::held(dir) && !StatusFile::read(dir).is_ok_and(|s| done(&s)) {
         if !told && began.elapsed() > SILENCE {
             eprintln!("waiting for the cluster's supervisor");
             told = true;
@@ -608,17 +608,17 @@ pub fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
         dir.display()
     );
     pontoon_term::runtime(1)?.block_on(container::ready(dir, id))?;
-    let pid = |service: &Service| service.nodes.iter().find(|n| n.id == id)?.pid;
-    let before = pid(&Service::read(dir)?);
+    let pid = |service: &StatusFile| service.nodes.iter().find(|n| n.id == id)?.pid;
+    let before = pid(&StatusFile::read(dir)?);
     spec::restart_node(dir, id)?;
     // It may be taken out meanwhile, or be found damaged by its start.
-    let another = |s: &Service| pid(s).is_some_and(|now| Some(now) != before);
+    let another = |s: &StatusFile| pid(s).is_some_and(|now| Some(now) != before);
     settled(dir, |s| another(s) || startable().is_err())?;
     startable()
 }
 
 /// `pontoon dev stop`: tells the supervisor of `dir` to stop, or stops what a killed one left behind.
-pub fn stop(dir: &Path, output: Output) -> anyhow::Result<Answer> {
+pub fn stop(dir: &Path, output: Output) -> anyhow::Result<ExitStatus> {
     let dir = dir
         .canonicalize()
         .with_context(|| format!("{} holds no cluster", dir.display()))?;
@@ -637,7 +637,7 @@ pub fn stop(dir: &Path, output: Output) -> anyhow::Result<Answer> {
         },
         || json!({ "stopped": ran }),
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 /// Ends all processes of a cluster, and its containers where their engines answer; `service.json` says which may run on.
@@ -689,7 +689,7 @@ pub(super) async fn stop_all(dir: &Path) -> anyhow::Result<bool> {
 
 fn note_stopped(dir: &Path, left: &[u64]) -> anyhow::Result<()> {
     replace(&dir.join(PROCESSES), b"{}", false)?;
-    if let Ok(mut service) = Service::read(dir) {
+    if let Ok(mut service) = StatusFile::read(dir) {
         service.running = false;
         for node in &mut service.nodes {
             (node.pid, node.role) = (None, "unknown".into());

@@ -19,15 +19,15 @@ use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::Pair;
 
 use super::cluster_dir::is_lost;
-use super::container::{Ground, willing};
-use super::docker_host::{Engines, Home};
+use super::container::{Placement, willing};
+use super::docker_host::{DockerHosts, NodePlacement};
 
 /// Checks a node's configuration before it is written.
 pub type ConfigCheck = fn(&pontoon_config::Node) -> anyhow::Result<()>;
 
 /// What the command line asks for; `None` is what the folder has, or the default of a new one.
 #[derive(Debug, Clone, Default)]
-pub struct Wanted {
+pub struct SpecOverrides {
     /// Validates what only a node's own code can, such as the names of commands.
     pub check: Option<ConfigCheck>,
     pub plan: Option<Plan>,
@@ -43,7 +43,7 @@ pub struct Wanted {
     /// The domain name of a new cluster; empty is none.
     pub name: String,
     /// What clients are shown instead of a certificate of the cluster's own CA.
-    pub given: Option<Given>,
+    pub given: Option<ExternalCert>,
     /// The host in the URI.
     pub service_host: Option<String>,
     /// The processor time of a node, % of one processor; 0 is no bound.
@@ -56,7 +56,7 @@ pub struct Wanted {
 
 /// A certificate that an operator has for clients. Its files are read again when they are replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Given {
+pub struct ExternalCert {
     /// The certificate with its chain, PEM.
     pub cert: PathBuf,
     /// Its key, PEM.
@@ -67,14 +67,14 @@ pub struct Given {
     pub host: String,
 }
 
-impl Given {
+impl ExternalCert {
     /// Absolute paths of files that can be used.
     ///
     /// # Errors
     /// When one cannot be read.
-    pub(super) fn checked(&self) -> anyhow::Result<Given> {
+    pub(super) fn checked(&self) -> anyhow::Result<ExternalCert> {
         let real = |p: &PathBuf| p.canonicalize().with_context(|| p.display().to_string());
-        let given = Given {
+        let given = ExternalCert {
             cert: real(&self.cert)?,
             key: real(&self.key)?,
             ca: real(&self.ca)?,
@@ -122,7 +122,7 @@ pub struct Spec {
     pub name: String,
     /// What clients are shown instead of a certificate of its own CA.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub given: Option<Given>,
+    pub given: Option<ExternalCert>,
     /// The host that leads clients to this machine, as the operator said; an IPv6 address has brackets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_host: Option<String>,
@@ -134,7 +134,7 @@ pub struct Spec {
     pub disk_mib: u64,
     /// Where its nodes run as containers, if they do. The gateway is a process of this machine all the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub engines: Option<Ground>,
+    pub engines: Option<Placement>,
 }
 
 /// One node's ports.
@@ -166,7 +166,7 @@ pub struct Node {
     pub restarts: u64,
     /// The engine that it is a container of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub home: Option<Home>,
+    pub home: Option<NodePlacement>,
 }
 
 fn is_zero(n: &u64) -> bool {
@@ -262,7 +262,7 @@ impl Spec {
         let stay = || self.nodes.iter().filter(|n| !is_lost(dir, n));
         let home = match &self.engines {
             Some(ground) => {
-                let engines = Engines::read(&ground.file)?.able(&self.program)?;
+                let engines = DockerHosts::read(&ground.file)?.able(&self.program)?;
                 let engines = willing(engines, dir);
                 Some(engines.pick(stay().filter_map(|n| n.home.as_ref()))?)
             }
@@ -287,7 +287,7 @@ impl Spec {
 
     /// The server's certificate names these hosts besides this machine.
     pub fn hosts(&self) -> Vec<String> {
-        let engines = self.engines.as_ref().map(|g| Engines::read(&g.file));
+        let engines = self.engines.as_ref().map(|g| DockerHosts::read(&g.file));
         let known = engines.and_then(Result::ok).map_or(Vec::new(), |e| e.all);
         known.iter().map(|e| e.address.to_string()).collect()
     }
@@ -362,7 +362,7 @@ impl Node {
         id: u64,
         bind: IpAddr,
         taken: &mut Vec<u16>,
-        home: Option<Home>,
+        home: Option<NodePlacement>,
     ) -> anyhow::Result<Node> {
         let at = |address: IpAddr| home.as_ref().map_or(address, |h| h.address);
         let is_local = home.is_none();
@@ -511,7 +511,7 @@ pub fn read_spec(dir: &Path) -> anyhow::Result<Option<Spec>> {
     Ok(Some(spec))
 }
 
-pub(super) fn resume(mut spec: Spec, wanted: &Wanted, dir: &Path) -> anyhow::Result<Spec> {
+pub(super) fn resume(mut spec: Spec, wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec> {
     let other = |what: &str, has: String, asked: String| {
         anyhow!(
             "the cluster in {} has {what} {has} and keeps it, so --{what} {asked} cannot be; \
@@ -569,7 +569,7 @@ pub(super) fn ports_beside(dir: &Path) -> Vec<u16> {
 }
 
 /// The new cluster of `dir`.
-pub(super) fn create(wanted: &Wanted, dir: &Path) -> anyhow::Result<Spec> {
+pub(super) fn create(wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec> {
     let plan = wanted.plan.unwrap_or(Plan::Premium);
     let bind = wanted.bind.unwrap_or(Ipv4Addr::LOCALHOST.into());
     let port = wanted.port.unwrap_or(6379);
@@ -589,7 +589,11 @@ pub(super) fn create(wanted: &Wanted, dir: &Path) -> anyhow::Result<Spec> {
     let mut taken = ports_beside(dir);
     taken.extend([port, console_port]);
     let program = text_of(wanted.program.as_deref(), wanted.engines.is_some())?;
-    let engines = wanted.engines.as_deref().map(Engines::read).transpose()?;
+    let engines = wanted
+        .engines
+        .as_deref()
+        .map(DockerHosts::read)
+        .transpose()?;
     let engines = engines.map(|e| e.able(&program)).transpose()?;
     let mut nodes: Vec<Node> = Vec::new();
     for id in 1..=plan.nodes() {
@@ -607,7 +611,7 @@ pub(super) fn create(wanted: &Wanted, dir: &Path) -> anyhow::Result<Spec> {
     }
     let cluster_id = new_cluster_id();
     let ground = |file: &PathBuf| {
-        anyhow::Ok(Ground {
+        anyhow::Ok(Placement {
             file: std::path::absolute(file)?,
             label: cluster_id.clone(),
             given_up: Vec::new(),
@@ -623,7 +627,11 @@ pub(super) fn create(wanted: &Wanted, dir: &Path) -> anyhow::Result<Spec> {
         memory_mib: wanted.memory_mib.unwrap_or(1024),
         cpu_percent: wanted.cpu_percent.unwrap_or(0),
         disk_mib: wanted.disk_mib.unwrap_or(0),
-        given: wanted.given.as_ref().map(Given::checked).transpose()?,
+        given: wanted
+            .given
+            .as_ref()
+            .map(ExternalCert::checked)
+            .transpose()?,
         service_host: wanted.service_host.clone(),
         formed: false,
         next_id: plan.nodes() + 1,
@@ -646,7 +654,7 @@ fn check_console(port: u16) -> anyhow::Result<()> {
 /// The cluster's own port, where a node at `home` can listen at it, so that the cluster's name can lead there: none of the `nodes` does at
 /// that host, nor the gateway, nor anything else.
 fn named_port<'a>(
-    home: &Home,
+    home: &NodePlacement,
     port: u16,
     bind: IpAddr,
     mut nodes: impl Iterator<Item = &'a Node>,

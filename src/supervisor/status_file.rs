@@ -10,11 +10,11 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use pontoon_admin_client::View;
+use pontoon_admin_client::Topology;
 use pontoon_control::colocation::sharing;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
-use super::cluster_dir::{Folder, lock_holder};
+use super::cluster_dir::{ClusterDir, lock_holder};
 use super::container::away_since;
 use super::process::Identity;
 use super::run::read_processes;
@@ -26,7 +26,7 @@ pub const FILE: &str = "service.json";
 
 /// The content of `service.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Service {
+pub struct StatusFile {
     /// What a client is given.
     pub uri: String,
     /// Its parts.
@@ -148,16 +148,16 @@ pub fn gateway_name(number: usize) -> String {
     format!("gateway {number}")
 }
 
-impl Service {
+impl StatusFile {
     /// The content for `folder` as of now: `pids` by process name, roles from `view`.
     pub fn of(
-        folder: &Folder,
+        folder: &ClusterDir,
         password: &str,
         pids: &BTreeMap<String, Identity>,
-        view: &View,
+        view: &Topology,
         gateways: usize,
         running: bool,
-    ) -> Service {
+    ) -> StatusFile {
         let (spec, now) = (&folder.spec, Instant::now());
         let pid = |name: String| pids.get(&name).map(|i| i.pid);
         let role = |id: u64, runs: bool| match view.nodes.get(&id).map(|o| o.role(now)) {
@@ -169,7 +169,7 @@ impl Service {
             _ => "unknown",
         };
         let (host, port) = (spec.host(), spec.port);
-        Service {
+        StatusFile {
             uri: format!("rediss://default:{password}@{host}:{port}"),
             host,
             port,
@@ -246,7 +246,7 @@ impl Service {
     ///
     /// # Errors
     /// When there is none or it is damaged.
-    pub fn read(dir: &Path) -> anyhow::Result<Service> {
+    pub fn read(dir: &Path) -> anyhow::Result<StatusFile> {
         let path = dir.join(FILE);
         let text = std::fs::read(&path).with_context(|| path.display().to_string())?;
         serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))
@@ -293,7 +293,7 @@ fn quoted(path: &str) -> String {
 }
 
 /// `pontoon dev status`.
-pub fn status(dir: &Path, output: Output) -> anyhow::Result<Answer> {
+pub fn status(dir: &Path, output: Output) -> anyhow::Result<ExitStatus> {
     let dir = dir
         .canonicalize()
         .with_context(|| format!("{} holds no cluster", dir.display()))?;
@@ -303,7 +303,7 @@ pub fn status(dir: &Path, output: Output) -> anyhow::Result<Answer> {
             dir.display()
         );
     }
-    let mut service = Service::read(&dir)?;
+    let mut service = StatusFile::read(&dir)?;
     let supervisor = lock_holder(&dir).filter(|_| super::cluster_dir::held(&dir));
     if supervisor.is_none() {
         // Nobody keeps the file up to date: only what can be seen from here is said.
@@ -350,14 +350,18 @@ pub fn status(dir: &Path, output: Output) -> anyhow::Result<Answer> {
             doc
         },
     );
-    Ok(if serves { Answer::Yes } else { Answer::No })
+    Ok(if serves {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 /// The file of the password that clients are given, once it is another than the nodes began with.
 pub const GIVEN_PASSWORD: &str = "service-password";
 
 /// The password of the cluster in `folder` that clients are given.
-pub fn password(folder: &Folder) -> anyhow::Result<String> {
+pub fn password(folder: &ClusterDir) -> anyhow::Result<String> {
     let path = folder.dir.join(GIVEN_PASSWORD);
     match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => certs::password(&folder.dir),
@@ -370,10 +374,10 @@ pub fn password(folder: &Folder) -> anyhow::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_admin_client::{Address, Observed};
+    use pontoon_admin_client::{Address, ObservedNode};
     use pontoon_proto::StatusReply;
 
-    use super::super::spec::Wanted;
+    use super::super::spec::SpecOverrides;
     use super::*;
 
     #[test]
@@ -382,17 +386,17 @@ mod tests {
         let any = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = any.local_addr().unwrap().port();
         drop(any);
-        let folder = Folder::open(
+        let folder = ClusterDir::open(
             dir.path(),
-            &Wanted {
+            &SpecOverrides {
                 port: Some(port),
-                ..Wanted::default()
+                ..SpecOverrides::default()
             },
         )
         .unwrap();
         let me = Identity::of(std::process::id()).unwrap();
         let pids = BTreeMap::from([(node_name(1), me.clone()), (node_name(2), me.clone())]);
-        let mut view = View::default();
+        let mut view = Topology::default();
         for (id, role) in [(1, "primary"), (2, "standby"), (3, "standby")] {
             let status = StatusReply {
                 role: role.into(),
@@ -400,7 +404,7 @@ mod tests {
                 term: 1,
                 ..Default::default()
             };
-            let mut seen = Observed::new(Address {
+            let mut seen = ObservedNode::new(Address {
                 client: "c".into(),
                 peer: "p".into(),
             });
@@ -408,7 +412,7 @@ mod tests {
             view.nodes.insert(id, seen);
         }
         view.settle(Instant::now());
-        let service = Service::of(&folder, "pw", &pids, &view, 1, true);
+        let service = StatusFile::of(&folder, "pw", &pids, &view, 1, true);
         service.write(dir.path()).unwrap();
 
         let text = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
@@ -457,7 +461,7 @@ mod tests {
             (&doc["nodes"][2]["pid"], &doc["nodes"][2]["role"]),
             (&json!(null), &json!("unknown"))
         );
-        assert_eq!(Service::read(dir.path()).unwrap(), service);
+        assert_eq!(StatusFile::read(dir.path()).unwrap(), service);
         assert!(
             service.text().contains("redis-cli --cacert"),
             "{}",

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use super::process::{Identity, Plan, Running};
+use super::process::{Identity, ProcessSpec, Running};
 
 /// How long a process may take to stop in order before it is killed.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -20,7 +20,7 @@ const STABLE: Duration = Duration::from_secs(30);
 
 /// What is wanted of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum Control {
     /// It runs; with another number it is begun anew.
     Run(u64),
     /// It ends.
@@ -28,7 +28,7 @@ pub enum Order {
 }
 
 /// How a process is begun from now on.
-pub type Shared = Arc<Mutex<Plan>>;
+pub type Shared = Arc<Mutex<ProcessSpec>>;
 
 /// What happened to a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,11 +41,11 @@ pub enum Event {
 
 /// The pauses between the end of a process and its next beginning.
 #[derive(Debug, Default)]
-pub struct Pauses {
+pub struct Backoff {
     failures: u32,
 }
 
-impl Pauses {
+impl Backoff {
     /// The pause after a process that ran for `uptime`: none the first time, then 100 ms, doubling up to a bound.
     pub fn next(&mut self, uptime: Duration) -> Duration {
         if uptime >= STABLE {
@@ -67,13 +67,13 @@ pub async fn supervise(
     lost: impl Fn() -> Option<&'static str>,
     mut found: Option<Running>,
     events: mpsc::Sender<Event>,
-    mut orders: watch::Receiver<Order>,
+    mut orders: watch::Receiver<Control>,
 ) {
-    let mut pauses = Pauses::default();
+    let mut pauses = Backoff::default();
     let mut told_lost = false;
     loop {
         // Seen here, so that what is told from now on is told anew.
-        if *orders.borrow_and_update() == Order::Stop {
+        if *orders.borrow_and_update() == Control::Stop {
             break;
         }
         let plan = shared.lock().clone();
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn the_first_restart_is_immediate_and_pauses_are_bounded() {
-        let mut pauses = Pauses::default();
+        let mut pauses = Backoff::default();
         let short = Duration::from_secs(1);
         let got: Vec<u128> = (0..9).map(|_| pauses.next(short).as_millis()).collect();
         assert_eq!(got, [0, 100, 200, 400, 800, 1600, 3200, 5000, 5000]);

@@ -40,7 +40,7 @@ impl From<LogFormat> for pontoon_common::telemetry::Format {
 
 /// What a command that was carried out says to its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum ExitStatus {
     /// Exit code 0.
     Yes,
     /// Exit code 3.
@@ -72,7 +72,7 @@ pub fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
 
 /// Ready at SIGTERM, SIGINT (Ctrl-C), or SIGHUP (the terminal is gone) unless this process was told to ignore it. From the
 /// call on none of them ends the process by itself.
-pub fn told_to_stop() -> impl Future<Output = anyhow::Result<()>> {
+pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (term, int) = (
         signal(SignalKind::terminate()),

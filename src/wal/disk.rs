@@ -47,20 +47,20 @@ impl Disk for Os {
 }
 
 /// A part of a disk: no more of it than a plan has, whoever else is on it.
-pub struct Share {
+pub struct Quota {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     most: u64,
 }
 
-impl Share {
+impl Quota {
     /// Of `disk` as much as makes the files below `dir` take `most` bytes.
-    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, most: u64) -> Share {
-        Share { disk, dir, most }
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, most: u64) -> Quota {
+        Quota { disk, dir, most }
     }
 }
 
-impl Disk for Share {
+impl Disk for Quota {
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.write_at(file, path, bytes, offset)
     }
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn a_share_has_what_its_files_leave_of_it() {
         let dir = tempfile::tempdir().unwrap();
-        let share = |most| Share::new(Arc::new(Os), dir.path().to_path_buf(), most);
+        let share = |most| Quota::new(Arc::new(Os), dir.path().to_path_buf(), most);
         assert_eq!(share(1 << 20).free(dir.path()).unwrap(), 1 << 20);
         let own = dir.path().join("log");
         std::fs::create_dir(&own).unwrap();

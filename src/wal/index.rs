@@ -49,18 +49,18 @@ pub(super) enum Source {
 
 /// The entries, the state, and what follows from them.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct LogIndex {
     first: u64,
     slots: VecDeque<Slot>,
     recent: VecDeque<Recent>,
     recent_cost: usize,
     runs: VecDeque<Run>,
     next_ticket: u64,
-    /// The vote as last synced, hints as last given. `state.last` is unused: see [`Memory::last`].
+    /// The vote as last synced, hints as last given. `state.last` is unused: see [`LogIndex::last`].
     pub state: State,
 }
 
-impl Memory {
+impl LogIndex {
     /// Index of the first entry, if there is one.
     pub fn first(&self) -> Option<u64> {
         (!self.slots.is_empty()).then_some(self.first)
@@ -279,8 +279,8 @@ mod tests {
         }
     }
 
-    fn filled(terms: &[u64]) -> Memory {
-        let mut m = Memory::default();
+    fn filled(terms: &[u64]) -> LogIndex {
+        let mut m = LogIndex::default();
         for (i, t) in terms.iter().enumerate() {
             let ticket = m.push(&entry(*t, i as u64));
             m.placed(
@@ -296,7 +296,7 @@ mod tests {
         m
     }
 
-    fn ids(m: &Memory, range: Range<u64>) -> Vec<(u64, u64)> {
+    fn ids(m: &LogIndex, range: Range<u64>) -> Vec<(u64, u64)> {
         let id = |s| match s {
             Source::Memory(e) => e.id,
             Source::Disk(id, _) => id,
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn terms_follow_truncation_and_purge() {
         let mut m = filled(&[0, 1, 1, 2, 2, 3]);
-        let last = |m: &Memory, r| {
+        let last = |m: &LogIndex, r| {
             m.last_of_terms(r)
                 .iter()
                 .map(|i| (i.term, i.index))
@@ -350,7 +350,7 @@ mod tests {
         let mut m = filled(&[1, 1, 1]);
         m.push(&entry(1, 3));
         m.evict(0);
-        let from = |m: &Memory| {
+        let from = |m: &LogIndex| {
             m.select(0..9, usize::MAX)
                 .iter()
                 .filter(|s| matches!(s, Source::Disk(..)))

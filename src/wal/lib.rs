@@ -31,7 +31,7 @@ mod tests;
 mod writer;
 
 pub use error::Error;
-pub use pontoon_common::disk_space::{Space, SpaceNow};
+pub use pontoon_common::disk_space::{DiskSpace, Space};
 pub use pontoon_common::ids::LogId as Id;
 pub use stats::Stats;
 
@@ -46,7 +46,7 @@ use std::thread::JoinHandle;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 
 use disk::Disk;
 
@@ -87,11 +87,11 @@ pub struct Options {
     /// The disk, or a simulated one.
     pub disk: Arc<dyn Disk>,
     /// Where the space is written down.
-    pub space: Arc<SpaceNow>,
+    pub space: Arc<DiskSpace>,
     /// Told when the log stops.
     pub on_fatal: Option<Fatal>,
     /// In a simulation: tasks of the caller's runtime do what else threads do.
-    pub pace: Option<Pace>,
+    pub pace: Option<SimulatedLatency>,
 }
 
 impl Default for Options {
@@ -146,7 +146,7 @@ enum Op {
 
 #[derive(Default)]
 struct Inner {
-    memory: index::Memory,
+    memory: index::LogIndex,
     segments: VecDeque<Segment>,
     queue: Vec<Op>,
     /// Memory that the queue and the batch being written take, bytes.
@@ -180,7 +180,7 @@ struct Shared {
     bell: tokio::sync::Notify,
     /// Those that wait for a shorter queue.
     room: tokio::sync::Notify,
-    keeper: segment_manager::Keeper,
+    keeper: segment_manager::SegmentManager,
     counters: stats::Counters,
     /// Holds the lock on the directory.
     _lock: File,
@@ -263,7 +263,7 @@ impl Log {
             .back()
             .copied()
             .expect("the last segment is written on");
-        let keeper = segment_manager::Keeper::new(found.spare, active.header.seq + 1);
+        let keeper = segment_manager::SegmentManager::new(found.spare, active.header.seq + 1);
         let inner = Inner {
             memory: found.memory,
             segments: found.segments,

@@ -13,7 +13,7 @@ use pontoon_common::delete_scheduler;
 
 use super::disk::Disk;
 use super::error::Error;
-use super::index::{Memory, Slot};
+use super::index::{LogIndex, Slot};
 use super::record::{self, Found, HEAD, Head, Kind, SECTOR};
 use super::segment::{self, FIRST, Header};
 use super::state::State;
@@ -21,7 +21,7 @@ use super::{Id, Segment};
 
 /// What was found.
 pub(super) struct Recovered {
-    pub memory: Memory,
+    pub memory: LogIndex,
     pub state: State,
     /// Segments that hold records, ascending; the last one is written on.
     pub segments: VecDeque<Segment>,
@@ -42,7 +42,7 @@ impl Recovered {
             header,
             last_index: None,
         }]);
-        let (memory, state) = (Memory::default(), State::default());
+        let (memory, state) = (LogIndex::default(), State::default());
         Recovered {
             memory,
             state,
@@ -238,7 +238,7 @@ pub(super) struct End {
 /// The log as far as it was read.
 #[derive(Default)]
 pub(super) struct Replay {
-    memory: Memory,
+    memory: LogIndex,
     /// The highest index that the segment being read holds an entry of, truncated ones included.
     last_index: Option<u64>,
     /// Entries, first and last index, that were in deleted segments. A purge must follow.

@@ -30,15 +30,15 @@ const PAUSE_MAX: Duration = LOOK;
 const HASTE: u32 = 4;
 
 /// What the keeper and the writer share.
-pub(super) struct Keeper {
-    desk: Mutex<Desk>,
+pub(super) struct SegmentManager {
+    desk: Mutex<State>,
     /// The keeper waits here.
     wake: Condvar,
     /// The writer waits here.
     ready: Condvar,
 }
 
-struct Desk {
+struct State {
     spare: Option<(File, Header)>,
     /// An earlier process made it, and may have been killed before its name was synced.
     found: bool,
@@ -56,7 +56,7 @@ struct Desk {
     closing: bool,
 }
 
-impl Desk {
+impl State {
     fn starved(&self) -> bool {
         matches!(self.error, Some((io::ErrorKind::StorageFull, _)))
     }
@@ -75,11 +75,11 @@ impl Desk {
     }
 }
 
-impl Keeper {
-    pub fn new(spare: Option<(File, Header)>, next: u32) -> Keeper {
+impl SegmentManager {
+    pub fn new(spare: Option<(File, Header)>, next: u32) -> SegmentManager {
         let next = spare.as_ref().map_or(next, |(_, h)| h.seq + 1);
         let doomed = VecDeque::new();
-        let desk = Desk {
+        let desk = State {
             found: spare.is_some(),
             spare,
             next,
@@ -90,7 +90,7 @@ impl Keeper {
             awaited: false,
             closing: false,
         };
-        Keeper {
+        SegmentManager {
             desk: Mutex::new(desk),
             wake: Condvar::new(),
             ready: Condvar::new(),
@@ -405,7 +405,7 @@ mod tests {
 
     #[test]
     fn a_segment_is_made_as_slowly_as_there_is_time() {
-        let keeper = Keeper::new(None, 1);
+        let keeper = SegmentManager::new(None, 1);
         let making = |lasted, hurry| {
             let mut desk = keeper.desk.lock();
             desk.lasted = Duration::from_secs(lasted);

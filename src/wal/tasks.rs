@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 
 use super::writer::{Writer, stop, take_now};
 use super::{Shared, segment_manager};
 
 /// The writer's task, until the log is closed or a write fails.
-pub(super) async fn write(mut writer: Writer, shared: Arc<Shared>, pace: Pace) {
+pub(super) async fn write(mut writer: Writer, shared: Arc<Shared>, pace: SimulatedLatency) {
     loop {
         shared.bell.notified().await;
         tokio::time::sleep(pace()).await;

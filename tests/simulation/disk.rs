@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 use pontoon_wal::disk::Disk;
 
 use crate::durable::Durable;
@@ -60,7 +60,7 @@ impl SimDisk {
     }
 
     /// How long a turn of the log or the store takes.
-    pub fn pace(&self) -> Pace {
+    pub fn pace(&self) -> SimulatedLatency {
         let this = self.clone();
         Arc::new(move || {
             let mut inner = this.0.lock();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 
 use pontoon_net::tls::Identity;
-use pontoon_net::transport::{Arrived, Carries};
+use pontoon_net::transport::{Accepted, Protocol};
 use pontoon_raft::wire::Kind;
 
 use crate::net::{End, Net};
@@ -75,10 +75,10 @@ impl Net {
         };
         let until = asked.chunks.last().map_or(now, |(at, _)| due(*at)) + OPEN;
         here.send(asked.chunks.into_iter().map(|(at, chunk)| (due(at), chunk)));
-        let arrived = Arrived {
+        let arrived = Accepted {
             stream: Box::new(there),
             identity: Identity::Node(from),
-            carries: Carries::Grpc,
+            carries: Protocol::Grpc,
         };
         if door.send(arrived).is_err() {
             return;

@@ -19,7 +19,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
 use pontoon_net::tls::Identity;
-use pontoon_net::transport::{Arrived, Bytes, Carries, Dial, Handshake, Later, Listen, Stream};
+use pontoon_net::transport::{
+    Accepted, BoxFuture, Dial, Handshake, Listen, PeerStream, Protocol, Stream,
+};
 use pontoon_server::listener::{Job, Pool};
 
 use crate::duplicates::{Again, Asked};
@@ -46,7 +48,7 @@ pub struct Inner {
     delay_us: (u64, u64),
     /// Chunks in ten thousand that are lost and sent again later.
     loss: u32,
-    doors: BTreeMap<u64, mpsc::UnboundedSender<Arrived>>,
+    doors: BTreeMap<u64, mpsc::UnboundedSender<Accepted>>,
     pools: BTreeMap<u64, Pool>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
     /// Connections that broke.
@@ -89,7 +91,7 @@ pub struct End {
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
-impl Bytes for End {}
+impl PeerStream for End {}
 
 impl End {
     /// Writes all of it, however much that is, to arrive at those times.
@@ -224,7 +226,7 @@ impl Net {
     }
 
     /// Where a node is reached by others, while it is there.
-    pub fn door(&self, host: u64) -> Option<mpsc::UnboundedSender<Arrived>> {
+    pub fn door(&self, host: u64) -> Option<mpsc::UnboundedSender<Accepted>> {
         self.0.lock().doors.get(&host).cloned()
     }
 
@@ -324,16 +326,16 @@ impl Dial for Dialer {
         &self,
         target: u64,
         _addr: String,
-        carries: Carries,
-    ) -> Later<'static, io::Result<Stream>> {
+        carries: Protocol,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         let (net, host) = (self.net.clone(), self.host);
         Box::pin(async move {
             let (here, there) = net.connect(host, target).await?;
             let door = net.door(target).ok_or(io::ErrorKind::ConnectionRefused)?;
-            if carries == Carries::Grpc {
+            if carries == Protocol::Grpc {
                 here.outward.lock().asked = Some(Asked::default());
             }
-            let arrived = Arrived {
+            let arrived = Accepted {
                 stream: Box::new(there),
                 identity: Identity::Node(host),
                 carries,
@@ -347,10 +349,10 @@ impl Dial for Dialer {
 }
 
 /// Of one node.
-pub struct Door(tokio::sync::Mutex<mpsc::UnboundedReceiver<Arrived>>);
+pub struct Door(tokio::sync::Mutex<mpsc::UnboundedReceiver<Accepted>>);
 
 impl Listen for Door {
-    fn accept(&self) -> Later<'_, io::Result<(Handshake, SocketAddr)>> {
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Handshake, SocketAddr)>> {
         Box::pin(async move {
             match self.0.lock().await.recv().await {
                 Some(arrived) => {

@@ -10,15 +10,15 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
-use pontoon_common::background::Pace;
+use pontoon_common::background::SimulatedLatency;
 use pontoon_common::clock::{Clock, Source};
 use pontoon_config as config;
-use pontoon_net::transport::{Dial, Later, Listen};
-use pontoon_node::{env::Ground, run_on};
+use pontoon_net::transport::{BoxFuture, Dial, Listen};
+use pontoon_node::{env::Env, run_on};
 use pontoon_raft::group::Group;
 use pontoon_server::Server;
 use pontoon_server::listener::Pool;
-use pontoon_store::Base;
+use pontoon_store::Backend;
 use pontoon_wal::disk::Disk;
 
 use crate::disk::SimDisk;
@@ -108,7 +108,7 @@ struct SimGround {
     inside: Arc<Mutex<Option<Inside>>>,
 }
 
-impl Ground for SimGround {
+impl Env for SimGround {
     fn clock(&self) -> Clock {
         Clock::new(self.clocks.clone())
     }
@@ -117,11 +117,11 @@ impl Ground for SimGround {
         Arc::new(self.disk.clone())
     }
 
-    fn base(&self) -> Arc<dyn Base> {
+    fn base(&self) -> Arc<dyn Backend> {
         Arc::new(Plain)
     }
 
-    fn pace(&self) -> Option<Pace> {
+    fn pace(&self) -> Option<SimulatedLatency> {
         Some(self.disk.pace())
     }
 
@@ -129,7 +129,7 @@ impl Ground for SimGround {
         Ok(Arc::new(self.net.dialer(self.id)))
     }
 
-    fn listen<'a>(&'a self, _: &'a config::Node) -> Later<'a, anyhow::Result<Box<dyn Listen>>> {
+    fn listen<'a>(&'a self, _: &'a config::Node) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>> {
         let door = self.net.listen(self.id);
         Box::pin(async { Ok(Box::new(door) as Box<dyn Listen>) })
     }
@@ -138,7 +138,7 @@ impl Ground for SimGround {
         &'a self,
         _: &'a config::Node,
         server: &'a Arc<Server>,
-    ) -> Later<'a, anyhow::Result<Pool>> {
+    ) -> BoxFuture<'a, anyhow::Result<Pool>> {
         let pool = Pool::local(server.clone());
         self.net.open_pool(self.id, pool.clone());
         Box::pin(async { Ok(pool) })

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use pontoon_common::write_batch::RowOp;
-use pontoon_store::backend::{Base, Directory, OnRow};
-use pontoon_store::{Error, Position, Window};
+use pontoon_store::backend::{Backend, Directory, OnRow};
+use pontoon_store::{Error, Position, WriteBuffer};
 
 /// The file of a directory.
 pub const FILE: &str = "rows";
@@ -87,7 +87,7 @@ fn load(dir: &Path) -> Result<(Rows, Option<Position>), Error> {
     Ok((rows, position))
 }
 
-impl Base for Plain {
+impl Backend for Plain {
     fn create(&self, dir: &Path) -> Result<(), Error> {
         store(dir, &Rows::new(), None)
     }
@@ -117,7 +117,7 @@ impl Directory for Open {
         &self.dir
     }
 
-    fn write(&self, window: &Window, at: &Position, _: &dyn Fn()) -> Result<(), Error> {
+    fn write(&self, window: &WriteBuffer, at: &Position, _: &dyn Fn()) -> Result<(), Error> {
         let mut rows = self.rows.lock();
         window.drain(|op| {
             match op {

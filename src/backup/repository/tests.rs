@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::*;
-use crate::manifest::{Kind, LogPlace};
+use crate::manifest::{Kind, LogPosition};
 
 /// The name of its part.
-async fn add_base(vault: &Vault) -> String {
-    let place = LogPlace { term: 1, index: 7 };
+async fn add_base(vault: &Repository) -> String {
+    let place = LogPosition { term: 1, index: 7 };
     let base = Part {
         name: vault.part_name(7, "base"),
         kind: Kind::Base,
@@ -27,15 +27,15 @@ async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-    let open = async || Vault::open(&url, &master, "one", true).await.unwrap();
+    let open = async || Repository::open(&url, &master, "one", true).await.unwrap();
     let (killed, now) = (open().await.of_console(1), open().await.of_console(2));
     let by_hand = open().await;
     let archive = dir.path().join("one");
     let finished = archive.join(add_base(&killed).await);
-    let unfinished = |vault: &Vault| {
+    let unfinished = |vault: &Repository| {
         let part = archive.join(vault.part_name(8, "log"));
         std::fs::write(&part, b"without a manifest").unwrap();
-        let Draft::Local(draft) = vault.draft("unused").unwrap() else {
+        let PendingUpload::Local(draft) = vault.draft("unused").unwrap() else {
             panic!("the archive is a directory");
         };
         [part, draft.keep().unwrap().1]
@@ -57,7 +57,7 @@ async fn a_manifest_is_read_once_and_again_where_it_was_written_over() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-    let open = || Vault::open(&url, &master, "one", true);
+    let open = || Repository::open(&url, &master, "one", true);
     let vault = open().await.unwrap();
     add_base(&vault).await;
     assert_eq!(vault.chain(1).await.unwrap().len(), 1);
@@ -88,7 +88,7 @@ async fn a_chain_is_read_while_it_is_pruned() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-    let vault = Vault::open(&url, &master, "one", true).await.unwrap();
+    let vault = Repository::open(&url, &master, "one", true).await.unwrap();
     for _ in 0..3 {
         add_base(&vault).await;
     }
@@ -112,7 +112,7 @@ async fn a_listing_with_a_gap_is_corrected_unless_the_gap_is_real() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-    let vault = Vault::open(&url, &master, "one", true).await.unwrap();
+    let vault = Repository::open(&url, &master, "one", true).await.unwrap();
     for _ in 0..4 {
         add_base(&vault).await;
     }
@@ -143,13 +143,13 @@ async fn another_master_key_takes_the_place_of_the_first() {
     let dir = tempfile::tempdir().unwrap();
     let url = dir.path().display().to_string();
     let [old, new] = ["ab", "cd"].map(|two| MasterKey::parse(&two.repeat(32)).unwrap());
-    Vault::open(&url, &old, "one", true).await.unwrap();
+    Repository::open(&url, &old, "one", true).await.unwrap();
     for _ in 0..2 {
-        assert!(Vault::rewrap(&url, "one", &old, &new).await.unwrap());
+        assert!(Repository::rewrap(&url, "one", &old, &new).await.unwrap());
     }
-    assert!(!Vault::rewrap(&url, "two", &old, &new).await.unwrap());
-    Vault::open(&url, &new, "one", false).await.unwrap();
-    let before = Vault::open(&url, &old, "one", false).await;
+    assert!(!Repository::rewrap(&url, "two", &old, &new).await.unwrap());
+    Repository::open(&url, &new, "one", false).await.unwrap();
+    let before = Repository::open(&url, &old, "one", false).await;
     assert!(matches!(before, Err(Error::WrongKey(_))));
 }
 
@@ -159,17 +159,19 @@ async fn a_removed_archive_is_gone_and_the_others_are_not() {
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
     for service in ["one", "two"] {
-        let vault = Vault::open(&url, &master, service, true).await.unwrap();
+        let vault = Repository::open(&url, &master, service, true)
+            .await
+            .unwrap();
         let part = PutPayload::from_static(b"sealed");
         vault.store.put(&vault.at("part/x"), part).await.unwrap();
     }
-    Vault::remove(&url, "one").await.unwrap();
+    Repository::remove(&url, "one").await.unwrap();
     // Broken off in the middle, it is done again.
-    Vault::remove(&url, "one").await.unwrap();
-    let gone = Vault::open(&url, &master, "one", false).await;
+    Repository::remove(&url, "one").await.unwrap();
+    let gone = Repository::open(&url, &master, "one", false).await;
     assert!(matches!(gone, Err(Error::Reach(_))));
     assert!(!dir.path().join("one").exists());
-    assert_eq!(Vault::services(&url).await.unwrap(), ["two"]);
-    Vault::open(&url, &master, "two", false).await.unwrap();
+    assert_eq!(Repository::services(&url).await.unwrap(), ["two"]);
+    Repository::open(&url, &master, "two", false).await.unwrap();
     assert!(dir.path().join("two/part/x").exists());
 }

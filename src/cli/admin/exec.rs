@@ -4,7 +4,7 @@ use anyhow::bail;
 use serde_json::{Value as Json, json};
 
 use pontoon_resp::Value;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::modes::Modes;
 use super::target::Cluster;
@@ -25,7 +25,7 @@ pub async fn command(
     cluster: &Cluster,
     command: &Command,
     output: Output,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<ExitStatus> {
     let node = match command.node {
         Some(id) => cluster.node(id).await?,
         None => cluster.leader().await?,
@@ -47,9 +47,9 @@ pub async fn command(
     print(output, || text(&reply, 0), || json_of(&reply));
     if let Some(loss) = before.replication_loss() {
         eprintln!("pontoon: the service no longer follows its source, but {loss}");
-        return Ok(Answer::No);
+        return Ok(ExitStatus::No);
     }
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 fn text(value: &Value, depth: usize) -> String {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use pontoon_control::colocation::sharing;
 use pontoon_proto::{DigestRequest, Empty, Member, StatusReply};
 use pontoon_term::table;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::modes::Modes;
 use super::target::{Cluster, Node};
@@ -84,7 +84,7 @@ fn shared(members: &[Member]) -> Vec<String> {
 }
 
 /// `status`.
-pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<Answer> {
+pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
     let answers = cluster.ask_all().await;
     if answers.nodes.is_empty() {
         bail!("{}", answers.summary());
@@ -178,11 +178,15 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<Answer>
             })
         },
     );
-    Ok(if serves { Answer::Yes } else { Answer::No })
+    Ok(if serves {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 /// `members`.
-pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<Answer> {
+pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
     let leader = cluster.leader().await?;
     let last = leader.status.last_log;
     print(
@@ -221,7 +225,7 @@ pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<Answer
             })
         },
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 fn yes(b: bool) -> &'static str {
@@ -231,7 +235,11 @@ fn yes(b: bool) -> &'static str {
 /// `digest`: the data nodes at one applied index. They answer where they are, and then all are asked for the highest
 /// index seen. A node that cannot tell any more, since writes go on, answers for a later one: asked again, visibly. The
 /// number of keys is that of now, and at the leader it counts what is not committed.
-pub async fn digest(cluster: &Cluster, args: &Digest, output: Output) -> anyhow::Result<Answer> {
+pub async fn digest(
+    cluster: &Cluster,
+    args: &Digest,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let answers = cluster.ask_all().await;
     let leader = cluster.leader().await?;
     let voters: Vec<u64> = leader
@@ -302,7 +310,11 @@ pub async fn digest(cluster: &Cluster, args: &Digest, output: Output) -> anyhow:
                     }).collect::<Vec<_>>() })
                 },
             );
-            return Ok(if same { Answer::Yes } else { Answer::No });
+            return Ok(if same {
+                ExitStatus::Yes
+            } else {
+                ExitStatus::No
+            });
         }
         eprintln!(
             "round {round}: nodes answered at {}: writes go on; asked again",
@@ -321,7 +333,11 @@ pub async fn digest(cluster: &Cluster, args: &Digest, output: Output) -> anyhow:
 }
 
 /// `snapshot`: at a node, or at the leader.
-pub async fn snapshot(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Result<Answer> {
+pub async fn snapshot(
+    cluster: &Cluster,
+    which: &Which,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let mut node = match which.node {
         Some(id) => cluster.node(id).await?,
         None => cluster.leader().await?,
@@ -350,11 +366,11 @@ pub async fn snapshot(cluster: &Cluster, which: &Which, output: Output) -> anyho
         },
         || json!({ "id": id, "index": reply.index, "bytes": reply.bytes, "path": reply.path }),
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 /// `log`: of one node or of all.
-pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Result<Answer> {
+pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Result<ExitStatus> {
     let mut nodes = match which.node {
         Some(id) => vec![cluster.node(id).await?],
         None => {
@@ -420,7 +436,7 @@ pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Re
             json!({ "nodes": logs.iter().map(node).collect::<Vec<_>>() })
         },
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 #[cfg(test)]

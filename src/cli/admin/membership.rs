@@ -11,7 +11,7 @@ use serde_json::json;
 use pontoon_admin_client::grpc::LAG_MAX;
 use pontoon_config as config;
 use pontoon_proto::{AddRequest, ChangeReply, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use super::target::{Cluster, Node};
 
@@ -111,7 +111,7 @@ pub struct Replace {
 /// Changes of membership wait for a majority's disks, and a transfer for an election.
 const CHANGE: Duration = Duration::from_secs(60);
 
-fn done(output: Output, what: &str, reply: &ChangeReply) -> Answer {
+fn done(output: Output, what: &str, reply: &ChangeReply) -> ExitStatus {
     let text = if reply.text.is_empty() {
         what
     } else {
@@ -125,11 +125,11 @@ fn done(output: Output, what: &str, reply: &ChangeReply) -> Answer {
         },
         || json!({ "done": what, "log_index": reply.log_index, "text": reply.text }),
     );
-    Answer::Yes
+    ExitStatus::Yes
 }
 
 /// `add`.
-pub async fn add(cluster: &Cluster, node: NewNode, output: Output) -> anyhow::Result<Answer> {
+pub async fn add(cluster: &Cluster, node: NewNode, output: Output) -> anyhow::Result<ExitStatus> {
     let request = node.request()?;
     let what = format!("node {} is a learner", request.id);
     let reply = ask_add(cluster, &mut cluster.leader().await?, request).await?;
@@ -150,7 +150,11 @@ async fn ask_add(
 }
 
 /// `promote`.
-pub async fn promote(cluster: &Cluster, args: &Promote, output: Output) -> anyhow::Result<Answer> {
+pub async fn promote(
+    cluster: &Cluster,
+    args: &Promote,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let reply = ask_promote(cluster, &mut cluster.leader().await?, args.id, args.lag_max).await?;
     Ok(done(
         output,
@@ -176,7 +180,7 @@ async fn ask_promote(
 }
 
 /// `remove`.
-pub async fn remove(cluster: &Cluster, id: u64, output: Output) -> anyhow::Result<Answer> {
+pub async fn remove(cluster: &Cluster, id: u64, output: Output) -> anyhow::Result<ExitStatus> {
     let reply = ask_remove(cluster, &mut cluster.leader().await?, id).await?;
     Ok(done(output, &format!("node {id} is no member"), &reply))
 }
@@ -194,7 +198,7 @@ pub async fn transfer(
     cluster: &Cluster,
     args: &Transfer,
     output: Output,
-) -> anyhow::Result<Answer> {
+) -> anyhow::Result<ExitStatus> {
     let mut leader = cluster.leader().await?;
     let own = leader.status.id;
     let to = match args.to {
@@ -228,7 +232,11 @@ pub async fn transfer(
 
 /// `replace`: the leader adds the new node, waits for it, and exchanges the two in one change, so that the group is
 /// never weaker than it was. Meanwhile it is shown how far the new one is.
-pub async fn replace(cluster: &Cluster, args: Replace, output: Output) -> anyhow::Result<Answer> {
+pub async fn replace(
+    cluster: &Cluster,
+    args: Replace,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
     let node = args.new.request()?;
     let new = node.id;
     ensure!(

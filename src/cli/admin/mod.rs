@@ -16,8 +16,8 @@ mod target;
 use clap::Subcommand;
 
 use pontoon_term::progress::waited;
-use pontoon_term::{Answer, Output};
-use target::Place;
+use pontoon_term::{ExitStatus, Output};
+use target::TargetArgs;
 
 /// Looks at a cluster and changes it, over mutual TLS with an operator's certificate.
 ///
@@ -33,7 +33,7 @@ pub struct Args {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]
-    place: Place,
+    place: TargetArgs,
     /// How to print the answer
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
@@ -94,7 +94,7 @@ enum Action {
 }
 
 /// Carries it out.
-pub fn run(args: Args) -> anyhow::Result<Answer> {
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let done = async {
         let output = args.output;
         if let Action::Recover(recover) = &args.action {
@@ -113,7 +113,7 @@ pub fn run(args: Args) -> anyhow::Result<Answer> {
             Action::Transfer(transfer) => membership::transfer(&cluster, &transfer, output).await,
             Action::Replace(replace) => membership::replace(&cluster, replace, output).await,
             Action::Command(command) => exec::command(&cluster, &command, output).await,
-            Action::Recover(_) => Ok(Answer::No),
+            Action::Recover(_) => Ok(ExitStatus::No),
         }
     };
     pontoon_term::runtime(1)?.block_on(waited("this takes a while", done))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use pontoon_admin_client::resp_client::Talk;
+use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_resp::Value;
 
 use super::target::{Answers, Cluster};
@@ -19,7 +19,7 @@ const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Modes(String);
 
 impl Modes {
-    pub async fn ask(talk: &mut Talk) -> anyhow::Result<Modes> {
+    pub async fn ask(talk: &mut AdminSession) -> anyhow::Result<Modes> {
         let reply = talk.ask(&["INFO", "pontoon"]).await?;
         if let Value::Error(error) = reply {
             bail!(error);

@@ -13,7 +13,7 @@ use pontoon_backup::rules::{Replacement, Report, SavedRules};
 use pontoon_config as config;
 use pontoon_raft::force_recover::Survivor;
 use pontoon_supervisor as supervisor;
-use pontoon_term::{Answer, Output, print};
+use pontoon_term::{ExitStatus, Output, print};
 
 use crate::cli::backup::rules;
 
@@ -35,7 +35,7 @@ pub struct Recover {
 }
 
 /// Carries it out. `dir` is the folder of a cluster of `pontoon dev`.
-pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<Answer> {
+pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<ExitStatus> {
     let held = match (dir, args.id) {
         (Some(dir), Some(id)) => Some((supervisor::hold(dir)?, id)),
         (Some(_), None) => bail!("--dir needs --id: which node survives"),
@@ -62,7 +62,7 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     match &args.confirm {
         None => {
             show(&survivor, &node.cluster_id, output);
-            return Ok(Answer::No);
+            return Ok(ExitStatus::No);
         }
         Some(given) => ensure!(
             *given == needed,
@@ -126,7 +126,7 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
             })
         },
     );
-    Ok(Answer::Yes)
+    Ok(ExitStatus::Yes)
 }
 
 fn say_loudly(survivor: &Survivor, new: &str) {

@@ -9,7 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use futures_util::future::join_all;
 
 use pontoon_admin_client::grpc::{self, Client};
-use pontoon_admin_client::resp_client::Talk;
+use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_config as config;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
@@ -18,7 +18,7 @@ use pontoon_supervisor as supervisor;
 
 /// Where the cluster is and who asks.
 #[derive(Debug, clap::Args)]
-pub struct Place {
+pub struct TargetArgs {
     /// The folder of a cluster of `pontoon dev` [default: pontoon/dev in the user's data folder, unless --addr is given]
     #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["addr", "cluster_id", "ca", "cert", "key"])]
     dir: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub struct Place {
     timeout_ms: u64,
 }
 
-impl Place {
+impl TargetArgs {
     /// The folder that was given.
     pub fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()
@@ -215,9 +215,9 @@ impl Cluster {
     }
 
     /// An operator's session at a node.
-    pub async fn talk(&self, node: &Node) -> anyhow::Result<Talk> {
+    pub async fn talk(&self, node: &Node) -> anyhow::Result<AdminSession> {
         let id = node.status.id;
-        Ok(Talk::open(&self.credentials, &node.addr, id, self.timeout).await?)
+        Ok(AdminSession::open(&self.credentials, &node.addr, id, self.timeout).await?)
     }
 
     /// Node `id`.

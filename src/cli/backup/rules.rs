@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 
 use pontoon_backup::rules::{FILE, SavedRules};
 use pontoon_raft::force_recover;
-use pontoon_supervisor::{self as supervisor, Folder};
+use pontoon_supervisor::{self as supervisor, ClusterDir};
 
 /// The file that `--rules` names.
 pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
@@ -17,7 +17,7 @@ pub(super) fn given(path: &Path) -> anyhow::Result<SavedRules> {
 }
 
 /// The copy in the cluster's directory, if there is a usable one.
-pub(crate) fn saved(folder: &Folder) -> Option<SavedRules> {
+pub(crate) fn saved(folder: &ClusterDir) -> Option<SavedRules> {
     let read = SavedRules::read_of(&folder.dir.join(FILE), &folder.spec.cluster_id);
     read.inspect_err(|error| eprintln!("warning: {error:#}"))
         .ok()?
@@ -31,7 +31,7 @@ pub(crate) fn save(dir: &Path, rules: &SavedRules) {
 }
 
 /// The newest rules that are left of the cluster.
-pub(super) async fn current(folder: &Folder) -> Option<SavedRules> {
+pub(super) async fn current(folder: &ClusterDir) -> Option<SavedRules> {
     let mut found = Vec::from_iter(saved(folder));
     for node in &folder.spec.nodes {
         if folder.spec.is_witness(node) || folder.is_gone(node) {
@@ -48,7 +48,7 @@ pub(super) async fn current(folder: &Folder) -> Option<SavedRules> {
     found.into_iter().max_by_key(SavedRules::position)
 }
 
-async fn on_disk(folder: &Folder, id: u64) -> anyhow::Result<SavedRules> {
+async fn on_disk(folder: &ClusterDir, id: u64) -> anyhow::Result<SavedRules> {
     let data = folder.node_dir(id).join("data");
     let is_local = data.exists();
     // A container's data is copied out of its volume, and the copy is removed again.

@@ -179,7 +179,7 @@ mod tests {
 
     use super::*;
     use crate::cli::redis::Uri;
-    use crate::cli::{Command, Line};
+    use crate::cli::{Cli, Command};
 
     /// No key, and no checksum.
     const EMPTY: &[u8] = b"REDIS0011\xff\0\0\0\0\0\0\0\0";
@@ -201,7 +201,7 @@ mod tests {
             asked
         });
         let line = ["pontoon", "import", path.to_str().unwrap(), option];
-        let Command::Import(args) = Line::try_parse_from(line).unwrap().command else {
+        let Command::Import(args) = Cli::try_parse_from(line).unwrap().command else {
             panic!("another command");
         };
         let (uri, tick) = (Uri::parse(&uri).unwrap(), Duration::from_millis(10));

@@ -14,7 +14,7 @@ use pontoon_common::limits::ARGS_MAX;
 use pontoon_common::secret::without_arguments;
 use pontoon_engine::command::args::is;
 use pontoon_keyspace::IMPORT;
-use pontoon_psync::{Change, Checkpoint, Place, Source, Told};
+use pontoon_psync::{Change, Checkpoint, ReplEvent, ReplOffset, Source};
 use pontoon_resp::Value;
 use pontoon_server::replicaof::rewrite;
 
@@ -92,7 +92,7 @@ pub struct Follower {
     /// Databases that the service is known to have.
     known: Vec<u32>,
     /// Up to here the service has everything.
-    applied: Place,
+    applied: ReplOffset,
     /// When the last checkpoint was saved, and whether the service has changed since.
     saved: Option<Instant>,
     dirty: bool,
@@ -166,7 +166,7 @@ impl Follower {
         self.source.alive()?;
         let has_work = has_work || self.source.wait()?;
         while let Some(told) = self.source.next_told()? {
-            if let Told::Change(change) = told {
+            if let ReplEvent::Change(change) = told {
                 self.install(self.source.place().offset - 1)?;
                 self.accept(change)?;
             }

@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use pontoon_keyspace::IMPORT;
 use pontoon_keyspace::rdb::Reader;
 use pontoon_keyspace::types::Limits;
-use pontoon_psync::{Begun, Checkpoint, Source};
+use pontoon_psync::{Checkpoint, Source, SyncReply};
 
 use super::control::Control;
 use super::file::{self, load};
@@ -54,7 +54,7 @@ pub fn run(args: &Args, uri: &Uri, mut service: Conn) -> anyhow::Result<Report> 
     let lease = match &checkpoint {
         Some(Checkpoint { place, unapplied }) => {
             ensure!(
-                source.begin(Some(place))? == Begun::Continues,
+                source.begin(Some(place))? == SyncReply::Continues,
                 "an earlier import stopped at offset {}, and the source cannot continue from \
                  there; --flush empties the service and starts over",
                 place.offset

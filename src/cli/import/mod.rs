@@ -26,7 +26,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail, ensure};
 
-use pontoon_term::{Answer, Output};
+use pontoon_term::{ExitStatus, Output};
 
 use super::redis::{Conn, Service, Uri};
 
@@ -84,7 +84,7 @@ pub struct Args {
 }
 
 /// Carries it out.
-pub fn run(args: &Args) -> anyhow::Result<Answer> {
+pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let report = if args.source.contains("://") {
         let uri = Uri::parse(&args.source).context("the source")?;
         live::run(args, &uri, args.service.open()?)?
@@ -97,9 +97,9 @@ pub fn run(args: &Args) -> anyhow::Result<Answer> {
     };
     report.print(args.output);
     Ok(if report.is_clean() {
-        Answer::Yes
+        ExitStatus::Yes
     } else {
-        Answer::No
+        ExitStatus::No
     })
 }
 

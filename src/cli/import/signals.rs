@@ -29,11 +29,11 @@ impl Asked {
         std::thread::spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    _ = pontoon_term::told_to_stop() => flags.stop.store(true, Relaxed),
+                    _ = pontoon_term::shutdown_signal() => flags.stop.store(true, Relaxed),
                     _ = usr1.recv() => flags.cut_over.store(true, Relaxed),
                 }
                 // After the cut-over was asked for, a stop is still heard.
-                if pontoon_term::told_to_stop().await.is_ok() {
+                if pontoon_term::shutdown_signal().await.is_ok() {
                     flags.stop.store(true, Relaxed);
                 }
             });

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use parking_lot::Mutex;
 
-use pontoon_admin_client::resp_client::Talk;
+use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_backup::rules::{Entries, Report, Rules, SavedRules};
 use pontoon_resp::Value;
 
@@ -29,7 +29,7 @@ static WRITING: Mutex<()> = Mutex::new(());
 
 /// An operator session at a primary.
 struct Session {
-    talk: Talk,
+    talk: AdminSession,
     /// The node is of a release without `DEBUG RULES`.
     is_legacy: bool,
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
-use pontoon_backup::Vault;
-use pontoon_control::model::{Overview, Service, Wanted};
+use pontoon_backup::Repository;
+use pontoon_control::model::{DesiredState, Overview, Service};
 
 use super::{DAY_MS, UNPROVEN, failed};
 use crate::limits;
@@ -146,7 +146,7 @@ async fn keep_archived(console: &Arc<Console>, id: &str) {
     loop {
         tokio::time::sleep(LOOK).await;
         match console.store.service(id) {
-            Ok(Some(service)) if service.wanted == Wanted::On => {
+            Ok(Some(service)) if service.wanted == DesiredState::On => {
                 look(console, &service, &mut complained).await;
             }
             Ok(None) => return,
@@ -337,7 +337,7 @@ async fn bury(console: &Console) -> Result<(), Error> {
             // One that fails keeps nothing in the others. It is asked again at the next look, and until then nothing is forgotten.
             let mut answer = Vec::new();
             for url in stores {
-                match Vault::remove(url, &cluster).await {
+                match Repository::remove(url, &cluster).await {
                     Ok(()) => answer.push(url),
                     Err(error) => done = Err(failed(error)),
                 }

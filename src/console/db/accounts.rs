@@ -4,7 +4,7 @@
 
 use rusqlite::{OptionalExtension, Row, Transaction, params};
 
-use pontoon_control::model::{Member, Organization, Role, Token, Who};
+use pontoon_control::model::{Member, Organization, Principal, Role, Token};
 
 use super::Store;
 use crate::limits;
@@ -26,8 +26,8 @@ fn role(row: &Row<'_>, column: &str) -> rusqlite::Result<Role> {
     Ok(Role::of(&name).unwrap_or(Role::Viewer))
 }
 
-fn who(row: &Row<'_>) -> rusqlite::Result<Who> {
-    Ok(Who {
+fn who(row: &Row<'_>) -> rusqlite::Result<Principal> {
+    Ok(Principal {
         name: row.get("name")?,
         org: row.get("org")?,
         role: role(row, "role")?,
@@ -123,7 +123,7 @@ impl Store {
     }
 
     /// A member and the hash of their password.
-    pub fn member(&self, name: &str) -> anyhow::Result<Option<(Who, String)>> {
+    pub fn member(&self, name: &str) -> anyhow::Result<Option<(Principal, String)>> {
         let db = self.0.lock();
         let mut one = db.prepare("SELECT name, org, role, password FROM members WHERE name = ?")?;
         let found = one.query_row([name], |row| Ok((who(row)?, row.get("password")?)));
@@ -239,7 +239,7 @@ impl Store {
     }
 
     /// Whose token has that hash, if it is valid at `now_ms`.
-    pub fn token(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<Who>> {
+    pub fn token(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<Principal>> {
         let db = self.0.lock();
         let mut one = db.prepare(
             "SELECT name, org, role FROM tokens WHERE hash = ? AND (expires_ms IS NULL OR expires_ms > ?)",
@@ -272,7 +272,7 @@ impl Store {
     }
 
     /// Whose session has that hash, and its form token, if it is valid at `now_ms`.
-    pub fn session(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<(Who, String)>> {
+    pub fn session(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<(Principal, String)>> {
         let db = self.0.lock();
         let mut one = db.prepare(
             "SELECT m.name, m.org, m.role, s.csrf FROM sessions s JOIN members m ON m.name = s.member

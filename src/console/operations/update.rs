@@ -7,17 +7,17 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use pontoon_config as config;
-use pontoon_control::model::{Change, Left, Power, Service, Wanted, Window};
+use pontoon_control::model::{Change, DesiredState, Power, RecoveryOption, Service, Window};
 
-use super::Desk;
-use crate::backups::Aim;
+use super::Operations;
+use crate::backups::RestoreTarget;
 use crate::catalog::Release;
 use crate::{Error, checked_name, quorum_loss};
 
 /// How long a service that is being started has to say how much it holds.
 const START: Duration = Duration::from_secs(20);
 
-impl Desk {
+impl Operations {
     /// Changes all that was asked for, or nothing where one part of it cannot be.
     ///
     /// # Errors
@@ -33,8 +33,8 @@ impl Desk {
             self.may_run(&service, &upgrade.release)?;
         }
         let wanted = change.power.map(|power| match power {
-            Power::On => Wanted::On,
-            Power::Off => Wanted::Off,
+            Power::On => DesiredState::On,
+            Power::Off => DesiredState::Off,
         });
         if let Some(wanted) = wanted {
             self.may_want(id, wanted)?;
@@ -65,7 +65,7 @@ impl Desk {
     pub async fn change_plan(&self, id: &str, plan: &str) -> Result<(), Error> {
         let service = self.changing(id)?;
         let new = self.console.catalog.chosen(plan)?;
-        if service.wanted == Wanted::Gone {
+        if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
                 service.name
@@ -83,7 +83,7 @@ impl Desk {
             if is_known || new.memory_mib >= service.memory_mib {
                 break seen;
             }
-            let is_waited_for = seen.service.wanted == Wanted::On
+            let is_waited_for = seen.service.wanted == DesiredState::On
                 && matches!(timeout_at(until, changes.changed()).await, Ok(Ok(())));
             if !is_waited_for {
                 return Err(Error::Conflict(format!(
@@ -125,10 +125,13 @@ impl Desk {
         let chosen = quorum_loss::chosen(&left, confirm)?;
         let wish = match chosen.node {
             Some(_) => chosen.confirm.clone(),
-            None => Aim::NEWEST.name(),
+            None => RestoreTarget::NEWEST.name(),
         };
         self.console.store.set_restore(id, &wish)?;
-        let others = left.iter().filter(|l| *l != chosen).map(Left::text);
+        let others = left
+            .iter()
+            .filter(|l| *l != chosen)
+            .map(RecoveryOption::text);
         let others: Vec<_> = others.collect();
         let text = match others.is_empty() {
             true => format!("it is to go on with {}", chosen.text()),
@@ -191,7 +194,7 @@ impl Desk {
                 all.join(", ")
             )));
         }
-        if service.wanted == Wanted::Gone {
+        if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
                 service.name
@@ -244,7 +247,7 @@ fn checked_hour(hour: u8) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_control::model::{Day, Role, Upgrade, Who};
+    use pontoon_control::model::{Day, Principal, Role, Upgrade};
 
     use super::*;
     use crate::forks::tests::console_with_one;
@@ -254,12 +257,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let console = console_with_one(dir.path());
         let before = console.service("s-1").unwrap();
-        let who = Who {
+        let who = Principal {
             name: "ada".into(),
             org: "o-1".into(),
             role: Role::Operator,
         };
-        let desk = Desk::new(console.clone(), who);
+        let desk = Operations::new(console.clone(), who);
         let change = || Change {
             name: Some("after".into()),
             backup_hour: Some(3),
@@ -297,7 +300,7 @@ mod tests {
         desk.change("s-1", &change()).await.unwrap();
         let after = console.service("s-1").unwrap();
         assert_eq!((&*after.name, after.backup_hour), ("after", Some(3)));
-        console.store.want("s-1", Wanted::Gone).unwrap();
+        console.store.want("s-1", DesiredState::Gone).unwrap();
         let wrong = Change {
             name: Some("gone".into()),
             power: Some(Power::On),

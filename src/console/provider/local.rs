@@ -19,15 +19,15 @@ use pontoon_admin_client::Address;
 use pontoon_backup::rules::{self, SavedRules};
 use pontoon_common::{fs, lock_file, secret};
 use pontoon_control::model::{Connection, Service};
-use pontoon_gateway::loading_responder::{PROGRESS, StandIn};
+use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::Files;
 use pontoon_supervisor::self_exec;
 use pontoon_supervisor::self_exec::{asked, ours};
 
-use super::{Birth, Fork, Found, Place, Placed, Provider};
-use crate::Ground;
+use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider, RestorePoint};
+use crate::ProviderConfig;
 use crate::limits::LOG_SHOWN_LEN;
 
 /// The first port that a service's stable address may have, and how many follow it.
@@ -121,7 +121,7 @@ impl Local {
     ///
     /// # Errors
     /// When it cannot be made.
-    pub fn open(dir: PathBuf, ground: &Ground) -> anyhow::Result<Local> {
+    pub fn open(dir: PathBuf, ground: &ProviderConfig) -> anyhow::Result<Local> {
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         // What a console that was killed had half made. What is still at it is ended by who makes it again.
         for entry in std::fs::read_dir(&dir)? {
@@ -155,7 +155,7 @@ impl Local {
         ours(&args, PATIENCE).await.map(drop)
     }
 
-    async fn begin(&self, service: &Service, birth: &Birth) -> anyhow::Result<()> {
+    async fn begin(&self, service: &Service, birth: &NodeTemplate) -> anyhow::Result<()> {
         let dir = self.folder(&service.id);
         std::fs::create_dir_all(&dir)?;
         let path = dir.join("printed.log");
@@ -216,7 +216,7 @@ impl Provider for Local {
     fn start<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a Birth,
+        birth: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(self.begin(service, birth))
     }
@@ -254,7 +254,7 @@ impl Provider for Local {
     fn set_plan<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a Birth,
+        birth: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
             let mut more = bounds(birth);
@@ -286,7 +286,7 @@ impl Provider for Local {
         id: &'a str,
         port: u16,
         args: &'a [String],
-    ) -> BoxFuture<'a, anyhow::Result<Fork>> {
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
         Box::pin(async move {
             let half = self.half(id);
             if half.exists() {
@@ -325,7 +325,7 @@ impl Provider for Local {
         &'a self,
         id: &'a str,
         args: &'a [String],
-    ) -> BoxFuture<'a, anyhow::Result<Fork>> {
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
         Box::pin(async move {
             let dir = self.folder(id);
             let mut all = vec![
@@ -344,7 +344,7 @@ impl Provider for Local {
         id: &'a str,
         node: u64,
         last: u64,
-    ) -> BoxFuture<'a, anyhow::Result<Fork>> {
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
         /// What `pontoon admin recover` says of the disk.
         #[derive(Deserialize)]
         struct Disk {
@@ -375,14 +375,14 @@ impl Provider for Local {
             );
             args.push(format!("--confirm={}", disk.confirm));
             ours(&args, RESTORE).await?;
-            Ok(Fork {
+            Ok(RestorePoint {
                 index,
                 time_ms: disk.time_ms,
             })
         })
     }
 
-    fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<StandIn>> {
+    fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<LoadingResponder>> {
         /// What this needs of `cluster.json`.
         #[derive(Deserialize)]
         struct Spec {
@@ -412,7 +412,7 @@ impl Provider for Local {
             let saved = SavedRules::read_of(&dir.join(rules::FILE), &spec.cluster_id)?;
             let list = saved.map_or_else(String::new, |saved| saved.rules.allow_list());
             let allow = Allow::parse(&list).map_err(anyhow::Error::msg)?;
-            StandIn::start_for(allow, at, pair, dir.join(PROGRESS)).await
+            LoadingResponder::start_for(allow, at, pair, dir.join(PROGRESS)).await
         })
     }
 
@@ -464,7 +464,7 @@ impl Provider for Local {
         Some(self.folder(id).join(rules::FILE))
     }
 
-    fn found(&self) -> anyhow::Result<Vec<Found>> {
+    fn found(&self) -> anyhow::Result<Vec<DiscoveredService>> {
         /// What this needs of `cluster.json`.
         #[derive(Deserialize)]
         struct Spec {
@@ -498,7 +498,7 @@ impl Provider for Local {
                 }
             };
             let name = std::fs::read_to_string(entry.path().join(NAME));
-            all.push(Found {
+            all.push(DiscoveredService {
                 id,
                 name: name.unwrap_or_default(),
                 cluster: spec.cluster_id,
@@ -532,7 +532,7 @@ impl Provider for Local {
         })
     }
 
-    fn place(&self, id: &str) -> anyhow::Result<Option<Place>> {
+    fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
         let dir = self.folder(id);
         if !dir.exists() {
             return Ok(None);
@@ -565,7 +565,7 @@ impl Provider for Local {
             let engine = told.engines.iter().find(|e| e.name == node.engine);
             engine.map_or_else(|| node.zone.clone(), |e| e.zone.clone())
         };
-        Ok(Some(Place {
+        Ok(Some(Deployment {
             cluster: told.cluster_id,
             name: told.name,
             operator: Files {
@@ -587,7 +587,7 @@ impl Provider for Local {
             nodes: told
                 .nodes
                 .into_iter()
-                .map(|n| Placed {
+                .map(|n| DeployedNode {
                     host: host(&n.engine, &zone_of(&n)),
                     away_since_ms: n.away_since_ms,
                     id: n.id,
@@ -654,13 +654,13 @@ impl Told {
 
 /// The program that a service begins with which never ran, also one that was made from a backup: it would begin with the console's own,
 /// perhaps a later one, and from that there may be no way back to its release.
-fn first_program(dir: &Path, birth: &Birth) -> Option<String> {
+fn first_program(dir: &Path, birth: &NodeTemplate) -> Option<String> {
     let is_told = birth.program.is_empty() || dir.join("service.json").exists();
     (!is_told).then(|| format!("--program={}", birth.program))
 }
 
 /// The bounds of a plan, as `pontoon dev` takes them.
-fn bounds(birth: &Birth) -> Vec<String> {
+fn bounds(birth: &NodeTemplate) -> Vec<String> {
     let cpu = birth.cpu_percent.map(|n| format!("--cpu-percent={n}"));
     let disk = birth.disk_mib.map(|n| format!("--disk={n}"));
     cpu.into_iter().chain(disk).collect()
@@ -689,14 +689,14 @@ mod tests {
     #[test]
     fn a_fork_begins_with_the_release_of_where_it_comes_from() {
         let dir = tempfile::tempdir().unwrap();
-        let birth = Birth {
+        let birth = NodeTemplate {
             program: "pontoon:0.1.0".into(),
-            ..Birth::default()
+            ..NodeTemplate::default()
         };
         std::fs::write(dir.path().join("cluster.json"), "{}").unwrap();
         let first = first_program(dir.path(), &birth);
         assert_eq!(first.as_deref(), Some("--program=pontoon:0.1.0"));
-        assert_eq!(first_program(dir.path(), &Birth::default()), None);
+        assert_eq!(first_program(dir.path(), &NodeTemplate::default()), None);
         // From then on its nodes follow another release one by one.
         std::fs::write(dir.path().join("service.json"), "{}").unwrap();
         assert_eq!(first_program(dir.path(), &birth), None);
@@ -705,7 +705,7 @@ mod tests {
     #[test]
     fn a_node_is_at_its_engine_in_whatever_zone_that_is_now() {
         let dir = tempfile::tempdir().unwrap();
-        let ground = Ground {
+        let ground = ProviderConfig {
             bind: Ipv4Addr::LOCALHOST.into(),
             certificate: Vec::new(),
             engines: None,
@@ -740,7 +740,7 @@ mod tests {
         let _held = lock_file::take(&at(".half-s-2").join("lock"))
             .unwrap()
             .unwrap();
-        let ground = Ground {
+        let ground = ProviderConfig {
             bind: Ipv4Addr::LOCALHOST.into(),
             certificate: Vec::new(),
             engines: None,

@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use pontoon_admin_client::View;
-use pontoon_control::planner::Observed;
+use pontoon_admin_client::Topology;
+use pontoon_control::planner::ServiceStatus;
 
-use super::Keeper;
+use super::Reconciler;
 use crate::alerts::Kind;
-use crate::provider::Place;
+use crate::provider::Deployment;
 
 /// How long a node is silent before it is begun anew for the first time.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -51,13 +51,13 @@ impl Record {
     }
 }
 
-impl Keeper {
+impl Reconciler {
     /// Marks the nodes that hang, where a primary serves that does not reach them either.
     pub(super) async fn note_hanging(
         &self,
-        place: Option<&Place>,
-        view: &View,
-        observed: &mut Observed,
+        place: Option<&Deployment>,
+        view: &Topology,
+        observed: &mut ServiceStatus,
     ) {
         let primary = observed.primary.and_then(|id| view.nodes.get(&id));
         let (Some(place), Some(said)) = (place, primary.and_then(|o| o.status.as_ref())) else {

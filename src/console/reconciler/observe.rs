@@ -5,22 +5,27 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use pontoon_admin_client::View;
-use pontoon_control::model::{Node, Service, Wanted};
-use pontoon_control::planner::{Observed, Seen};
+use pontoon_admin_client::Topology;
+use pontoon_control::model::{DesiredState, Node, Service};
+use pontoon_control::planner::{NodeStatus, ServiceStatus};
 use pontoon_proto::StatusReply;
 
 use crate::alerts::{self, Kind};
-use crate::provider::{Place, Placed};
+use crate::provider::{DeployedNode, Deployment};
 use crate::{now_ms, quorum_loss};
 
 /// A host that does not answer for so long is given up, with those of its nodes that do not either, milliseconds.
 const HOST_SILENCE_MS: u64 = 30_000;
 
 /// What the planner is told.
-pub fn observe(service: &Service, program: &str, place: Option<&Place>, view: &View) -> Observed {
+pub fn observe(
+    service: &Service,
+    program: &str,
+    place: Option<&Deployment>,
+    view: &Topology,
+) -> ServiceStatus {
     let Some(place) = place else {
-        return Observed::default();
+        return ServiceStatus::default();
     };
     let primary = view.primary.map(|(id, _)| id).filter(|_| place.supervised);
     // Where none serves, those that the longest log has.
@@ -35,7 +40,7 @@ pub fn observe(service: &Service, program: &str, place: Option<&Place>, view: &V
     let committed = primary.and_then(status).map_or(0, |s| s.committed);
     let nodes = place.nodes.iter().map(|n| {
         let member = members.iter().find(|m| m.id == n.id);
-        Seen {
+        NodeStatus {
             id: n.id,
             member: member.is_some(),
             voter: member.is_some_and(|m| m.voter),
@@ -57,13 +62,13 @@ pub fn observe(service: &Service, program: &str, place: Option<&Place>, view: &V
             last: quorum_loss::last_of(view, n.id),
         }
     });
-    let mut nodes: Vec<Seen> = nodes.collect();
+    let mut nodes: Vec<NodeStatus> = nodes.collect();
     if let Some(id) = crowded(&nodes, place, primary) {
         nodes.iter_mut().for_each(|n| n.crowded = n.id == id);
     }
     // Nodes run on where what keeps them running was killed: they are to end all the same.
-    let left = service.wanted != Wanted::On && place.nodes.iter().any(|n| n.running);
-    Observed {
+    let left = service.wanted != DesiredState::On && place.nodes.iter().any(|n| n.running);
+    ServiceStatus {
         exists: true,
         supervised: place.supervised || left,
         planned: place.plan == service.plan
@@ -79,7 +84,7 @@ pub fn observe(service: &Service, program: &str, place: Option<&Place>, view: &V
 }
 
 /// Of the hosts that answer one has two voters fewer than another: a voter of that one, a standby if there is one.
-fn crowded(nodes: &[Seen], place: &Place, primary: Option<u64>) -> Option<u64> {
+fn crowded(nodes: &[NodeStatus], place: &Deployment, primary: Option<u64>) -> Option<u64> {
     let host = |id: u64| {
         place
             .nodes
@@ -105,8 +110,8 @@ fn crowded(nodes: &[Seen], place: &Place, primary: Option<u64>) -> Option<u64> {
 
 /// A node as the board shows it.
 pub fn node_of(
-    placed: &Placed,
-    seen: Option<&Seen>,
+    placed: &DeployedNode,
+    seen: Option<&NodeStatus>,
     said: &StatusReply,
     role: String,
     committed: u64,
@@ -135,7 +140,7 @@ pub fn node_of(
 }
 
 /// A node's role; unknown where another serves as primary in its place.
-pub fn role_of(view: &View, id: u64) -> String {
+pub fn role_of(view: &Topology, id: u64) -> String {
     let role = view
         .nodes
         .get(&id)
@@ -147,10 +152,10 @@ pub fn role_of(view: &View, id: u64) -> String {
 }
 
 /// What is wrong with the nodes.
-pub fn sick(view: &View) -> BTreeMap<u64, BTreeMap<Kind, String>> {
+pub fn sick(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
     let (now, now_ms) = (Instant::now(), now_ms());
     let committed = committed(view);
-    let of = |(id, seen): (&u64, &pontoon_admin_client::Observed)| {
+    let of = |(id, seen): (&u64, &pontoon_admin_client::ObservedNode)| {
         if !seen.answers(now) {
             return Some((*id, alerts::silent()));
         }
@@ -163,7 +168,7 @@ pub fn sick(view: &View) -> BTreeMap<u64, BTreeMap<Kind, String>> {
 }
 
 /// What the primary has committed, as far as it is known.
-pub fn committed(view: &View) -> u64 {
+pub fn committed(view: &Topology) -> u64 {
     let primary = view.primary.and_then(|(id, _)| view.nodes.get(&id));
     let said = primary.and_then(|o| o.status.as_ref());
     said.map_or(0, |s| s.committed)
@@ -179,7 +184,7 @@ fn lag_of(committed: u64, said: &StatusReply) -> u64 {
 }
 
 /// Whether a node that answers says that of itself.
-pub fn says(view: &View, what: impl Fn(&StatusReply) -> bool) -> bool {
+pub fn says(view: &Topology, what: impl Fn(&StatusReply) -> bool) -> bool {
     let now = Instant::now();
     let mut all = view.nodes.values().filter(|o| o.answers(now));
     all.any(|o| o.status.as_ref().is_some_and(&what))

@@ -4,15 +4,15 @@
 
 use std::time::Instant;
 
-use pontoon_admin_client::View;
+use pontoon_admin_client::Topology;
 
-use crate::provider::Place;
+use crate::provider::Deployment;
 
 /// A process that began so lately had ended when another node took over, seconds.
 const ANEW_S: u64 = 10;
 
 /// Why another node serves as primary in the place of that one.
-pub fn why_succeeded(old: u64, place: Option<&Place>, view: &View) -> &'static str {
+pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &'static str {
     let node = place.and_then(|p| p.nodes.iter().find(|n| n.id == old));
     let seen = view.nodes.get(&old).filter(|o| o.answers(Instant::now()));
     let runs_for = seen.and_then(|o| o.status.as_ref()).map(|s| s.uptime_s);
@@ -27,7 +27,7 @@ pub fn why_succeeded(old: u64, place: Option<&Place>, view: &View) -> &'static s
 }
 
 /// Why another node takes the place of that one.
-pub fn why_replaced(old: u64, place: Option<&Place>, view: &View) -> String {
+pub fn why_replaced(old: u64, place: Option<&Deployment>, view: &Topology) -> String {
     let node = place.and_then(|p| p.nodes.iter().find(|n| n.id == old));
     let seen = view.nodes.get(&old);
     match node {
@@ -51,13 +51,13 @@ pub fn why_replaced(old: u64, place: Option<&Place>, view: &View) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_admin_client::{Address, Observed};
+    use pontoon_admin_client::{Address, ObservedNode};
     use pontoon_net::tls::files::Pair;
     use pontoon_net::tls::peer::Files;
     use pontoon_proto::StatusReply;
 
     use super::*;
-    use crate::provider::Placed;
+    use crate::provider::DeployedNode;
 
     #[test]
     fn a_failover_says_what_became_of_the_primary_before() {
@@ -69,7 +69,7 @@ mod tests {
             cert: "admin.pem".into(),
             key: "admin.key".into(),
         };
-        let mut place = Place {
+        let mut place = Deployment {
             cluster: "c".into(),
             name: String::new(),
             operator: Files {
@@ -80,7 +80,7 @@ mod tests {
             plan: "premium".into(),
             memory_mib: 64,
             program: String::new(),
-            nodes: vec![Placed {
+            nodes: vec![DeployedNode {
                 id: 1,
                 address: address.clone(),
                 announced: String::new(),
@@ -97,18 +97,18 @@ mod tests {
             connection: None,
         };
         let runs_for = |uptime_s| {
-            let mut seen = Observed::new(address.clone());
+            let mut seen = ObservedNode::new(address.clone());
             let status = StatusReply {
                 uptime_s,
                 ..StatusReply::default()
             };
             (seen.connected, seen.heard, seen.status) = (true, Some(Instant::now()), Some(status));
-            let mut view = View::default();
+            let mut view = Topology::default();
             view.nodes.insert(1, seen);
             view
         };
-        let why = |place: &Place, view: &View| why_succeeded(1, Some(place), view);
-        let silent = View::default();
+        let why = |place: &Deployment, view: &Topology| why_succeeded(1, Some(place), view);
+        let silent = Topology::default();
         assert_eq!(why(&place, &silent), "which does not answer");
         assert_eq!(why(&place, &runs_for(1)), "whose process had ended");
         assert!(why(&place, &runs_for(3600)).contains("gave it up"));

@@ -11,13 +11,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Those that failed since the service last served.
 #[derive(Debug, Default)]
-pub struct Rest {
+pub struct RestoreBackoff {
     times: u32,
     /// Until when the next one waits, and why the last one failed.
     last: Option<(Instant, String)>,
 }
 
-impl Rest {
+impl RestoreBackoff {
     /// Why the last one failed, while the next one waits.
     pub fn why(&self, now: Instant) -> Option<String> {
         let last = self.last.as_ref().filter(|(until, _)| now < *until);
@@ -38,7 +38,7 @@ mod tests {
 
     #[test]
     fn a_restore_that_fails_again_and_again_waits_longer_each_time() {
-        let (mut rest, mut now) = (Rest::default(), Instant::now());
+        let (mut rest, mut now) = (RestoreBackoff::default(), Instant::now());
         assert_eq!(rest.why(now), None);
         let mut pauses = Vec::new();
         for _ in 0..12 {

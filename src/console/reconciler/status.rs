@@ -2,10 +2,10 @@
 
 use pontoon_control::colocation::sharing;
 use pontoon_control::model::{Connection, Node};
-use pontoon_control::planner::Observed;
+use pontoon_control::planner::ServiceStatus;
 
 use crate::Console;
-use crate::provider::{Place, Placed};
+use crate::provider::{DeployedNode, Deployment};
 
 /// How clients connect, with what follows from how its nodes are. `name` is the one in its certificates.
 pub fn connection_of(told: Connection, nodes: &[Node], name: &str) -> Connection {
@@ -33,15 +33,19 @@ pub fn connection_of(told: Connection, nodes: &[Node], name: &str) -> Connection
 }
 
 /// What of its plan is not held to where it runs, for people.
-pub fn limits_of(console: &Console, place: Option<&Place>, seen: &Observed) -> Vec<String> {
-    let mut limits = console.limits(place.is_some_and(Place::is_of_containers));
+pub fn limits_of(
+    console: &Console,
+    place: Option<&Deployment>,
+    seen: &ServiceStatus,
+) -> Vec<String> {
+    let mut limits = console.limits(place.is_some_and(Deployment::is_of_containers));
     let shared = place.map_or(Vec::new(), |p| shared(&p.nodes, seen));
     limits.extend(shared.iter().map(|text| format!("Its {text}.")));
     limits
 }
 
 /// Which voters share an engine's host, for people. Who is to take the place of one of them does not vote yet.
-pub fn shared(nodes: &[Placed], seen: &Observed) -> Vec<String> {
+pub fn shared(nodes: &[DeployedNode], seen: &ServiceStatus) -> Vec<String> {
     let votes = |id: u64| seen.nodes.iter().any(|n| n.id == id && n.voter);
     let contained = nodes.iter().filter(|n| !n.host.is_empty() && votes(n.id));
     sharing(contained.map(|n| (n.id, n.host.as_str())))
@@ -50,7 +54,7 @@ pub fn shared(nodes: &[Placed], seen: &Observed) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use pontoon_admin_client::Address;
-    use pontoon_control::planner::Seen;
+    use pontoon_control::planner::NodeStatus;
 
     use super::*;
 
@@ -98,7 +102,7 @@ mod tests {
 
     #[test]
     fn who_is_to_take_the_place_of_a_node_shares_no_host_with_it() {
-        let nodes = [1, 4].map(|id| Placed {
+        let nodes = [1, 4].map(|id| DeployedNode {
             id,
             address: Address {
                 client: String::new(),
@@ -114,15 +118,15 @@ mod tests {
             host: "rack-1".into(),
             away_since_ms: None,
         });
-        let mut seen = Observed {
+        let mut seen = ServiceStatus {
             nodes: [1, 4]
-                .map(|id| Seen {
+                .map(|id| NodeStatus {
                     id,
                     voter: id == 1,
-                    ..Seen::default()
+                    ..NodeStatus::default()
                 })
                 .into(),
-            ..Observed::default()
+            ..ServiceStatus::default()
         };
         assert!(shared(&nodes, &seen).is_empty());
         seen.nodes[1].voter = true;

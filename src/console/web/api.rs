@@ -13,12 +13,12 @@ use utoipa::{IntoParams, IntoResponses, Modify, OpenApi, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_control::model::{Change, Create, Event, Overview, Service, Wanted, Who};
+use pontoon_control::model::{Change, Create, DesiredState, Event, Overview, Principal, Service};
 
 use super::problem::{Body, Path, Problem, Query, Wrong};
-use super::user::Program;
+use super::user::TokenUser;
 use crate::Console;
-use crate::backups::{Aim, Backup, Forked, Moment, Wish};
+use crate::backups::{Backup, ForkRequest, Forked, PointInTime, RestoreTarget};
 use crate::catalog::Catalog;
 
 /// Events that are told at once, at most.
@@ -65,7 +65,7 @@ pub fn router() -> (Router<Arc<Console>>, Document) {
 pub fn document(document: Document) -> Router<Arc<Console>> {
     Router::new().route(
         "/openapi.json",
-        get(move |_: Program| async move { Json(document) }),
+        get(move |_: TokenUser| async move { Json(document) }),
     )
 }
 
@@ -108,21 +108,21 @@ pub enum Bodies {
 type Shared = State<Arc<Console>>;
 
 /// Who the token stands for.
-#[utoipa::path(get, path = "/api/v1/me", security(("token" = [])), responses((status = 200, body = Who), Reads))]
-async fn me(Program(desk): Program) -> Json<Who> {
+#[utoipa::path(get, path = "/api/v1/me", security(("token" = [])), responses((status = 200, body = Principal), Reads))]
+async fn me(TokenUser(desk): TokenUser) -> Json<Principal> {
     Json(desk.who)
 }
 
 /// What can be created.
 #[utoipa::path(get, path = "/api/v1/catalog", security(("token" = [])), responses((status = 200, body = Catalog), Reads))]
-async fn catalog(_: Program, State(console): Shared) -> Json<Catalog> {
+async fn catalog(_: TokenUser, State(console): Shared) -> Json<Catalog> {
     Json(console.catalog().clone())
 }
 
 /// All services of the token's organization, oldest first.
 #[utoipa::path(get, path = "/api/v1/services", security(("token" = [])),
     responses((status = 200, body = Vec<Overview>), Reads))]
-async fn list(Program(desk): Program) -> Result<Json<Vec<Overview>>, Problem> {
+async fn list(TokenUser(desk): TokenUser) -> Result<Json<Vec<Overview>>, Problem> {
     Ok(Json(desk.overviews()?))
 }
 
@@ -130,7 +130,7 @@ async fn list(Program(desk): Program) -> Result<Json<Vec<Overview>>, Problem> {
 #[utoipa::path(post, path = "/api/v1/services", security(("token" = [])), request_body = Create,
     responses((status = 201, body = Service), Reads, Bodies))]
 async fn create(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Body(wish): Body<Create>,
 ) -> Result<(StatusCode, Json<Service>), Problem> {
     Ok((StatusCode::CREATED, Json(desk.create(&wish)?)))
@@ -139,7 +139,10 @@ async fn create(
 /// A service with its nodes and how to connect. A viewer is not told how to connect.
 #[utoipa::path(get, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Overview), Reads))]
-async fn show(Program(desk): Program, Path(id): Path<String>) -> Result<Json<Overview>, Problem> {
+async fn show(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<Overview>, Problem> {
     Ok(Json(desk.overview(&id)?))
 }
 
@@ -149,7 +152,7 @@ async fn show(Program(desk): Program, Path(id): Path<String>) -> Result<Json<Ove
 #[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     request_body = Change, responses((status = 200, body = Overview), Reads, Bodies))]
 async fn change(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(change): Body<Change>,
 ) -> Result<Json<Overview>, Problem> {
@@ -161,10 +164,10 @@ async fn change(
 #[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 202, body = Overview), Reads))]
 async fn delete(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<(StatusCode, Json<Overview>), Problem> {
-    desk.want(&id, Wanted::Gone)?;
+    desk.want(&id, DesiredState::Gone)?;
     Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
 }
 
@@ -187,7 +190,7 @@ struct Leads {
 #[utoipa::path(post, path = "/api/v1/services/{id}/hand-over", security(("token" = [])), params(("id" = String, Path)),
     request_body = To, responses((status = 200, body = Leads), Reads, Bodies))]
 async fn hand_over(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(to): Body<To>,
 ) -> Result<Json<Leads>, Problem> {
@@ -199,7 +202,7 @@ async fn hand_over(
 #[utoipa::path(get, path = "/api/v1/services/{id}/backups", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<Backup>), Reads))]
 async fn backups(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<Backup>>, Problem> {
     Ok(Json(desk.backups(&id).await?))
@@ -218,7 +221,7 @@ struct Now {
 #[utoipa::path(post, path = "/api/v1/services/{id}/backups", security(("token" = [])), params(("id" = String, Path)),
     request_body = Now, responses((status = 200, body = Vec<Backup>), Reads, Bodies))]
 async fn back_up(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(now): Body<Now>,
 ) -> Result<Json<Vec<Backup>>, Problem> {
@@ -227,11 +230,11 @@ async fn back_up(
 
 /// Makes a new service of what this one held at a log index or time.
 #[utoipa::path(post, path = "/api/v1/services/{id}/fork", security(("token" = [])), params(("id" = String, Path)),
-    request_body = Wish, responses((status = 201, body = Forked), Reads, Bodies))]
+    request_body = ForkRequest, responses((status = 201, body = Forked), Reads, Bodies))]
 async fn fork(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
-    Body(wish): Body<Wish>,
+    Body(wish): Body<ForkRequest>,
 ) -> Result<(StatusCode, Json<Forked>), Problem> {
     Ok((StatusCode::CREATED, Json(desk.fork(&id, wish).await?)))
 }
@@ -253,12 +256,12 @@ struct RestoreTo {
 #[utoipa::path(post, path = "/api/v1/services/{id}/restore", security(("token" = [])), params(("id" = String, Path)),
     request_body = RestoreTo, responses((status = 202, body = Overview), Reads, Bodies))]
 async fn restore(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(to): Body<RestoreTo>,
 ) -> Result<(StatusCode, Json<Overview>), Problem> {
-    let aim = Aim {
-        moment: Moment::of(to.index, to.time.as_deref())?,
+    let aim = RestoreTarget {
+        moment: PointInTime::of(to.index, to.time.as_deref())?,
         shift_expiry: to.shift_expiry,
     };
     desk.restore(&id, &aim).await?;
@@ -277,7 +280,7 @@ struct GoOn {
 #[utoipa::path(post, path = "/api/v1/services/{id}/recover", security(("token" = [])), params(("id" = String, Path)),
     request_body = GoOn, responses((status = 202, body = Overview), Reads, Bodies))]
 async fn recover(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(with): Body<GoOn>,
 ) -> Result<(StatusCode, Json<Overview>), Problem> {
@@ -289,7 +292,7 @@ async fn recover(
 #[utoipa::path(post, path = "/api/v1/services/{id}/nodes/{node}/restart", security(("token" = [])),
     params(("id" = String, Path), ("node" = u64, Path)), responses((status = 204), Reads))]
 async fn restart_node(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path((id, node)): Path<(String, u64)>,
 ) -> Result<StatusCode, Problem> {
     desk.restart_node(&id, node).await?;
@@ -312,7 +315,7 @@ struct Which {
 #[utoipa::path(get, path = "/api/v1/events", security(("token" = [])), params(Which),
     responses((status = 200, body = Vec<Event>), (status = 422, body = Wrong), Reads))]
 async fn events(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Query(which): Query<Which>,
 ) -> Result<Json<Vec<Event>>, Problem> {
     let count = which.count.unwrap_or(100);

@@ -19,14 +19,14 @@ pub struct Places(Mutex<HashMap<IpAddr, usize>>);
 
 /// One of them. Given back when dropped.
 #[derive(Debug)]
-pub struct Place {
+pub struct ConnectionPermit {
     places: Arc<Places>,
     from: IpAddr,
 }
 
 impl Places {
     /// A place for a connection from that address, unless it or all together have as many as there may be.
-    pub fn take(self: &Arc<Self>, from: IpAddr) -> Option<Arc<Place>> {
+    pub fn take(self: &Arc<Self>, from: IpAddr) -> Option<Arc<ConnectionPermit>> {
         let from = network(from);
         let mut taken = self.0.lock();
         let all: usize = taken.values().sum();
@@ -36,11 +36,11 @@ impl Places {
         }
         taken.insert(from, own + 1);
         let places = self.clone();
-        Some(Arc::new(Place { places, from }))
+        Some(Arc::new(ConnectionPermit { places, from }))
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut taken = self.places.0.lock();
         if let Entry::Occupied(mut own) = taken.entry(self.from) {

@@ -20,7 +20,7 @@ use pontoon_control::model::{Overview, Role};
 use super::api::{Bodies, Reads};
 use super::layout::{Answer, Fields, Once, failed, field, page, refused, stamp, token};
 use super::problem::{Body, Path, Problem, Query};
-use super::user::{Peer, Person, Program};
+use super::user::{Peer, SessionUser, TokenUser};
 use crate::imports::Import;
 use crate::inside::{Keys, Preset, SETTINGS, Set, Slow, User};
 use crate::metrics_history::Sample;
@@ -49,7 +49,7 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 #[utoipa::path(get, path = "/api/v1/services/{id}/settings", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<Set>), (status = 422, body = super::problem::Wrong), Reads))]
 async fn settings(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<Set>>, Problem> {
     Ok(Json(desk.settings(&id).await?))
@@ -70,7 +70,7 @@ struct Settings {
 #[utoipa::path(patch, path = "/api/v1/services/{id}/settings", security(("token" = [])), params(("id" = String, Path)),
     request_body = Settings, responses((status = 200, body = Vec<Set>), Reads, Bodies))]
 async fn set(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Path(id): Path<String>,
     Body(wanted): Body<Settings>,
@@ -93,7 +93,7 @@ struct Overlap {
 #[utoipa::path(post, path = "/api/v1/services/{id}/password", security(("token" = [])), params(("id" = String, Path)),
     request_body = Overlap, responses((status = 200, body = Overview), Reads, Bodies))]
 async fn rotate(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(overlap): Body<Overlap>,
 ) -> Result<Json<Overview>, Problem> {
@@ -108,7 +108,10 @@ async fn rotate(
 /// The users of a service.
 #[utoipa::path(get, path = "/api/v1/services/{id}/users", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<User>), (status = 422, body = super::problem::Wrong), Reads))]
-async fn users(Program(desk): Program, Path(id): Path<String>) -> Result<Json<Vec<User>>, Problem> {
+async fn users(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<User>>, Problem> {
     Ok(Json(desk.users(&id).await?))
 }
 
@@ -133,7 +136,7 @@ struct UserPassword {
 #[utoipa::path(post, path = "/api/v1/services/{id}/users", security(("token" = [])), params(("id" = String, Path)),
     request_body = NewUser, responses((status = 201, body = UserPassword), Reads, Bodies))]
 async fn add_user(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(new): Body<NewUser>,
 ) -> Result<(StatusCode, Json<UserPassword>), Problem> {
@@ -146,7 +149,7 @@ async fn add_user(
     params(("id" = String, Path), ("name" = String, Path)),
     responses((status = 204), (status = 422, body = super::problem::Wrong), Reads))]
 async fn remove_user(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path((id, name)): Path<(String, String)>,
 ) -> Result<StatusCode, Problem> {
     desk.remove_user(&id, &name).await?;
@@ -156,7 +159,10 @@ async fn remove_user(
 /// The slowest commands of late, the newest first.
 #[utoipa::path(get, path = "/api/v1/services/{id}/slow", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<Slow>), (status = 422, body = super::problem::Wrong), Reads))]
-async fn slow(Program(desk): Program, Path(id): Path<String>) -> Result<Json<Vec<Slow>>, Problem> {
+async fn slow(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<Vec<Slow>>, Problem> {
     Ok(Json(desk.slow(&id).await?))
 }
 
@@ -164,7 +170,7 @@ async fn slow(Program(desk): Program, Path(id): Path<String>) -> Result<Json<Vec
 #[utoipa::path(get, path = "/api/v1/services/{id}/clients", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<String>), (status = 422, body = super::problem::Wrong), Reads))]
 async fn clients(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<String>>, Problem> {
     Ok(Json(desk.clients(&id).await?))
@@ -187,7 +193,7 @@ struct Browse {
 #[utoipa::path(get, path = "/api/v1/services/{id}/keys", security(("token" = [])), params(("id" = String, Path), Browse),
     responses((status = 200, body = Keys), (status = 422, body = super::problem::Wrong), Reads))]
 async fn keys(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Query(browse): Query<Browse>,
 ) -> Result<Json<Keys>, Problem> {
@@ -203,7 +209,7 @@ async fn keys(
 #[utoipa::path(get, path = "/api/v1/services/{id}/nodes/{node}/log", security(("token" = [])),
     params(("id" = String, Path), ("node" = u64, Path)), responses((status = 200, body = String, content_type = "application/json"), Reads))]
 async fn log(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path((id, node)): Path<(String, u64)>,
 ) -> Result<Json<String>, Problem> {
     Ok(Json(desk.log(&id, node)?))
@@ -213,7 +219,7 @@ async fn log(
 #[utoipa::path(get, path = "/api/v1/services/{id}/samples", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<Sample>), Reads))]
 async fn samples(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Vec<Sample>>, Problem> {
     Ok(Json(desk.samples(&id)?))
@@ -234,7 +240,7 @@ struct Source {
 #[utoipa::path(post, path = "/api/v1/services/{id}/import", security(("token" = [])), params(("id" = String, Path)),
     request_body = Source, responses((status = 202, body = Import), Reads, Bodies))]
 async fn import(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(from): Body<Source>,
 ) -> Result<(StatusCode, Json<Import>), Problem> {
@@ -246,7 +252,7 @@ async fn import(
 #[utoipa::path(get, path = "/api/v1/services/{id}/import", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Import), Reads))]
 async fn importing(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<Json<Import>, Problem> {
     Ok(Json(desk.importing(&id)?))
@@ -255,7 +261,10 @@ async fn importing(
 /// Pauses the source's writers, carries over the rest, compares, and ends the import.
 #[utoipa::path(post, path = "/api/v1/services/{id}/import/cut-over", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 204), Reads))]
-async fn cut_over(Program(desk): Program, Path(id): Path<String>) -> Result<StatusCode, Problem> {
+async fn cut_over(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+) -> Result<StatusCode, Problem> {
     desk.cut_over(&id)?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -264,7 +273,7 @@ async fn cut_over(Program(desk): Program, Path(id): Path<String>) -> Result<Stat
 #[utoipa::path(delete, path = "/api/v1/services/{id}/import", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 204), Reads))]
 async fn stop_import(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Problem> {
     desk.stop_import(&id)?;
@@ -286,7 +295,7 @@ pub fn links(path: &str) -> Markup {
     }
 }
 
-fn framed(person: &Person, id: &str, title: &str, body: &Markup) -> Result<Response, Error> {
+fn framed(person: &SessionUser, id: &str, title: &str, body: &Markup) -> Result<Response, Error> {
     let seen = person.desk.overview(id)?;
     let path = format!("/services/{id}");
     let body = html! {
@@ -300,14 +309,14 @@ fn framed(person: &Person, id: &str, title: &str, body: &Markup) -> Result<Respo
 }
 
 /// The page of settings.
-pub async fn settings_page(person: Person, Path(id): Path<String>) -> Answer {
+pub async fn settings_page(person: SessionUser, Path(id): Path<String>) -> Answer {
     settings_shown(&person, &id, None)
         .await
         .map_err(|e| failed(Some(&person), &e))
 }
 
 async fn settings_shown(
-    person: &Person,
+    person: &SessionUser,
     id: &str,
     problem: Option<(&Error, &(String, String))>,
 ) -> Result<Response, Error> {
@@ -355,7 +364,7 @@ async fn settings_shown(
 
 /// Sets one.
 pub async fn set_one(
-    person: Person,
+    person: SessionUser,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
@@ -379,13 +388,17 @@ pub async fn set_one(
 }
 
 /// The page of users and the password.
-pub async fn users_page(person: Person, Path(id): Path<String>) -> Answer {
+pub async fn users_page(person: SessionUser, Path(id): Path<String>) -> Answer {
     users_shown(&person, &id, None)
         .await
         .map_err(|e| failed(Some(&person), &e))
 }
 
-async fn users_shown(person: &Person, id: &str, once: Option<Once>) -> Result<Response, Error> {
+async fn users_shown(
+    person: &SessionUser,
+    id: &str,
+    once: Option<Once>,
+) -> Result<Response, Error> {
     let users = match person.desk.users(id).await {
         // What is told once is told all the same.
         Err(_) if once.is_some() => Vec::new(),
@@ -450,7 +463,7 @@ async fn users_shown(person: &Person, id: &str, once: Option<Once>) -> Result<Re
 
 /// Carries out one of that page's forms.
 pub async fn change_users(
-    person: Person,
+    person: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
 ) -> Answer {
@@ -490,7 +503,7 @@ pub async fn change_users(
 }
 
 /// The page of slow commands.
-pub async fn slow_page(person: Person, Path(id): Path<String>) -> Answer {
+pub async fn slow_page(person: SessionUser, Path(id): Path<String>) -> Answer {
     let fail = |e: Error| failed(Some(&person), &e);
     let slow = person.desk.slow(&id).await.map_err(fail)?;
     let body = html! {
@@ -517,7 +530,7 @@ pub async fn slow_page(person: Person, Path(id): Path<String>) -> Answer {
 }
 
 /// The page of connected clients.
-pub async fn clients_page(person: Person, Path(id): Path<String>) -> Answer {
+pub async fn clients_page(person: SessionUser, Path(id): Path<String>) -> Answer {
     let fail = |e: Error| failed(Some(&person), &e);
     let clients = person.desk.clients(&id).await.map_err(fail)?;
     let shown = [
@@ -552,7 +565,7 @@ pub struct Shown {
 
 /// The page of data.
 pub async fn data_page(
-    person: Person,
+    person: SessionUser,
     Path(id): Path<String>,
     Query(shown): Query<Shown>,
 ) -> Answer {
@@ -619,7 +632,7 @@ pub async fn data_page(
 }
 
 /// The form for an import, or what the one that runs says.
-fn import_form(person: &Person, id: &str) -> Markup {
+fn import_form(person: &SessionUser, id: &str) -> Markup {
     let running = person.desk.importing(id).ok();
     html! {
         section.card {
@@ -644,7 +657,7 @@ fn import_form(person: &Person, id: &str) -> Markup {
 
 /// Carries out that form.
 pub async fn act_on_data(
-    person: Person,
+    person: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
 ) -> Answer {
@@ -666,7 +679,7 @@ pub async fn act_on_data(
 }
 
 /// The page of logs.
-pub async fn logs_page(person: Person, Path(id): Path<String>) -> Answer {
+pub async fn logs_page(person: SessionUser, Path(id): Path<String>) -> Answer {
     let fail = |e: Error| failed(Some(&person), &e);
     let nodes = person.desk.overview(&id).map_err(fail)?.nodes;
     let logs: Vec<(u64, Result<String, Error>)> = nodes

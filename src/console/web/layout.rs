@@ -9,7 +9,7 @@ use maud::{DOCTYPE, Markup, html};
 use pontoon_control::model::{Event, Health};
 
 use super::problem::kind;
-use super::user::Person;
+use super::user::SessionUser;
 use crate::Error;
 
 /// A page, or another one in its place.
@@ -34,7 +34,7 @@ pub async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
 }
 
 /// A page around its content.
-pub fn page(title: &str, person: Option<&Person>, body: &Markup) -> Html<String> {
+pub fn page(title: &str, person: Option<&SessionUser>, body: &Markup) -> Html<String> {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -70,7 +70,7 @@ pub fn page(title: &str, person: Option<&Person>, body: &Markup) -> Html<String>
 }
 
 /// What a form of a session carries.
-pub fn token(person: &Person) -> Markup {
+pub fn token(person: &SessionUser) -> Markup {
     html! { input type="hidden" name="csrf" value=(person.csrf); }
 }
 
@@ -91,12 +91,12 @@ impl Once {
 }
 
 /// An error as a page.
-pub fn failed(person: Option<&Person>, error: &Error) -> Response {
+pub fn failed(person: Option<&SessionUser>, error: &Error) -> Response {
     refused(person, error, "/")
 }
 
 /// What came of a form that was refused, with the way back to the page that has it.
-pub fn refused(person: Option<&Person>, error: &Error, from: &str) -> Response {
+pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Response {
     if let Error::Failed(why) = error {
         tracing::error!("a page failed: {why:#}");
     }

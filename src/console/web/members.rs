@@ -17,7 +17,7 @@ use pontoon_control::model::{Member, Organization, Role, Token};
 use super::api::{Bodies, Reads};
 use super::layout::{Answer, Fields, Once, failed, field, page, refused, stamp, token};
 use super::problem::{Body, Path, Problem};
-use super::user::{Person, Program};
+use super::user::{SessionUser, TokenUser};
 use crate::{Console, Error, auth};
 
 /// The part of the API.
@@ -33,7 +33,7 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 /// The organizations; those of the first one alone see others than theirs.
 #[utoipa::path(get, path = "/api/v1/organizations", security(("token" = [])),
     responses((status = 200, body = Vec<Organization>), Reads))]
-async fn organizations(Program(desk): Program) -> Result<Json<Vec<Organization>>, Problem> {
+async fn organizations(TokenUser(desk): TokenUser) -> Result<Json<Vec<Organization>>, Problem> {
     Ok(Json(desk.organizations()?))
 }
 
@@ -60,7 +60,7 @@ struct MadeOrganization {
 #[utoipa::path(post, path = "/api/v1/organizations", security(("token" = [])), request_body = NewOrganization,
     responses((status = 201, body = MadeOrganization), Reads, Bodies))]
 async fn add_organization(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Body(new): Body<NewOrganization>,
 ) -> Result<(StatusCode, Json<MadeOrganization>), Problem> {
     let (organization, password) = desk.add_organization(&new.name, &new.admin)?;
@@ -74,7 +74,7 @@ async fn add_organization(
 /// The members of the token's organization.
 #[utoipa::path(get, path = "/api/v1/members", security(("token" = [])),
     responses((status = 200, body = Vec<Member>), Reads))]
-async fn members(Program(desk): Program) -> Result<Json<Vec<Member>>, Problem> {
+async fn members(TokenUser(desk): TokenUser) -> Result<Json<Vec<Member>>, Problem> {
     Ok(Json(desk.members()?))
 }
 
@@ -99,7 +99,7 @@ struct Password {
 #[utoipa::path(post, path = "/api/v1/members", security(("token" = [])), request_body = NewMember,
     responses((status = 201, body = Password), Reads, Bodies))]
 async fn add_member(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Body(new): Body<NewMember>,
 ) -> Result<(StatusCode, Json<Password>), Problem> {
     let password = desk.add_member(&new.name, new.role)?;
@@ -128,7 +128,7 @@ struct Changed {
 #[utoipa::path(patch, path = "/api/v1/members/{name}", security(("token" = [])), params(("name" = String, Path)),
     request_body = ChangeMember, responses((status = 200, body = Changed), Reads, Bodies))]
 async fn change_member(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(name): Path<String>,
     Body(change): Body<ChangeMember>,
 ) -> Result<Json<Changed>, Problem> {
@@ -146,7 +146,7 @@ async fn change_member(
 #[utoipa::path(delete, path = "/api/v1/members/{name}", security(("token" = [])), params(("name" = String, Path)),
     responses((status = 204), Reads))]
 async fn remove_member(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Problem> {
     desk.remove_member(&name)?;
@@ -156,7 +156,7 @@ async fn remove_member(
 /// The tokens of the token's organization, without their secrets.
 #[utoipa::path(get, path = "/api/v1/tokens", security(("token" = [])),
     responses((status = 200, body = Vec<Token>), Reads))]
-async fn tokens(Program(desk): Program) -> Result<Json<Vec<Token>>, Problem> {
+async fn tokens(TokenUser(desk): TokenUser) -> Result<Json<Vec<Token>>, Problem> {
     Ok(Json(desk.tokens()?))
 }
 
@@ -186,7 +186,7 @@ struct MadeToken {
 #[utoipa::path(post, path = "/api/v1/tokens", security(("token" = [])), request_body = NewToken,
     responses((status = 201, body = MadeToken), Reads, Bodies))]
 async fn add_token(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Body(new): Body<NewToken>,
 ) -> Result<(StatusCode, Json<MadeToken>), Problem> {
     let (token, secret) = desk.add_token(&new.name, new.role, new.days)?;
@@ -197,7 +197,7 @@ async fn add_token(
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 204), Reads))]
 async fn remove_token(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     Path(id): Path<String>,
 ) -> Result<StatusCode, Problem> {
     desk.remove_token(&id)?;
@@ -205,11 +205,11 @@ async fn remove_token(
 }
 
 /// The page of members, tokens and one's own password.
-pub async fn show(person: Person) -> Answer {
+pub async fn show(person: SessionUser) -> Answer {
     people(&person, None).map_err(|e| failed(Some(&person), &e))
 }
 
-fn people(person: &Person, once: Option<&Once>) -> Result<Response, Error> {
+fn people(person: &SessionUser, once: Option<&Once>) -> Result<Response, Error> {
     let desk = &person.desk;
     let admin = desk.may(Role::Admin).is_ok();
     let (members, orgs) = (desk.members()?, desk.organizations()?);
@@ -273,7 +273,7 @@ fn roles(id: &str, chosen: Role) -> Markup {
     }
 }
 
-fn member_row(person: &Person, member: &Member, admin: bool) -> Markup {
+fn member_row(person: &SessionUser, member: &Member, admin: bool) -> Markup {
     let id = format!("role-{}", member.name);
     html! {
         tr {
@@ -296,7 +296,7 @@ fn member_row(person: &Person, member: &Member, admin: bool) -> Markup {
     }
 }
 
-fn token_table(person: &Person, tokens: &[Token]) -> Markup {
+fn token_table(person: &SessionUser, tokens: &[Token]) -> Markup {
     html! {
         table {
             thead { tr { th { "Name" } th { "Role" } th { "Until" } th { "Made by" } th { "Change" } } }
@@ -321,7 +321,7 @@ fn token_table(person: &Person, tokens: &[Token]) -> Markup {
     }
 }
 
-fn add_form(person: &Person, action: &str, what: &str, text: &str) -> Markup {
+fn add_form(person: &SessionUser, action: &str, what: &str, text: &str) -> Markup {
     let (name, role) = (format!("{what}-name"), format!("{what}-role"));
     html! {
         form.actions method="post" action="/members" {
@@ -341,7 +341,7 @@ fn add_form(person: &Person, action: &str, what: &str, text: &str) -> Markup {
 
 /// Carries out one of the page's forms.
 pub async fn act(
-    person: Person,
+    person: SessionUser,
     State(_): State<Arc<Console>>,
     Form(fields): Form<Fields>,
 ) -> Answer {

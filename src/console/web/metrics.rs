@@ -13,7 +13,7 @@ use pontoon_control::model::Health;
 
 use super::api::Reads;
 use super::problem::Problem;
-use super::user::Program;
+use super::user::TokenUser;
 use crate::metrics_history::Sample;
 use crate::{Console, now_ms};
 
@@ -29,7 +29,7 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 #[utoipa::path(get, path = "/metrics", security(("token" = [])),
     responses((status = 200, body = String, content_type = "text/plain"), Reads))]
 async fn metrics(
-    Program(desk): Program,
+    TokenUser(desk): TokenUser,
     State(console): State<Arc<Console>>,
 ) -> Result<impl IntoResponse, Problem> {
     let mut text = String::new();

@@ -15,10 +15,10 @@ use pontoon_control::model::{Create, Overview};
 use super::layout::{
     Answer, Fields, badge, event_list_of, failed, field, file, page, refused, token,
 };
-use super::user::Person;
+use super::user::SessionUser;
 use super::{inside, members, service, sign_in};
 use crate::catalog::{Catalog, Plan};
-use crate::operations::Desk;
+use crate::operations::Operations;
 use crate::{Console, Error};
 
 type Shared = State<Arc<Console>>;
@@ -61,7 +61,7 @@ pub fn router() -> Router<Arc<Console>> {
         )
 }
 
-async fn list(person: Person, State(console): Shared) -> Answer {
+async fn list(person: SessionUser, State(console): Shared) -> Answer {
     let all = person
         .desk
         .overviews()
@@ -115,7 +115,7 @@ pub fn place(console: &Console, seen: &Overview) -> String {
     }
 }
 
-async fn new(person: Person, State(console): Shared) -> Html<String> {
+async fn new(person: SessionUser, State(console): Shared) -> Html<String> {
     let catalog = console.catalog();
     let mut regions = catalog.clouds.iter().flat_map(|c| &c.regions);
     let has_containers = regions.any(|r| r.engines.is_some());
@@ -196,7 +196,7 @@ fn prices(catalog: &Catalog, plan: &Plan) -> Markup {
     }
 }
 
-async fn create(person: Person, Form(fields): Form<Fields>) -> Answer {
+async fn create(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
     person.sent(field(&fields, "csrf"))?;
     let (cloud, region) = field(&fields, "place").split_once('/').unwrap_or_default();
     let wish = Create {
@@ -212,7 +212,7 @@ async fn create(person: Person, Form(fields): Form<Fields>) -> Answer {
     Ok(Redirect::to(&format!("/services/{}", made.id)).into_response())
 }
 
-async fn events(person: Person) -> Answer {
+async fn events(person: SessionUser) -> Answer {
     let all = newest(&person.desk).map_err(|e| failed(Some(&person), &e))?;
     let body = html! {
         h1 { "Events" }
@@ -224,7 +224,7 @@ async fn events(person: Person) -> Answer {
 }
 
 /// The newest events of all services: the part of their page that changes.
-pub fn newest(desk: &Desk) -> Result<Markup, Error> {
+pub fn newest(desk: &Operations) -> Result<Markup, Error> {
     let all = desk.overviews()?;
     let whose = |id: &str| match all.iter().find(|seen| seen.service.id == id) {
         Some(seen) => html! { a href={ "/services/" (id) } { (seen.service.name) } ": " },

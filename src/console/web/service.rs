@@ -13,7 +13,9 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use pontoon_control::model::{Connection, Day, Node, Overview, Role, Service, Wanted, Window};
+use pontoon_control::model::{
+    Connection, Day, DesiredState, Node, Overview, Role, Service, Window,
+};
 
 use super::charts;
 use super::layout::{
@@ -21,8 +23,8 @@ use super::layout::{
 };
 use super::pages::{newest, place, rows};
 use super::snippets;
-use super::user::Person;
-use crate::backups::{Aim, Backup, Moment, Wish};
+use super::user::SessionUser;
+use crate::backups::{Backup, ForkRequest, PointInTime, RestoreTarget};
 use crate::limits;
 use crate::{Console, Error, now_ms};
 
@@ -36,7 +38,7 @@ const TOGETHER: Duration = Duration::from_millis(200);
 type Shared = State<Arc<Console>>;
 
 /// The page.
-pub async fn show(person: Person, State(console): Shared, Path(id): Path<String>) -> Answer {
+pub async fn show(person: SessionUser, State(console): Shared, Path(id): Path<String>) -> Answer {
     let desk = &person.desk;
     let fail = |e: Error| failed(Some(&person), &e);
     let seen = desk.overview(&id).map_err(fail)?;
@@ -102,8 +104,8 @@ pub async fn show(person: Person, State(console): Shared, Path(id): Path<String>
                     @if seen.nodes.iter().any(|n| n.role == "standby") {
                         (button("hand-over", "Hand the primary over"))
                     }
-                    @if seen.service.wanted == Wanted::On { (button("off", "Power off")) }
-                    @if seen.service.wanted == Wanted::Off { (button("on", "Power on")) }
+                    @if seen.service.wanted == DesiredState::On { (button("off", "Power off")) }
+                    @if seen.service.wanted == DesiredState::Off { (button("on", "Power on")) }
                 }
                 form.actions method="post" action=(path) {
                     (token(&person))
@@ -146,7 +148,7 @@ fn shape(seen: &Overview) -> String {
 }
 
 /// How a service is: the part of its page that changes most.
-fn now(console: &Console, person: &Person, seen: &Overview) -> Markup {
+fn now(console: &Console, person: &SessionUser, seen: &Overview) -> Markup {
     let may = person.desk.may(Role::Operator).is_ok();
     let path = format!("/services/{}", seen.service.id);
     let plan = console.catalog().plan(&seen.service.plan);
@@ -173,7 +175,7 @@ fn now(console: &Console, person: &Person, seen: &Overview) -> Markup {
 }
 
 /// A node; with forms for whoever may change it.
-fn node_card(node: &Node, form: Option<(&Person, &String)>) -> Markup {
+fn node_card(node: &Node, form: Option<(&SessionUser, &String)>) -> Markup {
     let state = match (node.lost, node.answers, node.running) {
         (true, _, _) => "its disk is gone or damaged",
         (_, true, _) => "answers",
@@ -258,21 +260,25 @@ fn connecting(connection: &Connection) -> Markup {
 }
 
 /// Carries out one of the page's forms.
-pub async fn act(person: Person, Path(id): Path<String>, Form(fields): Form<Fields>) -> Answer {
+pub async fn act(
+    person: SessionUser,
+    Path(id): Path<String>,
+    Form(fields): Form<Fields>,
+) -> Answer {
     person.sent(field(&fields, "csrf"))?;
     let path = format!("/services/{id}");
     let fail = |e: Error| refused(Some(&person), &e, &path);
     let name = field(&fields, "name");
     let desk = &person.desk;
     match field(&fields, "action") {
-        "on" => desk.want(&id, Wanted::On),
-        "off" => desk.want(&id, Wanted::Off),
+        "on" => desk.want(&id, DesiredState::On),
+        "off" => desk.want(&id, DesiredState::Off),
         "rename" => desk.rename(&id, name),
         "back-up" => desk.back_up(&id, false).await.map(drop),
         "base" => desk.back_up(&id, true).await.map(drop),
         "fork" => {
             let (index, time) = chosen(&fields).map_err(fail)?;
-            let wish = Wish {
+            let wish = ForkRequest {
                 name: name.into(),
                 plan: field(&fields, "plan").into(),
                 index,
@@ -320,12 +326,12 @@ pub async fn act(person: Person, Path(id): Path<String>, Form(fields): Form<Fiel
         }
         "restore" => {
             let called = desk.overview(&id).map_err(fail)?.service.name;
-            let moment = chosen(&fields).and_then(|(index, time)| Moment::of(index, time));
+            let moment = chosen(&fields).and_then(|(index, time)| PointInTime::of(index, time));
             match called == name.trim() {
                 true => match moment {
                     Ok(moment) => {
                         let shift_expiry = field(&fields, "shift-expiry") == "yes";
-                        let aim = Aim {
+                        let aim = RestoreTarget {
                             moment,
                             shift_expiry,
                         };
@@ -341,7 +347,7 @@ pub async fn act(person: Person, Path(id): Path<String>, Form(fields): Form<Fiel
         "delete" => {
             let called = desk.overview(&id).map_err(fail)?.service.name;
             match called == name.trim() {
-                true => desk.want(&id, Wanted::Gone),
+                true => desk.want(&id, DesiredState::Gone),
                 false => Err(Error::Invalid(format!(
                     "the service is called {called:?}, and {name:?} was typed: nothing was deleted"
                 ))),
@@ -421,7 +427,7 @@ fn plan_choice(console: &Console, id: &str, service: &Service, chosen: &str) -> 
 }
 
 /// Which release it runs, which it could, and when an upgrade is begun.
-fn release_form(person: &Person, console: &Console, path: &str, service: &Service) -> Markup {
+fn release_form(person: &SessionUser, console: &Console, path: &str, service: &Service) -> Markup {
     let releases = &console.catalog().releases;
     let name = |id: &str| {
         let release = releases.iter().find(|r| r.id == id);
@@ -465,7 +471,7 @@ fn release_form(person: &Person, console: &Console, path: &str, service: &Servic
 }
 
 fn fork_form(
-    person: &Person,
+    person: &SessionUser,
     console: &Console,
     path: &str,
     service: &Service,
@@ -492,7 +498,7 @@ fn shift_field() -> Markup {
     }
 }
 
-fn restore_form(person: &Person, path: &str, name: &str, all: &[Backup]) -> Markup {
+fn restore_form(person: &SessionUser, path: &str, name: &str, all: &[Backup]) -> Markup {
     html! {
         form method="post" action=(path) {
             (token(person))
@@ -506,7 +512,7 @@ fn restore_form(person: &Person, path: &str, name: &str, all: &[Backup]) -> Mark
 }
 
 /// What a service that lost a majority of its disks can go on with.
-fn recover_form(person: &Person, path: &str, seen: &Overview) -> Markup {
+fn recover_form(person: &SessionUser, path: &str, seen: &Overview) -> Markup {
     html! {
         section.card {
             h2 { "Most of its disks are gone or out of reach" }
@@ -532,7 +538,7 @@ pub struct Has {
 
 /// What changes of a service's page, sent whenever it differs.
 pub async fn live(
-    person: Option<Person>,
+    person: Option<SessionUser>,
     State(console): Shared,
     Path(id): Path<String>,
     Query(has): Query<Has>,
@@ -542,7 +548,7 @@ pub async fn live(
 
 /// The list of services, likewise.
 pub async fn live_list(
-    person: Option<Person>,
+    person: Option<SessionUser>,
     State(console): Shared,
 ) -> Result<Sse<impl Stream<Item = Result<Sent, Infallible>>>, StatusCode> {
     follow(person, console, Page::Services)
@@ -550,14 +556,14 @@ pub async fn live_list(
 
 /// The events of all of them, likewise.
 pub async fn live_events(
-    person: Option<Person>,
+    person: Option<SessionUser>,
     State(console): Shared,
 ) -> Result<Sse<impl Stream<Item = Result<Sent, Infallible>>>, StatusCode> {
     follow(person, console, Page::Events)
 }
 
 fn follow(
-    person: Option<Person>,
+    person: Option<SessionUser>,
     console: Arc<Console>,
     page: Page,
 ) -> Result<Sse<impl Stream<Item = Result<Sent, Infallible>>>, StatusCode> {
@@ -598,7 +604,7 @@ enum Page {
 
 /// A browser that follows one.
 struct Follower {
-    person: Person,
+    person: SessionUser,
     console: Arc<Console>,
     page: Page,
     changes: watch::Receiver<u64>,

@@ -9,13 +9,13 @@ use maud::html;
 use serde::Deserialize;
 
 use super::layout::{Answer, Fields, failed, field, page};
-use super::user::{COOKIE, FORM_COOKIE, Peer, Person, cookie, form_token, same, set_cookie};
+use super::user::{COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, form_token, same, set_cookie};
 use crate::auth::{self, Refused};
-use crate::db::{Note, SIGN_IN};
+use crate::db::{NewEvent, SIGN_IN};
 use crate::{Console, Error};
 
 /// The form, for whoever has no session.
-pub async fn show(person: Option<Person>, headers: HeaderMap) -> Response {
+pub async fn show(person: Option<SessionUser>, headers: HeaderMap) -> Response {
     match person {
         Some(_) => Redirect::to("/").into_response(),
         None => answer(StatusCode::OK, &headers, None),
@@ -66,7 +66,7 @@ pub async fn enter(
     match checked.map_err(fail)? {
         Ok(who) => {
             let session = auth::begin(&console.store, &who).map_err(fail)?;
-            console.noted(Note {
+            console.noted(NewEvent {
                 service: None,
                 org: &who.org,
                 by: &who.name,
@@ -98,7 +98,7 @@ pub async fn enter(
                     Some(who) => format!("a sign-in as {} from {from} was refused", who.name),
                     None => format!("a sign-in from {from} was refused"),
                 };
-                console.noted(Note {
+                console.noted(NewEvent {
                     service: None,
                     org: member.as_ref().map_or(auth::MAIN, |who| &who.org),
                     by: "",
@@ -113,7 +113,7 @@ pub async fn enter(
 
 /// Ends the session.
 pub async fn leave(
-    person: Person,
+    person: SessionUser,
     State(console): State<Arc<Console>>,
     Form(fields): Form<Fields>,
 ) -> Answer {

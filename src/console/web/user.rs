@@ -10,10 +10,10 @@ use axum::response::{IntoResponse, Redirect, Response};
 
 use pontoon_common::secret;
 
-use super::conn_limit::Place;
+use super::conn_limit::ConnectionPermit;
 use super::problem::Problem;
 use crate::auth::hashed;
-use crate::operations::Desk;
+use crate::operations::Operations;
 use crate::{Console, now_ms};
 
 /// The name of the session's cookie. The prefix holds it to this host and TLS.
@@ -25,12 +25,12 @@ pub const FORM_COOKIE: &str = "__Host-pontoon-form";
 #[derive(Debug, Clone)]
 pub struct Peer {
     pub ip: IpAddr,
-    _place: Arc<Place>,
+    _place: Arc<ConnectionPermit>,
 }
 
 impl Peer {
     /// Of a connection from `ip`, which has that place.
-    pub fn new(ip: IpAddr, place: Arc<Place>) -> Peer {
+    pub fn new(ip: IpAddr, place: Arc<ConnectionPermit>) -> Peer {
         Peer { ip, _place: place }
     }
 }
@@ -62,41 +62,41 @@ pub fn form_token(headers: &HeaderMap) -> String {
 }
 
 /// A person who signed in.
-pub struct Person {
+pub struct SessionUser {
     /// The session, as it is stored.
     pub session: String,
     /// What each of their forms carries.
     pub csrf: String,
     /// The console for them.
-    pub desk: Desk,
+    pub desk: Operations,
 }
 
-impl Person {
+impl SessionUser {
     /// Whether a form of this session sent `token`.
-    pub fn sent(&self, token: &str) -> Result<(), Forged> {
+    pub fn sent(&self, token: &str) -> Result<(), CsrfError> {
         same(&self.csrf, token)
     }
 }
 
 /// Whether a form repeated what it was given.
-pub fn same(given: &str, sent: &str) -> Result<(), Forged> {
+pub fn same(given: &str, sent: &str) -> Result<(), CsrfError> {
     use subtle::ConstantTimeEq;
     let same = !given.is_empty() && bool::from(given.as_bytes().ct_eq(sent.as_bytes()));
-    if same { Ok(()) } else { Err(Forged) }
+    if same { Ok(()) } else { Err(CsrfError) }
 }
 
 /// A form that is not one of the session.
 #[derive(Debug)]
-pub struct Forged;
+pub struct CsrfError;
 
-impl From<Forged> for Response {
-    fn from(_: Forged) -> Response {
+impl From<CsrfError> for Response {
+    fn from(_: CsrfError) -> Response {
         let text = "This form is not one of your session: go back, reload the page, and try again.";
         (StatusCode::FORBIDDEN, text).into_response()
     }
 }
 
-impl OptionalFromRequestParts<Arc<Console>> for Person {
+impl OptionalFromRequestParts<Arc<Console>> for SessionUser {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(
@@ -106,8 +106,8 @@ impl OptionalFromRequestParts<Arc<Console>> for Person {
         Ok(cookie(&parts.headers, COOKIE).and_then(|cookie| {
             let session = hashed(cookie);
             let (who, csrf) = console.store.session(&session, now_ms()).ok()??;
-            let desk = Desk::new(console.clone(), who);
-            Some(Person {
+            let desk = Operations::new(console.clone(), who);
+            Some(SessionUser {
                 session,
                 csrf,
                 desk,
@@ -116,7 +116,7 @@ impl OptionalFromRequestParts<Arc<Console>> for Person {
     }
 }
 
-impl FromRequestParts<Arc<Console>> for Person {
+impl FromRequestParts<Arc<Console>> for SessionUser {
     type Rejection = Redirect;
 
     async fn from_request_parts(
@@ -133,9 +133,9 @@ impl FromRequestParts<Arc<Console>> for Person {
 }
 
 /// A program that showed a valid token: the console for it.
-pub struct Program(pub Desk);
+pub struct TokenUser(pub Operations);
 
-impl FromRequestParts<Arc<Console>> for Program {
+impl FromRequestParts<Arc<Console>> for TokenUser {
     type Rejection = Problem;
 
     async fn from_request_parts(
@@ -152,7 +152,7 @@ impl FromRequestParts<Arc<Console>> for Program {
             None => None,
         };
         match who {
-            Some(who) => Ok(Program(Desk::new(console.clone(), who))),
+            Some(who) => Ok(TokenUser(Operations::new(console.clone(), who))),
             None => Err(Problem::unauthorized(token.is_some())),
         }
     }

@@ -2,7 +2,7 @@
 
 use pontoon_resp::number;
 
-use super::{Args, Fail};
+use super::{Args, CommandError};
 
 /// Walks over a command's arguments from the one after its name.
 pub struct Cursor<'a> {
@@ -47,8 +47,8 @@ impl<'a> Cursor<'a> {
 
     /// The next argument; a syntax error where there is none.
     #[allow(clippy::should_implement_trait)]
-    pub fn next(&mut self) -> Result<&'a [u8], Fail> {
-        let arg = self.peek().ok_or(Fail::SYNTAX)?;
+    pub fn next(&mut self) -> Result<&'a [u8], CommandError> {
+        let arg = self.peek().ok_or(CommandError::SYNTAX)?;
         self.at += 1;
         Ok(arg)
     }
@@ -63,43 +63,43 @@ impl<'a> Cursor<'a> {
     }
 
     /// The next argument as an integer.
-    pub fn int(&mut self) -> Result<i64, Fail> {
+    pub fn int(&mut self) -> Result<i64, CommandError> {
         int(self.next()?)
     }
 
     /// The next argument as a float.
-    pub fn float(&mut self) -> Result<f64, Fail> {
+    pub fn float(&mut self) -> Result<f64, CommandError> {
         float(self.next()?)
     }
 
     /// Nothing may be left.
-    pub fn end(&self) -> Result<(), Fail> {
+    pub fn end(&self) -> Result<(), CommandError> {
         if self.is_empty() {
             Ok(())
         } else {
-            Err(Fail::SYNTAX)
+            Err(CommandError::SYNTAX)
         }
     }
 }
 
 /// An argument as an integer, as Redis reads one.
-pub fn int(arg: &[u8]) -> Result<i64, Fail> {
-    number::parse_i64(arg).ok_or(Fail::NOT_INTEGER)
+pub fn int(arg: &[u8]) -> Result<i64, CommandError> {
+    number::parse_i64(arg).ok_or(CommandError::NOT_INTEGER)
 }
 
 /// An argument as an integer within bounds; beyond them the error names both.
-pub fn int_between(arg: &[u8], min: i64, max: i64) -> Result<i64, Fail> {
+pub fn int_between(arg: &[u8], min: i64, max: i64) -> Result<i64, CommandError> {
     let value = int(arg)?;
     if (min..=max).contains(&value) {
         return Ok(value);
     }
-    Err(Fail::text(format!(
+    Err(CommandError::text(format!(
         "ERR value is out of range, value must between {min} and {max}"
     )))
 }
 
 /// An argument as an integer of at least `min`; the one error for whatever else it is.
-pub fn int_from(arg: &[u8], min: i64, otherwise: Fail) -> Result<i64, Fail> {
+pub fn int_from(arg: &[u8], min: i64, otherwise: CommandError) -> Result<i64, CommandError> {
     match number::parse_i64(arg) {
         Some(value) if value >= min => Ok(value),
         _ => Err(otherwise),
@@ -107,17 +107,17 @@ pub fn int_from(arg: &[u8], min: i64, otherwise: Fail) -> Result<i64, Fail> {
 }
 
 /// An argument as the number of a database, of which there are `databases`.
-pub fn database(arg: &[u8], databases: u32) -> Result<u32, Fail> {
+pub fn database(arg: &[u8], databases: u32) -> Result<u32, CommandError> {
     let number = int_between(arg, i64::from(i32::MIN), i64::from(i32::MAX))?;
     u32::try_from(number)
         .ok()
         .filter(|&db| db < databases)
-        .ok_or(Fail::DB_INDEX)
+        .ok_or(CommandError::DB_INDEX)
 }
 
 /// An argument as a float, as Redis reads one; NaN is refused.
-pub fn float(arg: &[u8]) -> Result<f64, Fail> {
-    number::parse_f64(arg).ok_or(Fail::NOT_FLOAT)
+pub fn float(arg: &[u8]) -> Result<f64, CommandError> {
+    number::parse_f64(arg).ok_or(CommandError::NOT_FLOAT)
 }
 
 /// Whether an argument is this keyword, in any case.

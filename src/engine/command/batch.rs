@@ -34,7 +34,7 @@ pub enum Event {
 
 /// The mutations of the next batch with everything needed to commit or undo it.
 #[derive(Default)]
-pub struct Turn {
+pub struct PendingBatch {
     pub mutations: Writer,
     pub effects: Effects,
     pub events: Vec<Event>,
@@ -46,7 +46,7 @@ pub struct Turn {
 
 /// A place in a turn to go back to.
 #[derive(Debug, Clone, Copy)]
-pub struct Mark {
+pub struct Savepoint {
     pub mutations: usize,
     pub rows: usize,
     pub undo: usize,
@@ -57,13 +57,13 @@ pub struct Mark {
     pub next_gen: u64,
 }
 
-impl Turn {
+impl PendingBatch {
     /// An empty turn for a batch number, undoable.
     pub fn new(batch: u64) -> Self {
-        Turn {
+        PendingBatch {
             effects: Effects::undoable(),
             batch,
-            ..Turn::default()
+            ..PendingBatch::default()
         }
     }
 
@@ -79,8 +79,8 @@ impl Turn {
     }
 
     /// Where the turn stands now.
-    pub fn mark(&self, next_gen: u64, said: usize) -> Mark {
-        Mark {
+    pub fn mark(&self, next_gen: u64, said: usize) -> Savepoint {
+        Savepoint {
             mutations: self.mutations.len(),
             rows: self.effects.rows.len(),
             undo: self.effects.undo.as_ref().map_or(0, Undos::len),

@@ -20,11 +20,11 @@ use parking_lot::Mutex;
 
 use pontoon_keyspace::Value;
 use pontoon_resp::number::{self, LongDouble};
-use pontoon_resp::{Out, Proto, put_request};
+use pontoon_resp::{Proto, ReplyBuffer, put_request};
 
 use super::acl::Denied;
 use super::table::CommandId;
-use super::{Args, Fail};
+use super::{Args, CommandError};
 
 /// The type of value that a command waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub struct Block {
 
 impl Block {
     /// The reply where nothing may be waited for.
-    pub fn write_empty(&self, out: &mut Out) {
+    pub fn write_empty(&self, out: &mut ReplyBuffer) {
         if self.null_array {
             out.null_array();
         } else {
@@ -76,7 +76,7 @@ impl Block {
 
 /// A reply for a client that waited.
 #[derive(Debug)]
-pub struct Delivery {
+pub struct BlockedReply {
     pub reply: BytesMut,
     /// The era and the batch that the reply waits for.
     pub era: u64,
@@ -84,7 +84,7 @@ pub struct Delivery {
     /// The command; none where the wait ended with the lead, or with the data.
     pub ran: Option<Ran>,
     /// The request, where it can wait on at the next leader instead of having this reply.
-    pub unserved: Option<Unserved>,
+    pub unserved: Option<UnservedRequest>,
 }
 
 /// A command that waited, and was run or told that its time is over: for the slow log and the counters.
@@ -98,14 +98,14 @@ pub struct Ran {
 
 /// A request that waited and that nobody served: nothing that it asked for is in any batch.
 #[derive(Debug)]
-pub struct Unserved {
+pub struct UnservedRequest {
     args: Vec<Bytes>,
     timeout_at: usize,
     /// Its timeout is in milliseconds, not in seconds.
     in_ms: bool,
 }
 
-impl Unserved {
+impl UnservedRequest {
     /// The request as a client would make it that waits for what is left of its time; `None`: for ever.
     pub fn request(&self, left: Option<Duration>) -> Vec<u8> {
         let mut args = self.args.clone();
@@ -125,11 +125,11 @@ impl Unserved {
 
 /// Where a waiting session finds its reply.
 #[derive(Debug, Default)]
-pub struct Parcel(Mutex<(Option<Delivery>, Option<Waker>)>);
+pub struct ReplySlot(Mutex<(Option<BlockedReply>, Option<Waker>)>);
 
-impl Parcel {
+impl ReplySlot {
     /// Puts the reply there and wakes the session.
-    pub fn deliver(&self, delivery: Delivery) {
+    pub fn deliver(&self, delivery: BlockedReply) {
         let mut slot = self.0.lock();
         slot.0 = Some(delivery);
         if let Some(waker) = slot.1.take() {
@@ -138,7 +138,7 @@ impl Parcel {
     }
 
     /// Takes the reply; otherwise the session is woken when there is one.
-    pub fn take(&self, waker: &Waker) -> Option<Delivery> {
+    pub fn take(&self, waker: &Waker) -> Option<BlockedReply> {
         let mut slot = self.0.lock();
         let delivery = slot.0.take();
         if delivery.is_none() {
@@ -166,13 +166,13 @@ pub struct Waiter {
     pub wait: u64,
     /// The client was disconnected: nothing is taken for it any more, whether its task has noticed or not.
     pub gone: Arc<AtomicBool>,
-    pub parcel: Arc<Parcel>,
+    pub parcel: Arc<ReplySlot>,
 }
 
 impl Waiter {
     /// The request, where it waits for a key. Who waits for standbys waits for those of this leader.
-    pub fn unserved(self) -> Option<Unserved> {
-        (!self.block.keys.is_empty()).then(|| Unserved {
+    pub fn unserved(self) -> Option<UnservedRequest> {
+        (!self.block.keys.is_empty()).then(|| UnservedRequest {
             args: self.args,
             timeout_at: self.block.timeout_at,
             in_ms: self.block.kind == Kind::Stream,
@@ -311,24 +311,26 @@ impl Blocking {
 const TIMEOUT_MS_MAX: i64 = i64::MAX - (1 << 41);
 
 /// Reads a timeout in seconds, as BLPOP takes it; milliseconds, 0 for none. A part of a millisecond counts as a whole.
-pub fn timeout_seconds(arg: &[u8]) -> Result<u64, Fail> {
-    let seconds =
-        LongDouble::parse(arg).ok_or(Fail::new("ERR timeout is not a float or out of range"))?;
+pub fn timeout_seconds(arg: &[u8]) -> Result<u64, CommandError> {
+    let seconds = LongDouble::parse(arg).ok_or(CommandError::new(
+        "ERR timeout is not a float or out of range",
+    ))?;
     timeout(seconds.thousandths())
 }
 
 /// Reads a timeout in milliseconds, as XREAD BLOCK takes it.
-pub fn timeout_ms(arg: &[u8]) -> Result<u64, Fail> {
-    let ms =
-        number::parse_i64(arg).ok_or(Fail::new("ERR timeout is not an integer or out of range"))?;
+pub fn timeout_ms(arg: &[u8]) -> Result<u64, CommandError> {
+    let ms = number::parse_i64(arg).ok_or(CommandError::new(
+        "ERR timeout is not an integer or out of range",
+    ))?;
     timeout(ms)
 }
 
-fn timeout(ms: i64) -> Result<u64, Fail> {
+fn timeout(ms: i64) -> Result<u64, CommandError> {
     if ms > TIMEOUT_MS_MAX {
-        return Err(Fail::new("ERR timeout is out of range"));
+        return Err(CommandError::new("ERR timeout is out of range"));
     }
-    u64::try_from(ms).map_err(|_| Fail::new("ERR timeout is negative"))
+    u64::try_from(ms).map_err(|_| CommandError::new("ERR timeout is negative"))
 }
 
 /// The arguments of a request, owned.
@@ -388,7 +390,7 @@ mod tests {
 
     #[test]
     fn timeouts_are_read_as_redis_reads_them() {
-        let text = |r: Result<u64, Fail>| r.map_err(|e| e.as_str().to_owned());
+        let text = |r: Result<u64, CommandError>| r.map_err(|e| e.as_str().to_owned());
         assert_eq!(text(timeout_seconds(b"0")), Ok(0));
         assert_eq!(text(timeout_seconds(b"0.0001")), Ok(1));
         assert_eq!(text(timeout_seconds(b"1.5")), Ok(1500));

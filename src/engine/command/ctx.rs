@@ -16,10 +16,10 @@ use pontoon_keyspace::types::{Hash, List, Place, Set, Str, Stream, ZSet};
 use pontoon_keyspace::{Entry, Keyspace, Value, evict};
 
 use super::acl::User;
-use super::batch::{Event, Turn};
+use super::batch::{Event, PendingBatch};
 use super::propagate::Record;
 use super::settings::notify;
-use super::{Block, Blocking, Fail, Gate, Settings, Tracking};
+use super::{Block, Blocking, CommandError, Settings, Tracking, UncommittedKeys};
 use crate::limits::EFFECTS_LEN_MAX;
 
 pub use super::watch::{State, Watches};
@@ -38,8 +38,8 @@ pub struct Stats {
 /// The world of one command.
 pub struct Ctx<'a> {
     pub ks: &'a mut Keyspace,
-    pub turn: &'a mut Turn,
-    pub gate: &'a mut Gate,
+    pub turn: &'a mut PendingBatch,
+    pub gate: &'a mut UncommittedKeys,
     pub watches: &'a mut Watches,
     /// Keys that clients may have cached.
     pub tracking: &'a mut Tracking,
@@ -110,16 +110,16 @@ impl Told {
 impl Ctx<'_> {
     /// Applies a mutation: the only way to change data. Fails, with nothing changed, where the
     /// mutation does not fit the data (a bug in the command).
-    pub fn apply(&mut self, m: Mutation<'_>) -> Result<(), Fail> {
+    pub fn apply(&mut self, m: Mutation<'_>) -> Result<(), CommandError> {
         if self.standby {
-            return Err(Fail::READONLY);
+            return Err(CommandError::READONLY);
         }
         if m.since() > self.ks.system.vocabulary() {
-            return Err(Fail::vocabulary(m.since(), &self.settings.known));
+            return Err(CommandError::vocabulary(m.since(), &self.settings.known));
         }
         if self.turn.effects.weight() > EFFECTS_LEN_MAX {
             // What has been done so far is taken back where the command ends.
-            return Err(Fail::TOO_MUCH);
+            return Err(CommandError::TOO_MUCH);
         }
         self.afford(&m)?;
         self.turn.effects.access = evict::fresh(self.now, &self.settings.eviction);
@@ -127,7 +127,7 @@ impl Ctx<'_> {
         let created = self.creates(&m);
         self.ks
             .apply(&m, &mut self.turn.effects)
-            .map_err(|e| Fail::text(format!("ERR internal error: {e}")))?;
+            .map_err(|e| CommandError::text(format!("ERR internal error: {e}")))?;
         self.turn.mutations.push(&m);
         self.turn.count += 1;
         self.wait = self.turn.batch;
@@ -357,74 +357,79 @@ impl Ctx<'_> {
     }
 
     /// The string of a key, for reading. Fails where the key has another type.
-    pub fn string(&mut self, key: &[u8]) -> Result<Option<&Str>, Fail> {
+    pub fn string(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
         typed(self.lookup(key), Value::as_str)
     }
 
-    pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, Fail> {
+    pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
         typed(self.lookup(key), as_hash)
     }
 
-    pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, Fail> {
+    pub fn set(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
         typed(self.lookup(key), as_set)
     }
 
-    pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, Fail> {
+    pub fn zset(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
         typed(self.lookup(key), as_zset)
     }
 
-    pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, Fail> {
+    pub fn list(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
         typed(self.lookup(key), as_list)
     }
 
-    pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, Fail> {
+    pub fn stream(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
         typed(self.lookup(key), as_stream)
     }
 
     /// The string of a key, for writing (no hit or miss is counted). Likewise the ones below.
-    pub fn string_write(&mut self, key: &[u8]) -> Result<Option<&Str>, Fail> {
+    pub fn string_write(&mut self, key: &[u8]) -> Result<Option<&Str>, CommandError> {
         typed(self.lookup_write(key), Value::as_str)
     }
 
-    pub fn hash_write(&mut self, key: &[u8]) -> Result<Option<&Hash>, Fail> {
+    pub fn hash_write(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
         typed(self.lookup_write(key), as_hash)
     }
 
-    pub fn set_write(&mut self, key: &[u8]) -> Result<Option<&Set>, Fail> {
+    pub fn set_write(&mut self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
         typed(self.lookup_write(key), as_set)
     }
 
-    pub fn zset_write(&mut self, key: &[u8]) -> Result<Option<&ZSet>, Fail> {
+    pub fn zset_write(&mut self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
         typed(self.lookup_write(key), as_zset)
     }
 
-    pub fn list_write(&mut self, key: &[u8]) -> Result<Option<&List>, Fail> {
+    pub fn list_write(&mut self, key: &[u8]) -> Result<Option<&List>, CommandError> {
         typed(self.lookup_write(key), as_list)
     }
 
-    pub fn stream_write(&mut self, key: &[u8]) -> Result<Option<&Stream>, Fail> {
+    pub fn stream_write(&mut self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
         typed(self.lookup_write(key), as_stream)
     }
 
     /// The set of a key that was looked at already; for holding several at once.
-    pub fn peek_set(&self, key: &[u8]) -> Result<Option<&Set>, Fail> {
+    pub fn peek_set(&self, key: &[u8]) -> Result<Option<&Set>, CommandError> {
         typed(self.peek(self.db, key), as_set)
     }
 
     /// The sorted set of a key that was looked at already; for holding several at once.
-    pub fn peek_zset(&self, key: &[u8]) -> Result<Option<&ZSet>, Fail> {
+    pub fn peek_zset(&self, key: &[u8]) -> Result<Option<&ZSet>, CommandError> {
         typed(self.peek(self.db, key), as_zset)
     }
 
     /// The stream of a key that was looked at already.
-    pub fn peek_stream(&self, key: &[u8]) -> Result<Option<&Stream>, Fail> {
+    pub fn peek_stream(&self, key: &[u8]) -> Result<Option<&Stream>, CommandError> {
         typed(self.peek(self.db, key), as_stream)
     }
 
     // ---- common changes --------------------------------------------------------------------------
 
     /// Sets a string; `expire_at` 0: it never expires.
-    pub fn set_string(&mut self, key: &[u8], value: &[u8], expire_at: u64) -> Result<(), Fail> {
+    pub fn set_string(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        expire_at: u64,
+    ) -> Result<(), CommandError> {
         self.apply(Mutation::StrSet {
             db: self.db,
             key,
@@ -435,7 +440,12 @@ impl Ctx<'_> {
 
     /// Writes bytes into a string from `offset` on; it grows, zero-filled, where it is shorter or
     /// absent. Its expiry stays. The caller has checked its type and length.
-    pub fn set_range(&mut self, key: &[u8], offset: usize, bytes: &[u8]) -> Result<(), Fail> {
+    pub fn set_range(
+        &mut self,
+        key: &[u8],
+        offset: usize,
+        bytes: &[u8],
+    ) -> Result<(), CommandError> {
         self.apply(Mutation::StrRange {
             db: self.db,
             key,
@@ -445,7 +455,7 @@ impl Ctx<'_> {
     }
 
     /// Deletes a key where it is present; says whether it was. Makes no notification.
-    pub fn delete(&mut self, key: &[u8]) -> Result<bool, Fail> {
+    pub fn delete(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         if self.lookup_write(key).is_none() {
             return Ok(false);
         }
@@ -478,9 +488,9 @@ impl Ctx<'_> {
 fn typed<'a, T>(
     entry: Option<&'a Entry>,
     get: impl Fn(&'a Value) -> Option<&'a T>,
-) -> Result<Option<&'a T>, Fail> {
+) -> Result<Option<&'a T>, CommandError> {
     entry
-        .map(|e| get(&e.value).ok_or(Fail::WRONG_TYPE))
+        .map(|e| get(&e.value).ok_or(CommandError::WRONG_TYPE))
         .transpose()
 }
 

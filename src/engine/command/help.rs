@@ -1,9 +1,9 @@
 //! Replies of HELP: the forms are Redis's, since people type them; what they do is said in our words.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 /// Writes the help of a container: pairs of a form and what it does.
-pub fn reply(out: &mut Out, container: &str, forms: &[(&str, &str)]) {
+pub fn reply(out: &mut ReplyBuffer, container: &str, forms: &[(&str, &str)]) {
     out.array(forms.len() * 2 + 3);
     out.simple(&format!(
         "{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"

@@ -39,22 +39,22 @@ pub mod zset;
 use std::sync::LazyLock;
 
 pub use args::Cursor;
-pub use batch::Turn;
+pub use batch::PendingBatch;
 pub use blocking::{Block, Blocking};
 pub use ctx::Ctx;
-pub use error::{Fail, REPLY_TOO_LONG, quoted};
+pub use error::{CommandError, REPLY_TOO_LONG, quoted};
 pub use settings::Settings;
 pub use tracking::Tracking;
-pub use uncommitted::Gate;
+pub use uncommitted::UncommittedKeys;
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 /// A command's arguments; the first is its name.
 pub type Args<'a> = &'a [&'a [u8]];
 
 /// Runs a command: writes its reply to `out`, or fails with an error reply (what it wrote to `out`
 /// before failing is taken back by the caller; mutations are not, so check before you apply).
-pub type Handler = fn(&mut Ctx<'_>, Args<'_>, &mut Out) -> Result<(), Fail>;
+pub type Handler = fn(&mut Ctx<'_>, Args<'_>, &mut ReplyBuffer) -> Result<(), CommandError>;
 
 /// The handlers of the data families by their dense command number; `None` for commands that live elsewhere.
 static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {

@@ -7,9 +7,9 @@ use std::hash::Hash;
 use rand::rngs::SmallRng;
 
 use pontoon_keyspace::types::hash_table::below;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
-use super::{Args, Fail, args};
+use super::{Args, CommandError, args};
 use crate::limits::RANDOM_REPLY_LEN_MAX;
 
 /// Up to this many elements a collection is walked through rather than drawn from.
@@ -26,15 +26,16 @@ pub enum Count {
 
 impl Count {
     /// Reads a count argument: negative means that elements may repeat.
-    pub fn parse(arg: &[u8]) -> Result<Count, Fail> {
+    pub fn parse(arg: &[u8]) -> Result<Count, CommandError> {
         let count = args::int(arg)?;
         if count == i64::MIN {
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR value is out of range, value must between -{max} and {max}",
                 max = i64::MAX
             )));
         }
-        let magnitude = usize::try_from(count.unsigned_abs()).map_err(|_| Fail::OUT_OF_RANGE)?;
+        let magnitude =
+            usize::try_from(count.unsigned_abs()).map_err(|_| CommandError::OUT_OF_RANGE)?;
         Ok(if count < 0 {
             Count::Repeated(magnitude)
         } else {
@@ -44,18 +45,18 @@ impl Count {
 
     /// Reads `count [option]` from the argument at index 2 on; with the option, which doubles the reply,
     /// half as many may be asked for. Says whether the option was given.
-    pub fn with_option(line: Args<'_>, option: &str) -> Result<(Count, bool), Fail> {
+    pub fn with_option(line: Args<'_>, option: &str) -> Result<(Count, bool), CommandError> {
         let count = Count::parse(line[2])?;
         match line[3..] {
             [] => Ok((count, false)),
             [word] if args::is(word, option) => {
                 let (Count::Distinct(n) | Count::Repeated(n)) = count;
                 if n > i64::MAX as usize / 2 {
-                    return Err(Fail::OUT_OF_RANGE);
+                    return Err(CommandError::OUT_OF_RANGE);
                 }
                 Ok((count, true))
             }
-            _ => Err(Fail::SYNTAX),
+            _ => Err(CommandError::SYNTAX),
         }
     }
 }
@@ -96,16 +97,20 @@ pub fn distinct<K: Hash + Eq + Copy, V>(
 }
 
 /// Writes `count` replies by `write`. Fails where the replies would exceed [`RANDOM_REPLY_LEN_MAX`].
-pub fn repeated(out: &mut Out, count: usize, mut write: impl FnMut(&mut Out)) -> Result<(), Fail> {
+pub fn repeated(
+    out: &mut ReplyBuffer,
+    count: usize,
+    mut write: impl FnMut(&mut ReplyBuffer),
+) -> Result<(), CommandError> {
     const REPLY_LEN_MIN: usize = b"$0\r\n\r\n".len();
     let start = out.len();
     if count > RANDOM_REPLY_LEN_MAX / REPLY_LEN_MIN {
-        return Err(Fail::OUT_OF_RANGE);
+        return Err(CommandError::OUT_OF_RANGE);
     }
     for _ in 0..count {
         write(out);
         if out.len() - start > RANDOM_REPLY_LEN_MAX {
-            return Err(Fail::OUT_OF_RANGE);
+            return Err(CommandError::OUT_OF_RANGE);
         }
     }
     Ok(())
@@ -120,7 +125,7 @@ mod tests {
     fn counts() {
         assert_eq!(Count::parse(b"3"), Ok(Count::Distinct(3)));
         assert_eq!(Count::parse(b"-3"), Ok(Count::Repeated(3)));
-        assert_eq!(Count::parse(b"x"), Err(Fail::NOT_INTEGER));
+        assert_eq!(Count::parse(b"x"), Err(CommandError::NOT_INTEGER));
         assert_eq!(
             Count::parse(b"-9223372036854775808").unwrap_err().as_str(),
             "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807"
@@ -158,15 +163,15 @@ mod tests {
 
     #[test]
     fn a_reply_has_a_bound() {
-        let mut out = Out::new(pontoon_resp::Proto::Resp2);
+        let mut out = ReplyBuffer::new(pontoon_resp::Proto::Resp2);
         let fail = repeated(&mut out, usize::MAX, |_| unreachable!("refused at once"));
-        assert_eq!(fail, Err(Fail::OUT_OF_RANGE));
+        assert_eq!(fail, Err(CommandError::OUT_OF_RANGE));
         let long = vec![0; RANDOM_REPLY_LEN_MAX / 2 + 1];
         let mut written = 0;
         let fail = repeated(&mut out, 1000, |out| {
             written += 1;
             out.bulk(&long);
         });
-        assert_eq!((fail, written), (Err(Fail::OUT_OF_RANGE), 2));
+        assert_eq!((fail, written), (Err(CommandError::OUT_OF_RANGE), 2));
     }
 }

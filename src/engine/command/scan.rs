@@ -4,10 +4,10 @@
 //! Reading goes in two steps, as in Redis: the cursor, then (the key looked at) the options, so that an
 //! absent key answers before a wrong option does.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
-use super::{Args, Cursor, Fail};
+use super::{Args, CommandError, Cursor};
 
 /// What follows the cursor.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct ScanArgs<'a> {
 
 impl<'a> ScanArgs<'a> {
     /// Reads the options up to the last argument; `with_type` for SCAN.
-    pub fn parse(mut args: Cursor<'a>, with_type: bool) -> Result<Self, Fail> {
+    pub fn parse(mut args: Cursor<'a>, with_type: bool) -> Result<Self, CommandError> {
         let mut options = ScanArgs {
             pattern: None,
             count: 10,
@@ -34,13 +34,13 @@ impl<'a> ScanArgs<'a> {
                 options.count = usize::try_from(count)
                     .ok()
                     .filter(|&count| count > 0)
-                    .ok_or(Fail::SYNTAX)?;
+                    .ok_or(CommandError::SYNTAX)?;
             } else if args.keyword("match") {
                 options.pattern = Some(args.next()?).filter(|pattern| *pattern != b"*");
             } else if with_type && args.keyword("type") {
                 options.kind = Some(args.next()?);
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(options)
@@ -54,7 +54,7 @@ impl<'a> ScanArgs<'a> {
 }
 
 /// A cursor argument, read as C's strtoul reads it: a sign may precede the digits, nothing at all is 0.
-pub fn cursor(arg: &[u8]) -> Result<u64, Fail> {
+pub fn cursor(arg: &[u8]) -> Result<u64, CommandError> {
     let text = arg.split(|&b| b == 0).next().unwrap_or(b"");
     if text.is_empty() {
         return Ok(0);
@@ -65,14 +65,14 @@ pub fn cursor(arg: &[u8]) -> Result<u64, Fail> {
         digits => (false, digits),
     };
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
-        return Err(Fail::INVALID_CURSOR);
+        return Err(CommandError::INVALID_CURSOR);
     }
     let value = digits
         .iter()
         .try_fold(0u64, |value, digit| {
             value.checked_mul(10)?.checked_add(u64::from(digit - b'0'))
         })
-        .ok_or(Fail::INVALID_CURSOR)?;
+        .ok_or(CommandError::INVALID_CURSOR)?;
     Ok(if negative {
         value.wrapping_neg()
     } else {
@@ -81,12 +81,12 @@ pub fn cursor(arg: &[u8]) -> Result<u64, Fail> {
 }
 
 /// The reply of a walk that found nothing: cursor 0 and no elements.
-pub fn nothing(out: &mut Out) {
+pub fn nothing(out: &mut ReplyBuffer) {
     reply(out, 0, |_| 0);
 }
 
 /// The reply of one step: the cursor to go on with, then the replies that `write` writes and counts.
-pub fn reply(out: &mut Out, next: u64, write: impl FnOnce(&mut Out) -> usize) {
+pub fn reply(out: &mut ReplyBuffer, next: u64, write: impl FnOnce(&mut ReplyBuffer) -> usize) {
     out.array(2);
     out.bulk_uint(next);
     let begun = out.deferred();
@@ -95,7 +95,7 @@ pub fn reply(out: &mut Out, next: u64, write: impl FnOnce(&mut Out) -> usize) {
 }
 
 /// The options of HSCAN, SSCAN and ZSCAN; to be read once the key was found.
-pub fn options(line: Args<'_>) -> Result<ScanArgs<'_>, Fail> {
+pub fn options(line: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
     ScanArgs::parse(Cursor::from(line, 3), false)
 }
 
@@ -125,7 +125,7 @@ mod tests {
             b"0x10",
             b"18446744073709551616",
         ] {
-            assert_eq!(cursor(text), Err(Fail::INVALID_CURSOR), "{text:?}");
+            assert_eq!(cursor(text), Err(CommandError::INVALID_CURSOR), "{text:?}");
         }
     }
 
@@ -144,13 +144,13 @@ mod tests {
         let last = parse(&[b"match", b"a", b"match", b"*"], false).unwrap();
         assert_eq!((last.pattern, last.count), (None, 10));
         for (line, fail) in [
-            (&[&b"count"[..], b"0"][..], Fail::SYNTAX),
-            (&[b"count", b"-1"], Fail::SYNTAX),
-            (&[b"count", b"x"], Fail::NOT_INTEGER),
-            (&[b"count"], Fail::SYNTAX),
-            (&[b"match"], Fail::SYNTAX),
-            (&[b"type", b"hash"], Fail::SYNTAX),
-            (&[b"other", b"1"], Fail::SYNTAX),
+            (&[&b"count"[..], b"0"][..], CommandError::SYNTAX),
+            (&[b"count", b"-1"], CommandError::SYNTAX),
+            (&[b"count", b"x"], CommandError::NOT_INTEGER),
+            (&[b"count"], CommandError::SYNTAX),
+            (&[b"match"], CommandError::SYNTAX),
+            (&[b"type", b"hash"], CommandError::SYNTAX),
+            (&[b"other", b"1"], CommandError::SYNTAX),
         ] {
             assert_eq!(parse(line, false), Err(fail), "{line:?}");
         }

@@ -18,19 +18,19 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace};
-use pontoon_resp::{self as resp, Out, Proto, Value, parse_value};
+use pontoon_resp::{self as resp, Proto, ReplyBuffer, Value, parse_value};
 
 use super::batch::Event;
 use super::ctx::{Stats, Watches};
 use super::propagate::Record;
 use super::settings::notify;
-use super::{Blocking, Ctx, Gate, Settings, Tracking, Turn, handler, table};
+use super::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys, handler, table};
 
 /// A data set and a client of it.
 pub struct Shell {
     pub ks: Keyspace,
     follower: Keyspace,
-    gate: Gate,
+    gate: UncommittedKeys,
     watches: Watches,
     tracking: Tracking,
     blocking: Blocking,
@@ -73,7 +73,7 @@ impl Shell {
         Shell {
             ks: Keyspace::new(16, Seed::new(1, 2)),
             follower: Keyspace::new(16, Seed::new(1, 2)),
-            gate: Gate::default(),
+            gate: UncommittedKeys::default(),
             watches: Watches::default(),
             tracking: Tracking::default(),
             blocking: Blocking::default(),
@@ -154,8 +154,8 @@ impl Shell {
         let before = self.ks.digest();
         let next_gen = self.ks.next_gen();
         self.batch += 1;
-        let mut turn = Turn::new(self.batch);
-        let mut out = Out::new(self.proto);
+        let mut turn = PendingBatch::new(self.batch);
+        let mut out = ReplyBuffer::new(self.proto);
         let mut ctx = Ctx {
             ks: &mut self.ks,
             turn: &mut turn,
@@ -261,7 +261,7 @@ impl Shell {
         compared
     }
 
-    fn check(&mut self, mut turn: Turn, before: u128, next_gen: u64, args: &[&[u8]]) {
+    fn check(&mut self, mut turn: PendingBatch, before: u128, next_gen: u64, args: &[&[u8]]) {
         let name = String::from_utf8_lossy(args[0]).into_owned();
         let after = self.ks.digest();
         assert_eq!(self.ks.digest_slow(), after, "{name}: the digest kept");

@@ -16,7 +16,7 @@ const KEYS_KEPT: usize = 16 * 1024;
 
 /// The uncommitted changes by key. Batch numbers count within the current epoch.
 #[derive(Default)]
-pub struct Gate {
+pub struct UncommittedKeys {
     /// What each batch changed, in their order.
     batches: VecDeque<(u64, Keys)>,
     /// An empty set, for the next batch.
@@ -30,7 +30,7 @@ pub struct Gate {
     committed: u64,
 }
 
-impl Gate {
+impl UncommittedKeys {
     /// A batch changes a key.
     pub fn wrote(&mut self, db: u32, hash: u64, batch: u64) {
         self.last = batch;
@@ -102,7 +102,7 @@ impl Gate {
 
     /// The epoch ended: nothing is uncommitted.
     pub fn clear(&mut self) {
-        *self = Gate::default();
+        *self = UncommittedKeys::default();
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_key_waits_for_its_last_uncommitted_batch() {
-        let mut gate = Gate::default();
+        let mut gate = UncommittedKeys::default();
         assert_eq!(gate.key(0, 7), 0);
         gate.wrote(0, 7, 1);
         gate.wrote(0, 8, 1);
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn a_batch_leaves_its_memory_to_the_next_unless_that_is_much() {
-        let mut gate = Gate::default();
+        let mut gate = UncommittedKeys::default();
         (0..100).for_each(|hash| gate.wrote(0, hash, 1));
         gate.commit(1);
         let room = gate.spare.capacity();

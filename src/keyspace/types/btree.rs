@@ -72,7 +72,7 @@ enum Node {
 
 /// The tree.
 #[derive(Clone, Debug)]
-pub struct Order {
+pub struct CountedTree {
     root: Node,
     nodes: Nodes,
 }
@@ -84,7 +84,7 @@ struct Nodes {
     inners: usize,
 }
 
-impl Default for Order {
+impl Default for CountedTree {
     fn default() -> Self {
         Self {
             root: Node::Leaf(Leaf::boxed()),
@@ -347,7 +347,7 @@ impl Nodes {
     }
 }
 
-impl Order {
+impl CountedTree {
     /// Inserts an entry whose key is not there.
     pub fn insert(&mut self, slots: &Slots, key: Key, id: u32) {
         let Some(upper) = self.root.insert(slots, key, id, &mut self.nodes) else {

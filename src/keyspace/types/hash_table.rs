@@ -400,7 +400,7 @@ impl<T> Raw<T> {
             divide(&items, (prefix as u32, first_depth), depth_max, &mut plan);
             let mut items = items.into_iter();
             for (prefix, depth, count) in plan {
-                background::give_way();
+                background::maybe_yield();
                 let mut bucket = Bucket::new(prefix, depth);
                 // As much slack as one has that grew.
                 reserve_class(&mut bucket.items, count + count / 16);

@@ -11,7 +11,7 @@ use std::ops;
 
 use rand::RngCore;
 
-use super::btree::{Key, Leaf, Order, Slot, Slots};
+use super::btree::{CountedTree, Key, Leaf, Slot, Slots};
 use super::hash_table::{Raw, below};
 use super::size::{alloc_size, reserve_class, vec_bytes};
 use super::{Limits, Seed, Small, packed};
@@ -40,7 +40,7 @@ struct Large {
     seed: Seed,
     slots: Slots,
     index: Raw<u32>,
-    order: Order,
+    order: CountedTree,
     /// Heap bytes of members that are not inline.
     bytes: usize,
 }
@@ -271,7 +271,7 @@ impl ZSet {
             seed,
             slots: Slots::default(),
             index: Raw::default(),
-            order: Order::default(),
+            order: CountedTree::default(),
             bytes: 0,
         });
         for (member, score) in self.iter() {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use bytes::Bytes;
 
 use pontoon_common::memory;
-use pontoon_engine::command::Fail;
+use pontoon_engine::command::CommandError;
 
 /// Bytes that one name takes in the session's and the node's tables, apart from its text.
 const NAME_OVERHEAD: usize = 512;
@@ -44,12 +44,15 @@ impl Names {
 
     /// Checks that the client may add these names. All clients together may use a quarter of the
     /// plan's memory, and one client half of that.
-    pub(crate) fn admit<'a>(&self, names: impl Iterator<Item = &'a [u8]>) -> Result<(), Fail> {
+    pub(crate) fn admit<'a>(
+        &self,
+        names: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), CommandError> {
         let limit = memory::quarter_of_plan().unwrap_or(NODE_BYTES_MAX);
         self.admit_within(names.map(cost).sum(), limit)
     }
 
-    fn admit_within(&self, bytes: usize, limit: usize) -> Result<(), Fail> {
+    fn admit_within(&self, bytes: usize, limit: usize) -> Result<(), CommandError> {
         let (whose, limit) = if bytes == 0 {
             return Ok(());
         } else if self.bytes() + bytes > limit / 2 {
@@ -57,11 +60,11 @@ impl Names {
         } else if self.node.load(Relaxed) + bytes > limit {
             ("all connections", limit)
         } else if !memory::fits_scratch(bytes) {
-            return Err(Fail::NO_MEMORY);
+            return Err(CommandError::NO_MEMORY);
         } else {
             return Ok(());
         };
-        Err(Fail::text(format!(
+        Err(CommandError::text(format!(
             "OOM the subscriptions and watched keys of {whose} would take more than {limit} bytes: \
              unsubscribe, unwatch, or use a larger plan"
         )))

@@ -9,10 +9,10 @@ use rand::RngCore;
 use pontoon_engine::command::acl::{self, Denied, Selector, User};
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, Categories, SPECS};
-use pontoon_engine::command::{Args, Fail, args, quoted};
+use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{self, Exec, Handler};
 use crate::limits::{USER_NAME_LEN_MAX, USERS_MAX};
@@ -33,18 +33,18 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("acl|help", help),
 ];
 
-fn load(_: &mut Exec<'_>, _: Args<'_>, _: &mut Out) -> Result<(), Fail> {
-    Err(Fail::new(
+fn load(_: &mut Exec<'_>, _: Args<'_>, _: &mut ReplyBuffer) -> Result<(), CommandError> {
+    Err(CommandError::new(
         "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration.",
     ))
 }
 
-fn whoami(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn whoami(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.bulk(x.session.identity.user());
     Ok(())
 }
 
-fn cat(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn cat(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let Some(name) = args.get(2) else {
         let names: Vec<&str> = Categories(u32::MAX).names().collect();
         out.array(names.len());
@@ -52,10 +52,10 @@ fn cat(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         return Ok(());
     };
     if args.len() > 3 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let category = Categories::by_name(name).ok_or_else(|| {
-        Fail::text(format!(
+        CommandError::text(format!(
             "ERR Unknown category '{}'",
             quoted(&name[..name.len().min(128)])
         ))
@@ -70,7 +70,7 @@ fn cat(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn list(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn list(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.core.refresh_users();
     let users = x.core.users.iter();
     out.array(users.len());
@@ -80,7 +80,7 @@ fn list(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn users(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn users(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.core.refresh_users();
     let users = x.core.users.iter();
     out.array(users.len());
@@ -88,7 +88,7 @@ fn users(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn getuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn getuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.core.refresh_users();
     let Some(user) = x.core.users.get(args[2]) else {
         out.null();
@@ -113,7 +113,7 @@ fn getuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn describe(selector: &Selector, out: &mut Out) {
+fn describe(selector: &Selector, out: &mut ReplyBuffer) {
     out.bulk(b"commands");
     out.bulk(&selector.commands());
     out.bulk(b"keys");
@@ -122,15 +122,15 @@ fn describe(selector: &Selector, out: &mut Out) {
     out.bulk(&selector.channel_rules());
 }
 
-fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let name = args[2];
     if acl::has_spaces(name) {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR Usernames can't contain spaces or null characters",
         ));
     }
     if name.len() > USER_NAME_LEN_MAX {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR a user's name has at most {USER_NAME_LEN_MAX} bytes"
         )));
     }
@@ -139,13 +139,13 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     let all_channels = shown.is_some_and(|value| value == "allchannels");
     let known = x.core.users.get(name);
     if known.is_none() && x.core.users.iter().len() >= USERS_MAX {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR a service has at most {USERS_MAX} users"
         )));
     }
     let mut user = known.map_or_else(|| User::new(name, all_channels), |user| (**user).clone());
     let modifier = |op: &[u8], why: acl::RuleError| {
-        Fail::text(format!(
+        CommandError::text(format!(
             "ERR Error in ACL SETUSER modifier '{}': {}",
             quoted(op),
             why.text()
@@ -174,10 +174,12 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn deluser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn deluser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let names = &args[2..];
     if names.contains(&&b"default"[..]) {
-        return Err(Fail::new("ERR The 'default' user cannot be removed"));
+        return Err(CommandError::new(
+            "ERR The 'default' user cannot be removed",
+        ));
     }
     let mut deleted = 0;
     for &name in names {
@@ -200,23 +202,23 @@ fn deluser(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.core.refresh_users();
     let Some(user) = x.core.users.get(args[2]) else {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR User '{}' not found",
             quoted(args[2])
         )));
     };
     let command = &args[3..];
     let Ok(spec) = table::resolve(command) else {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR Command '{}' not found",
             quoted(command[0])
         )));
     };
     if !spec.accepts(command.len()) {
-        return Err(Fail::text(table::wrong_arity(spec)));
+        return Err(CommandError::text(table::wrong_arity(spec)));
     }
     let checked = match dispatch::is_restricted(x.server, spec) {
         true => Err(Denied::COMMAND),
@@ -232,13 +234,13 @@ fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 /// Bits of a generated password, at most.
 const BITS_MAX: i64 = 4096;
 
-fn genpass(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn genpass(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let bits = args.get(2).map_or(Ok(256), |bits| args::int(bits))?;
     if !(1..=BITS_MAX).contains(&bits) {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to {BITS_MAX}"
         )));
     }
@@ -252,9 +254,9 @@ fn genpass(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
 /// Entries that ACL LOG shows where nobody says how many.
 const SHOWN: i64 = 10;
 
-fn log(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn log(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let mut log = x.server.acl_log.lock();
     let count = match args.get(2) {
@@ -295,7 +297,7 @@ fn log(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "ACL",

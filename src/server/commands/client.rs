@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use pontoon_engine::command::acl::Users;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Cursor, Fail, quoted};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::clients::Client;
@@ -36,16 +36,16 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 ];
 
 /// Client names and library names are printable without spaces, as Redis wants them, and bounded.
-pub fn check_name(name: &[u8], text: &str) -> Result<(), Fail> {
+pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     if name.len() > CLIENT_NAME_LEN_MAX {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR a name has at most {CLIENT_NAME_LEN_MAX} bytes"
         )));
     }
     if name.iter().all(|b| (b'!'..=b'~').contains(b)) {
         Ok(())
     } else {
-        Err(Fail::text(format!("ERR {text}")))
+        Err(CommandError::text(format!("ERR {text}")))
     }
 }
 
@@ -60,7 +60,7 @@ enum Kind {
     Master,
 }
 
-fn kind_by_name(name: &[u8]) -> Result<Kind, Fail> {
+fn kind_by_name(name: &[u8]) -> Result<Kind, CommandError> {
     for (word, kind) in [
         ("normal", Kind::Normal),
         ("pubsub", Kind::Pubsub),
@@ -72,7 +72,7 @@ fn kind_by_name(name: &[u8]) -> Result<Kind, Fail> {
             return Ok(kind);
         }
     }
-    Err(Fail::text(format!(
+    Err(CommandError::text(format!(
         "ERR Unknown client type '{}'",
         quoted(name)
     )))
@@ -155,18 +155,18 @@ pub fn line(client: &Client) -> String {
     )
 }
 
-fn id(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn id(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.int(x.session.client.id as i64);
     Ok(())
 }
 
-fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.show();
     out.verbatim(*b"txt", line(&x.session.client).as_bytes());
     Ok(())
 }
 
-fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.show();
     let all = x.server.clients.list();
     let shown: Vec<Arc<Client>> = match *args {
@@ -178,19 +178,19 @@ fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         [_, _, option, ref ids @ ..] if is(option, "id") && !ids.is_empty() => {
             let mut shown = Vec::new();
             for id in ids {
-                let id = number::parse_i64(id).ok_or(Fail::new("ERR Invalid client ID"))?;
+                let id = number::parse_i64(id).ok_or(CommandError::new("ERR Invalid client ID"))?;
                 shown.extend(x.server.clients.get(id as u64));
             }
             shown
         }
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     let text: String = shown.iter().map(|c| line(c)).collect();
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
 }
 
-fn getname(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn getname(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let name = x.session.client.about.lock().name.clone();
     if name.is_empty() {
         out.null();
@@ -200,7 +200,7 @@ fn getname(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn setname(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn setname(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     check_name(
         args[2],
         "Client names cannot contain spaces, newlines or special characters.",
@@ -210,11 +210,13 @@ fn setname(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let option = quoted(args[2]);
     let is_name = is(args[2], "lib-name");
     if !is_name && !is(args[2], "lib-ver") {
-        return Err(Fail::text(format!("ERR Unrecognized option '{option}'")));
+        return Err(CommandError::text(format!(
+            "ERR Unrecognized option '{option}'"
+        )));
     }
     check_name(
         args[3],
@@ -231,7 +233,7 @@ fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mode = args[2];
     if is(mode, "on") {
         x.session.reply = ReplyMode::On;
@@ -243,7 +245,7 @@ fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             x.session.reply = ReplyMode::SkipNext;
         }
     } else {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     Ok(())
 }
@@ -260,7 +262,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn read(args: Args<'_>, users: &Users) -> Result<Filter, Fail> {
+    fn read(args: Args<'_>, users: &Users) -> Result<Filter, CommandError> {
         let mut filter = Filter {
             keep_self: true,
             ..Filter::default()
@@ -268,13 +270,13 @@ impl Filter {
         let mut c = Cursor::from(args, 2);
         while !c.is_empty() {
             if c.left() < 2 {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
             let (option, value) = (c.next()?, c.next()?);
             if is(option, "id") {
                 let id = number::parse_i64(value)
                     .filter(|&id| id > 0)
-                    .ok_or(Fail::new("ERR client-id should be greater than 0"))?;
+                    .ok_or(CommandError::new("ERR client-id should be greater than 0"))?;
                 filter.id = Some(id as u64);
             } else if is(option, "type") {
                 filter.kind = Some(kind_by_name(value)?);
@@ -284,7 +286,10 @@ impl Filter {
                 filter.laddr = Some(value.to_vec());
             } else if is(option, "user") {
                 if users.get(value).is_none() {
-                    return Err(Fail::text(format!("ERR No such user '{}'", quoted(value))));
+                    return Err(CommandError::text(format!(
+                        "ERR No such user '{}'",
+                        quoted(value)
+                    )));
                 }
                 filter.user = Some(value.to_vec());
             } else if is(option, "skipme") {
@@ -293,10 +298,10 @@ impl Filter {
                 } else if is(value, "no") {
                     false
                 } else {
-                    return Err(Fail::SYNTAX);
+                    return Err(CommandError::SYNTAX);
                 };
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(filter)
@@ -317,7 +322,7 @@ impl Filter {
     }
 }
 
-fn kill(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn kill(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.show();
     let old_form = args.len() == 3;
     let filter = if old_form {
@@ -346,53 +351,58 @@ fn kill(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     if !old_form {
         out.int(killed);
     } else if killed == 0 {
-        return Err(Fail::new("ERR No such client"));
+        return Err(CommandError::new("ERR No such client"));
     } else {
         out.ok();
     }
     Ok(())
 }
 
-fn on_off(arg: &[u8]) -> Result<bool, Fail> {
+fn on_off(arg: &[u8]) -> Result<bool, CommandError> {
     match arg {
         a if is(a, "on") => Ok(true),
         a if is(a, "off") => Ok(false),
-        _ => Err(Fail::SYNTAX),
+        _ => Err(CommandError::SYNTAX),
     }
 }
 
-fn no_evict(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn no_evict(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.client.about.lock().no_evict = on_off(args[2])?;
     out.ok();
     Ok(())
 }
 
-fn no_touch(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn no_touch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.no_touch = on_off(args[2])?;
     out.ok();
     Ok(())
 }
 
-fn pause(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn pause(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 4 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let all = match args.get(3) {
         None => true,
         Some(mode) if is(mode, "all") => true,
         Some(mode) if is(mode, "write") => false,
-        Some(_) => return Err(Fail::new("ERR CLIENT PAUSE mode must be WRITE or ALL")),
+        Some(_) => {
+            return Err(CommandError::new(
+                "ERR CLIENT PAUSE mode must be WRITE or ALL",
+            ));
+        }
     };
-    let ms = number::parse_i64(args[2])
-        .ok_or(Fail::new("ERR timeout is not an integer or out of range"))?;
+    let ms = number::parse_i64(args[2]).ok_or(CommandError::new(
+        "ERR timeout is not an integer or out of range",
+    ))?;
     if ms < 0 {
-        return Err(Fail::new("ERR timeout is negative"));
+        return Err(CommandError::new("ERR timeout is negative"));
     }
     let now = x.core.now_ms();
     let until = now
         .checked_add(ms as u64)
         .filter(|&t| t <= i64::MAX as u64)
-        .ok_or(Fail::new("ERR timeout is out of range"))?;
+        .ok_or(CommandError::new("ERR timeout is out of range"))?;
     // A pause under way is made longer and stricter, never shorter or looser.
     let settings = &mut x.core.settings;
     let paused = settings.paused_until > now;
@@ -402,7 +412,7 @@ fn pause(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn unpause(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn unpause(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.core.settings.paused_until = 0;
     x.core.settings.pause_all = false;
     x.server.clients.wake_all();
@@ -410,16 +420,16 @@ fn unpause(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn unblock(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn unblock(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 4 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let error = match args.get(3) {
         None => false,
         Some(reason) if is(reason, "timeout") => false,
         Some(reason) if is(reason, "error") => true,
         Some(_) => {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR",
             ));
         }
@@ -435,7 +445,7 @@ fn unblock(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "CLIENT",

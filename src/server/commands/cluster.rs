@@ -5,21 +5,22 @@ use sha2::{Digest, Sha256};
 
 use pontoon_engine::command::args::int;
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail, quoted};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::slot;
 
 use crate::dispatch::{Exec, Handler};
-use crate::{Facts, Peer, View};
+use crate::{ClusterView, Peer, RaftStats};
 
 const SLOTS: i64 = 16384;
 
-const DISABLED: Fail = Fail::new("ERR This instance has cluster support disabled");
-const FIXED: Fail = Fail::new(
+const DISABLED: CommandError = CommandError::new("ERR This instance has cluster support disabled");
+const FIXED: CommandError = CommandError::new(
     "ERR the cluster has one shard, and its members are the operator's to change (pontoon admin)",
 );
 /// Told of no slots some drivers forget all nodes for good; told of an error they ask another, or again.
-const NO_MASTER: Fail = Fail::new("CLUSTERDOWN no primary is known at this moment: try again");
+const NO_MASTER: CommandError =
+    CommandError::new("CLUSTERDOWN no primary is known at this moment: try again");
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("cluster|info", |x, a, o| enabled(x, a, o, info)),
@@ -79,7 +80,12 @@ pub fn reads_only(name: &str) -> bool {
     )
 }
 
-fn enabled(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, run: Handler) -> Result<(), Fail> {
+fn enabled(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    run: Handler,
+) -> Result<(), CommandError> {
     if x.server.live.redirects() {
         run(x, args, out)
     } else {
@@ -87,7 +93,7 @@ fn enabled(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, run: Handler) -> Res
     }
 }
 
-fn refuse(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn refuse(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     enabled(x, args, out, |_, _, _| Err(FIXED))
 }
 
@@ -97,11 +103,11 @@ fn name(cluster_id: &str, part: &str) -> String {
     hex::encode(&hash[..20])
 }
 
-fn node_name(view: &View, id: u64) -> String {
+fn node_name(view: &ClusterView, id: u64) -> String {
     name(&view.cluster_id, &format!("node {id}"))
 }
 
-fn shard_name(view: &View) -> String {
+fn shard_name(view: &ClusterView) -> String {
     name(&view.cluster_id, "shard")
 }
 
@@ -117,24 +123,24 @@ pub fn split(announced: &str) -> (&str, i64) {
 }
 
 /// The members, the leader first where one is known.
-fn members(view: &View) -> Vec<Peer> {
+fn members(view: &ClusterView) -> Vec<Peer> {
     let leads = |p: &Peer| view.leader.as_ref().is_some_and(|l| l.id == p.id);
     let mut members = view.members.clone();
     members.sort_by_key(|p| (!leads(p), p.id));
     members
 }
 
-fn leader_id(view: &View) -> Option<u64> {
+fn leader_id(view: &ClusterView) -> Option<u64> {
     view.leader.as_ref().map(|l| l.id)
 }
 
 /// Whether a member is gone, as far as this node knows: only who leads hears of the others.
-fn is_lost(x: &Exec<'_>, facts: &Facts, member: &Peer) -> bool {
+fn is_lost(x: &Exec<'_>, facts: &RaftStats, member: &Peer) -> bool {
     let is_silent = |f: &(String, u64, bool)| f.0 == member.announced && !f.2;
     x.leading() && facts.followers.iter().any(is_silent)
 }
 
-fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let view = x.server.view.borrow().clone();
     let (state, ok) = match view.leader {
         Some(_) => ("ok", SLOTS),
@@ -153,7 +159,7 @@ fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn slots(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn slots(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let view = x.server.view.borrow().clone();
     if view.leader.is_none() {
         return Err(NO_MASTER);
@@ -177,7 +183,7 @@ fn slots(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn shards(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn shards(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let view = x.server.view.borrow().clone();
     let members = members(&view);
     let facts = (x.server.facts)();
@@ -218,7 +224,7 @@ fn shards(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 }
 
 /// A member's line of CLUSTER NODES, without its line end.
-fn line(view: &View, member: &Peer, is_lost: bool) -> String {
+fn line(view: &ClusterView, member: &Peer, is_lost: bool) -> String {
     let (host, port) = split(&member.announced);
     let leads = leader_id(view) == Some(member.id);
     let mine = if member.id == view.node_id {
@@ -249,7 +255,7 @@ fn line(view: &View, member: &Peer, is_lost: bool) -> String {
     )
 }
 
-fn nodes(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn nodes(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let view = x.server.view.borrow().clone();
     let facts = (x.server.facts)();
     let text: String = members(&view)
@@ -260,12 +266,12 @@ fn nodes(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn replicas(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn replicas(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let view = x.server.view.borrow().clone();
     let facts = (x.server.facts)();
     let asked = member_named(&view, args[2])?;
     if leader_id(&view) != Some(asked) {
-        return Err(Fail::new("ERR The specified node is not a master"));
+        return Err(CommandError::new("ERR The specified node is not a master"));
     }
     let others: Vec<Peer> = members(&view)
         .into_iter()
@@ -278,20 +284,20 @@ fn replicas(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
     Ok(())
 }
 
-fn member_named(view: &View, wanted: &[u8]) -> Result<u64, Fail> {
+fn member_named(view: &ClusterView, wanted: &[u8]) -> Result<u64, CommandError> {
     view.members
         .iter()
         .find(|m| node_name(view, m.id).as_bytes() == wanted)
         .map(|m| m.id)
-        .ok_or_else(|| Fail::text(format!("ERR Unknown node {}", quoted(wanted))))
+        .ok_or_else(|| CommandError::text(format!("ERR Unknown node {}", quoted(wanted))))
 }
 
-fn keyslot(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn keyslot(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.int(slot::of(args[2]).into());
     Ok(())
 }
 
-fn slot_of_number(n: i64, otherwise: Fail) -> Result<u16, Fail> {
+fn slot_of_number(n: i64, otherwise: CommandError) -> Result<u16, CommandError> {
     match n {
         0..SLOTS => Ok(n as u16),
         _ => Err(otherwise),
@@ -316,14 +322,22 @@ fn keys_of(x: &mut Exec<'_>, wanted: u16, max: usize) -> Vec<Vec<u8>> {
     keys
 }
 
-fn countkeysinslot(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    let wanted = slot_of_number(int(args[2])?, Fail::new("ERR Invalid slot"))?;
+fn countkeysinslot(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let wanted = slot_of_number(int(args[2])?, CommandError::new("ERR Invalid slot"))?;
     out.len_int(keys_of(x, wanted, usize::MAX).len());
     Ok(())
 }
 
-fn getkeysinslot(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    const INVALID: Fail = Fail::new("ERR Invalid slot or number of keys");
+fn getkeysinslot(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    const INVALID: CommandError = CommandError::new("ERR Invalid slot or number of keys");
     let (wanted, max) = (int(args[2])?, int(args[3])?);
     let wanted = slot_of_number(wanted, INVALID)?;
     let max = usize::try_from(max).map_err(|_| INVALID)?;
@@ -333,30 +347,34 @@ fn getkeysinslot(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), 
     Ok(())
 }
 
-fn myid(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn myid(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let view = x.server.view.borrow().clone();
     out.bulk(node_name(&view, view.node_id).as_bytes());
     Ok(())
 }
 
-fn myshardid(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn myshardid(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.bulk(shard_name(&x.server.view.borrow()).as_bytes());
     Ok(())
 }
 
 /// There is no cluster bus, so no links.
-fn links(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn links(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.array(0);
     Ok(())
 }
 
-fn count_failure_reports(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn count_failure_reports(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     member_named(&x.server.view.borrow(), args[2])?;
     out.int(0);
     Ok(())
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "CLUSTER",
@@ -388,9 +406,9 @@ mod tests {
 
     #[test]
     fn names_are_40_digits_and_differ() {
-        let view = View {
+        let view = ClusterView {
             cluster_id: "c".into(),
-            ..View::default()
+            ..ClusterView::default()
         };
         let names = [node_name(&view, 1), node_name(&view, 2), shard_name(&view)];
         assert!(names.iter().all(|n| n.len() == 40));
@@ -407,9 +425,9 @@ mod tests {
     #[test]
     fn a_standby_that_is_gone_is_nobody_to_read_from() {
         for reachable in [true, false] {
-            let facts = move || Facts {
+            let facts = move || RaftStats {
                 followers: vec![("10.0.0.2:6379".into(), 7, reachable)],
-                ..Facts::default()
+                ..RaftStats::default()
             };
             let server = server_knowing(|o| o.redirect = true, Arc::new(facts));
             let mut s = Shell::of(&server);

@@ -5,8 +5,8 @@ use pontoon_engine::command::help;
 use pontoon_engine::command::table::{
     self, Argument, Begin, Categories, Find, Flags, KeySpec, SPECS, Spec, key,
 };
-use pontoon_engine::command::{Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
 use crate::dispatch::{Exec, Handler};
@@ -28,18 +28,18 @@ fn tops() -> impl Iterator<Item = &'static Spec> {
     SPECS.iter().filter(|spec| spec.container.is_none())
 }
 
-fn all(out: &mut Out) -> Result<(), Fail> {
+fn all(out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.array(tops().count());
     tops().for_each(|spec| describe(spec, out));
     Ok(())
 }
 
-fn count(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn count(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.len_int(tops().count());
     Ok(())
 }
 
-fn info(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn info(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() == 2 {
         return all(out);
     }
@@ -53,7 +53,7 @@ fn info(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn words<'a>(out: &mut Out, words: impl Iterator<Item = &'a str>, prefix: &str) {
+fn words<'a>(out: &mut ReplyBuffer, words: impl Iterator<Item = &'a str>, prefix: &str) {
     let words: Vec<&str> = words.collect();
     out.set(words.len());
     for word in words {
@@ -61,7 +61,7 @@ fn words<'a>(out: &mut Out, words: impl Iterator<Item = &'a str>, prefix: &str) 
     }
 }
 
-fn describe(spec: &Spec, out: &mut Out) {
+fn describe(spec: &Spec, out: &mut ReplyBuffer) {
     out.array(10);
     out.bulk(spec.full_name.as_bytes());
     out.int(spec.arity.into());
@@ -83,7 +83,7 @@ fn describe(spec: &Spec, out: &mut Out) {
     }
 }
 
-fn key_spec(spec: &KeySpec, out: &mut Out) {
+fn key_spec(spec: &KeySpec, out: &mut ReplyBuffer) {
     out.map(if spec.notes.is_empty() { 3 } else { 4 });
     if !spec.notes.is_empty() {
         out.bulk(b"notes");
@@ -135,7 +135,7 @@ fn key_spec(spec: &KeySpec, out: &mut Out) {
     }
 }
 
-fn typed(out: &mut Out, kind: &str, numbers: &[(&str, i64)]) {
+fn typed(out: &mut ReplyBuffer, kind: &str, numbers: &[(&str, i64)]) {
     out.map(2);
     out.bulk(b"type");
     out.bulk(kind.as_bytes());
@@ -147,7 +147,7 @@ fn typed(out: &mut Out, kind: &str, numbers: &[(&str, i64)]) {
     }
 }
 
-fn list(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn list(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let shown: Vec<&Spec> = match *args {
         [_, _] => SPECS.iter().collect(),
         [_, _, by, kind, value] if is(by, "filterby") => {
@@ -159,11 +159,11 @@ fn list(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             } else if is(kind, "pattern") {
                 Box::new(move |s| glob::matches_nocase(value, s.full_name.as_bytes()))
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             };
             SPECS.iter().filter(|s| keep(s)).collect()
         }
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     out.array(shown.len());
     shown
@@ -172,20 +172,23 @@ fn list(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn getkeys(args: Args<'_>, out: &mut Out, flags: bool) -> Result<(), Fail> {
+fn getkeys(args: Args<'_>, out: &mut ReplyBuffer, flags: bool) -> Result<(), CommandError> {
     let args = &args[2..];
-    let spec = table::resolve(args).map_err(|_| Fail::new("ERR Invalid command specified"))?;
+    let spec =
+        table::resolve(args).map_err(|_| CommandError::new("ERR Invalid command specified"))?;
     if !spec.has_keys() {
-        return Err(Fail::new("ERR The command has no key arguments"));
+        return Err(CommandError::new("ERR The command has no key arguments"));
     }
     if !spec.accepts(args.len()) {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR Invalid number of arguments specified for command",
         ));
     }
     let keys = table::keys(spec, args);
     if keys.is_empty() && !spec.has(Flags::NO_MANDATORY_KEYS) {
-        return Err(Fail::new("ERR Invalid arguments specified for command"));
+        return Err(CommandError::new(
+            "ERR Invalid arguments specified for command",
+        ));
     }
     out.array(keys.len());
     for found in keys {
@@ -200,7 +203,7 @@ fn getkeys(args: Args<'_>, out: &mut Out, flags: bool) -> Result<(), Fail> {
     Ok(())
 }
 
-fn docs(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn docs(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let chosen: Vec<&Spec> = if args.len() == 2 {
         tops().collect()
     } else {
@@ -218,7 +221,7 @@ fn docs(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 }
 
 /// Writes arguments. Their keys belong to the key specs in turn, and all that are left to the last; `keys` counts them.
-fn arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut Out) {
+fn arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut ReplyBuffer) {
     out.array(list.len());
     for argument in list {
         let mut key_spec = None;
@@ -260,7 +263,7 @@ fn arguments(spec: &Spec, list: &[Argument], keys: &mut usize, out: &mut Out) {
     }
 }
 
-fn document(spec: &Spec, out: &mut Out) {
+fn document(spec: &Spec, out: &mut ReplyBuffer) {
     let marks: Vec<&str> = [(Flags::DEPRECATED, "deprecated"), (Flags::SYSCMD, "syscmd")]
         .into_iter()
         .filter(|(flag, _)| spec.has(*flag))
@@ -293,7 +296,7 @@ fn document(spec: &Spec, out: &mut Out) {
     }
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "COMMAND",

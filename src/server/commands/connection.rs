@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use pontoon_engine::Role;
 use pontoon_engine::command::args::{int_between, is};
-use pontoon_engine::command::{Args, Cursor, Fail, quoted};
-use pontoon_resp::{Out, Proto};
+use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 use crate::acllog::Reason;
 use crate::authorize;
@@ -27,7 +27,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("asking", asking),
 ];
 
-const WRONG_PASS: Fail = Fail::new("WRONGPASS invalid username-password pair or user is disabled.");
+const WRONG_PASS: CommandError =
+    CommandError::new("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// The user and password of an AUTH or HELLO, where its words are in order; of several the last.
 pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
@@ -43,7 +44,12 @@ pub fn credentials<'a>(name: &str, args: Args<'a>) -> Option<(&'a [u8], &'a [u8]
 }
 
 /// Makes the session speak for a user.
-fn login(x: &mut Exec<'_>, args: Args<'_>, user: &[u8], password: &[u8]) -> Result<(), Fail> {
+fn login(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    user: &[u8],
+    password: &[u8],
+) -> Result<(), CommandError> {
     x.core.refresh_users();
     // Before the data is loaded the node's configuration alone says who there is.
     let early = x.core.role == Role::Loading && x.core.users.version() == 0;
@@ -55,32 +61,32 @@ fn login(x: &mut Exec<'_>, args: Args<'_>, user: &[u8], password: &[u8]) -> Resu
     // At startup the users are those in the store, and the log may hold a newer password.
     let may_be_newer = x.server.engine.era() == 0 || x.core.users.get(user).is_none();
     if early || x.core.role == Role::Loading && may_be_newer {
-        return Err(Fail::LOADING);
+        return Err(CommandError::LOADING);
     }
     let user = Bytes::copy_from_slice(&user[..user.len().min(ACL_LOG_OBJECT_LEN_MAX)]);
     authorize::note(x.server, x.core, x.session, Reason::Auth, args[0], user);
     Err(WRONG_PASS)
 }
 
-fn auth(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn auth(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match *args {
         [_, password] => {
             x.core.refresh_users();
             if x.core.users.get(b"default").is_some_and(|u| u.no_password) {
-                return Err(Fail::new(
+                return Err(CommandError::new(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
                 ));
             }
             login(x, args, b"default", password)?;
         }
         [_, user, password] => login(x, args, user, password)?,
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     }
     out.ok();
     Ok(())
 }
 
-fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut c = Cursor::new(args);
     let mut proto = None;
     if !c.is_empty() {
@@ -89,11 +95,11 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             b"2" => Some(Proto::Resp2),
             b"3" => Some(Proto::Resp3),
             v if pontoon_resp::number::parse_i64(v).is_none() => {
-                return Err(Fail::new(
+                return Err(CommandError::new(
                     "ERR Protocol version is not an integer or out of range",
                 ));
             }
-            _ => return Err(Fail::new("NOPROTO unsupported protocol version")),
+            _ => return Err(CommandError::new("NOPROTO unsupported protocol version")),
         };
     }
     let mut name = None;
@@ -110,7 +116,7 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             name = Some(given);
         } else {
             let option = quoted(c.next()?);
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR Syntax error in HELLO option '{option}'"
             )));
         }
@@ -119,7 +125,7 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         login(x, args, user, password)?;
     }
     if !x.session.authenticated && !x.core.users.open() {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
         ));
     }
@@ -162,9 +168,9 @@ fn hello(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn ping(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn ping(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 2 {
-        return Err(Fail::arity("ping"));
+        return Err(CommandError::arity("ping"));
     }
     if x.session.subscriptions() > 0 && !out.is_resp3() {
         out.array(2);
@@ -178,36 +184,40 @@ fn ping(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn echo(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn echo(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.bulk(args[1]);
     Ok(())
 }
 
-fn select(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn select(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let db = int_between(args[1], i32::MIN.into(), i32::MAX.into())?;
     if x.server.live.redirects() && db != 0 {
-        return Err(Fail::new("ERR SELECT is not allowed in cluster mode"));
+        return Err(CommandError::new(
+            "ERR SELECT is not allowed in cluster mode",
+        ));
     }
     let known = |db: &u32| *db < x.core.ks.selectable();
     x.session.db = match u32::try_from(db).ok().filter(known) {
         Some(db) => db,
         // How many there are is part of the data.
-        None if x.core.role == Role::Loading => return Err(Fail::LOADING),
-        None => return Err(Fail::DB_INDEX),
+        None if x.core.role == Role::Loading => return Err(CommandError::LOADING),
+        None => return Err(CommandError::DB_INDEX),
     };
     out.ok();
     Ok(())
 }
 
-fn quit(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn quit(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.closing = true;
     out.ok();
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.session.replica {
-        return Err(Fail::new("ERR can only reset normal client connections"));
+        return Err(CommandError::new(
+            "ERR can only reset normal client connections",
+        ));
     }
     x.server.monitors.remove(x.session.client.id);
     if x.session.tracking.on {
@@ -222,19 +232,19 @@ fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn readonly(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn readonly(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.readonly = true;
     out.ok();
     Ok(())
 }
 
-fn readwrite(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn readwrite(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.readonly = false;
     out.ok();
     Ok(())
 }
 
-fn asking(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn asking(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.ok();
     Ok(())
 }

@@ -13,11 +13,11 @@ use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
-use pontoon_engine::command::{Args, Fail};
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Entry, Value, evict};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::config;
@@ -61,7 +61,7 @@ pub fn falls_asleep(
     }
 }
 
-fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let sub = args[1].to_ascii_lowercase();
     let sub = String::from_utf8_lossy(&sub);
     match (&*sub, args.len()) {
@@ -114,7 +114,7 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         ("htstats-key", 3..) => return htstats_key(x, args[2], out),
         ("quicklist-packed-threshold", 3) => {
             let size = config::memory(args[2]).filter(|&n| n < (1 << 32) - (1 << 20));
-            size.ok_or(Fail::new(
+            size.ok_or(CommandError::new(
                 "ERR argument must be a memory value bigger than 1 and smaller than 4gb",
             ))?;
             out.ok();
@@ -126,7 +126,7 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         ("replybuffer", 4) if is(args[2], "peak-reset-time") || is(args[2], "resizing") => out.ok(),
         ("client-eviction", 2) => {
             let most = crate::client_eviction::bound(&x.core.settings);
-            let most = most.ok_or(Fail::new("ERR maxmemory-clients is disabled."))?;
+            let most = most.ok_or(CommandError::new("ERR maxmemory-clients is disabled."))?;
             let clients = x.server.clients.list();
             let held: usize = clients.iter().map(|client| client.memory()).sum();
             let text = format!("{} clients hold {held} of {most} bytes\n", clients.len());
@@ -143,7 +143,7 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         ) => out.ok(),
         ("stringmatch-test", 2) => out.simple("Apparently Redis did not crash: test passed"),
         ("config-rewrite-force-all", 2) => {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR CONFIG-REWRITE-FORCE-ALL failed: there is no configuration file to write",
             ));
         }
@@ -152,27 +152,27 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             | "mallctl-str" | "structsize" | "replicate" | "clusterlink",
             _,
         ) => {
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR DEBUG {} is not available here",
                 sub.to_ascii_uppercase()
             )));
         }
-        _ => return Err(Fail::subcommand(args)),
+        _ => return Err(CommandError::subcommand(args)),
     }
     Ok(())
 }
 
 /// DEBUG RULES, for operators only: the cluster id, the term and index of the last applied entry,
 /// and the stored rows of all users and settings. The console keeps a copy of them for restores.
-fn rules(x: &mut Exec<'_>, out: &mut Out) -> Result<(), Fail> {
+fn rules(x: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     /// Half of what an operator's client reads, which leaves room for names and framing.
     const RULES_LEN_MAX: usize = OPERATOR_REPLY_LEN_MAX / 2;
     if !x.leading() {
-        return Err(Fail::new("TRYAGAIN this node is not the primary"));
+        return Err(CommandError::new("TRYAGAIN this node is not the primary"));
     }
     let (system, tables) = (&x.core.ks.system, [Table::Users, Table::Settings]);
     if tables.iter().map(|t| system.size(*t).1).sum::<usize>() > RULES_LEN_MAX {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR users and settings exceed {RULES_LEN_MAX} bytes; shorten the users' rules"
         )));
     }
@@ -196,10 +196,10 @@ fn switch(arg: &[u8]) -> bool {
     number::parse_i64(arg).unwrap_or(0) != 0
 }
 
-fn reload(x: &mut Exec<'_>, options: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn reload(x: &mut Exec<'_>, options: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     for option in options {
         if !["merge", "noflush", "nosave"].iter().any(|o| is(option, o)) {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.",
             ));
         }
@@ -208,21 +208,24 @@ fn reload(x: &mut Exec<'_>, options: Args<'_>, out: &mut Out) -> Result<(), Fail
     // Redis loads what it saved beside what is there, and does not without being told to merge them.
     let is_there = !x.core.ks.is_empty() || x.core.ks.system.size(Table::Libraries).0 > 0;
     if has("noflush") && !has("merge") && is_there {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR Error trying to load the RDB dump, check server logs.",
         ));
     }
-    (x.server.reload)().map_err(|why| Fail::text(format!("ERR {why}")))?;
+    (x.server.reload)().map_err(|why| CommandError::text(format!("ERR {why}")))?;
     out.ok();
     Ok(())
 }
 
 /// The entry of a key, expired or not.
-fn entry<'a>(x: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, Fail> {
-    x.core.ks.entry(x.session.db, key).ok_or(Fail::NO_KEY)
+fn entry<'a>(x: &'a Exec<'_>, key: &[u8]) -> Result<&'a Entry, CommandError> {
+    x.core
+        .ks
+        .entry(x.session.db, key)
+        .ok_or(CommandError::NO_KEY)
 }
 
-fn object(x: &mut Exec<'_>, key: &[u8], out: &mut Out) -> Result<(), Fail> {
+fn object(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let now = x.core.now_ms();
     let found = entry(x, key)?;
     let extra = match &found.value {
@@ -245,10 +248,10 @@ fn object(x: &mut Exec<'_>, key: &[u8], out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn sdslen(x: &mut Exec<'_>, key: &[u8], out: &mut Out) -> Result<(), Fail> {
+fn sdslen(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let found = entry(x, key)?;
     let Some(text) = found.value.as_str().filter(|s| s.as_int().is_none()) else {
-        return Err(Fail::new("ERR Not an sds encoded string."));
+        return Err(CommandError::new("ERR Not an sds encoded string."));
     };
     let line = format!(
         "key_sds_len:{}, key_sds_avail:0, key_zmalloc: {}, val_sds_len:{}, val_sds_avail:0, val_zmalloc: {}",
@@ -267,10 +270,12 @@ fn encoded(
     key: &[u8],
     encoding: &str,
     shown: &str,
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     if entry(x, key)?.value.encoding() != encoding {
-        return Err(Fail::text(format!("ERR Not a {encoding} encoded object.")));
+        return Err(CommandError::text(format!(
+            "ERR Not a {encoding} encoded object."
+        )));
     }
     out.simple(&format!("{shown} structure printed on stdout"));
     Ok(())
@@ -324,19 +329,19 @@ fn digest_value(entry: &Entry) -> String {
     hex::encode(digest)
 }
 
-fn positive(arg: &[u8]) -> Result<u64, Fail> {
-    args::int_from(arg, 0, Fail::OUT_OF_RANGE_POSITIVE).map(|n| n as u64)
+fn positive(arg: &[u8]) -> Result<u64, CommandError> {
+    args::int_from(arg, 0, CommandError::OUT_OF_RANGE_POSITIVE).map(|n| n as u64)
 }
 
-fn populate(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn populate(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let count = positive(args[0])?;
     if count > DEBUG_POPULATE_MAX {
-        return Err(Fail::OUT_OF_RANGE);
+        return Err(CommandError::OUT_OF_RANGE);
     }
     let prefix = args.get(1).copied().unwrap_or(b"key");
     let size = args.get(2).map_or(Ok(0), |size| positive(size))? as usize;
     if size as u64 > x.core.settings.bulk_len_max {
-        return Err(Fail::STRING_TOO_LONG);
+        return Err(CommandError::STRING_TOO_LONG);
     }
     let mut ctx = x.core.ctx(x.session.db);
     let mut key = BytesMut::new();
@@ -363,7 +368,7 @@ fn populate(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
     Ok(())
 }
 
-fn protocol(kind: &[u8], out: &mut Out) -> Result<(), Fail> {
+fn protocol(kind: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let kind = kind.to_ascii_lowercase();
     match &kind[..] {
         b"string" => out.bulk(b"Hello World"),
@@ -398,7 +403,9 @@ fn protocol(kind: &[u8], out: &mut Out) -> Result<(), Fail> {
         }
         b"push" => {
             if !out.is_resp3() {
-                return Err(Fail::new("ERR RESP2 is not supported by this command"));
+                return Err(CommandError::new(
+                    "ERR RESP2 is not supported by this command",
+                ));
             }
             out.push(2);
             out.bulk(b"server-cpu-usage");
@@ -409,7 +416,7 @@ fn protocol(kind: &[u8], out: &mut Out) -> Result<(), Fail> {
         b"false" => out.bool(false),
         b"verbatim" => out.verbatim(*b"txt", b"This is a verbatim\nstring"),
         _ => {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR Wrong protocol type name. Please use one of the following: string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false",
             ));
         }
@@ -429,12 +436,12 @@ fn table_stats(elements: usize) -> String {
     )
 }
 
-fn htstats(x: &mut Exec<'_>, db: &[u8], out: &mut Out) -> Result<(), Fail> {
+fn htstats(x: &mut Exec<'_>, db: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let db = args::int(db)?;
     let db = u32::try_from(db)
         .ok()
         .filter(|&db| db < x.core.ks.selectable())
-        .ok_or(Fail::new("ERR Out of range database"))?;
+        .ok_or(CommandError::new("ERR Out of range database"))?;
     let db = x.core.ks.db(db);
     let text = format!(
         "[Dictionary HT]\n{}[Expires HT]\n{}",
@@ -445,10 +452,10 @@ fn htstats(x: &mut Exec<'_>, db: &[u8], out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn htstats_key(x: &mut Exec<'_>, key: &[u8], out: &mut Out) -> Result<(), Fail> {
+fn htstats_key(x: &mut Exec<'_>, key: &[u8], out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let value = &entry(x, key)?.value;
     if !matches!(value.encoding(), "hashtable" | "skiplist") {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR The value stored at the specified key is not represented using an hash table",
         ));
     }
@@ -456,7 +463,7 @@ fn htstats_key(x: &mut Exec<'_>, key: &[u8], out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn help(out: &mut Out) {
+fn help(out: &mut ReplyBuffer) {
     help::reply(
         out,
         "DEBUG",

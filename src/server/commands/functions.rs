@@ -10,11 +10,11 @@ use smallvec::SmallVec;
 use pontoon_common::limits::LIBRARY_LOAD_MAX;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail, quoted};
+use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb;
 use pontoon_keyspace::system::Table;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 use pontoon_resp::number::parse_i64;
 use pontoon_script::Registered;
@@ -23,7 +23,7 @@ use crate::Server;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX};
 use crate::scripts::caller::{self, Plan, number_of_keys};
-use crate::scripts::{Library, Machine, Running};
+use crate::scripts::{CachedVm, Library, Running};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("fcall", |x, args, out| fcall(x, args, out, false)),
@@ -40,18 +40,23 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 ];
 
 const TABLE: u8 = Table::Libraries as u8;
-const NO_LIBRARY: Fail = Fail::new("ERR Library not found");
-const NO_FUNCTION: Fail = Fail::new("ERR Function not found");
+const NO_LIBRARY: CommandError = CommandError::new("ERR Library not found");
+const NO_FUNCTION: CommandError = CommandError::new("ERR Function not found");
 
 /// The machine, with what the table of libraries has now; the reply waits for what changed it.
-fn machine<R>(x: &mut Exec<'_>, f: impl FnOnce(&mut Machine) -> R) -> Result<R, Fail> {
+fn machine<R>(x: &mut Exec<'_>, f: impl FnOnce(&mut CachedVm) -> R) -> Result<R, CommandError> {
     x.wait = x.wait.max(x.core.gate.system());
     x.server
         .scripts
         .machine(&x.server.engine.kill, &x.core.ks.system, f)
 }
 
-fn fcall(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, read_only: bool) -> Result<(), Fail> {
+fn fcall(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    read_only: bool,
+) -> Result<(), CommandError> {
     caller::announce(x, args);
     let found = machine(x, |m| m.function(args[1]).cloned())?;
     let Registered {
@@ -61,7 +66,7 @@ fn fcall(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, read_only: bool) -> Re
         ..
     } = found.ok_or(NO_FUNCTION)?;
     let keys = number_of_keys(args, |text| {
-        parse_i64(text).ok_or(Fail::new("ERR Bad number of keys provided"))
+        parse_i64(text).ok_or(CommandError::new("ERR Bad number of keys provided"))
     })?;
     let name = String::from_utf8_lossy(&name);
     let plan = Plan {
@@ -81,7 +86,7 @@ fn exists(name: &[u8]) -> String {
 }
 
 /// Puts libraries into the table and makes them known, after those that they replace are gone.
-fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Fail> {
+fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), CommandError> {
     let (mut count, mut bytes) = x.core.ks.system.size(Table::Libraries);
     for (name, library) in &libraries {
         let old = x.core.ks.system.get(Table::Libraries, name);
@@ -89,7 +94,7 @@ fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Fail>
         bytes = bytes + library.code.len() - old.map_or(0, |old| old.len());
     }
     if count > LIBRARIES_MAX || bytes > LIBRARIES_BYTES_MAX {
-        return Err(Fail::new("ERR too many libraries, or too large"));
+        return Err(CommandError::new("ERR too many libraries, or too large"));
     }
     let mut ctx = x.core.ctx(0);
     for (name, library) in &libraries {
@@ -109,21 +114,23 @@ fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Fail>
     machine(x, |_| ())
 }
 
-fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (code, options) = args[2..]
         .split_last()
-        .ok_or(Fail::new("ERR Function code is missing"))?;
+        .ok_or(CommandError::new("ERR Function code is missing"))?;
     for option in options {
         if !is(option, "replace") {
             let option = quoted(option);
-            return Err(Fail::text(format!("ERR Unknown option given: {option}")));
+            return Err(CommandError::text(format!(
+                "ERR Unknown option given: {option}"
+            )));
         }
     }
     let replace = !options.is_empty();
     let (name, library) = machine(x, |m| {
         let (name, library) = m.load(code, LIBRARY_LOAD_MAX, |name| {
             match !replace && m.libraries().contains_key(name) {
-                true => Err(Fail::text(format!("ERR Library {}", exists(name)))),
+                true => Err(CommandError::text(format!("ERR Library {}", exists(name)))),
                 false => Ok(()),
             }
         })?;
@@ -138,12 +145,12 @@ fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn collides(f: &Registered) -> Fail {
+fn collides(f: &Registered) -> CommandError {
     let name = String::from_utf8_lossy(&f.name);
-    Fail::text(format!("ERR Function {name} already exists"))
+    CommandError::text(format!("ERR Function {name} already exists"))
 }
 
-fn delete(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn delete(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.wait = x.wait.max(x.core.gate.system());
     if x.core.ks.system.get(Table::Libraries, args[2]).is_none() {
         return Err(NO_LIBRARY);
@@ -153,7 +160,10 @@ fn delete(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn drop_all(x: &mut Exec<'_>, names: impl IntoIterator<Item = Vec<u8>>) -> Result<(), Fail> {
+fn drop_all(
+    x: &mut Exec<'_>,
+    names: impl IntoIterator<Item = Vec<u8>>,
+) -> Result<(), CommandError> {
     let mut ctx = x.core.ctx(0);
     for name in names {
         ctx.apply(Mutation::SystemDel {
@@ -170,16 +180,16 @@ fn names(x: &Exec<'_>) -> Vec<Vec<u8>> {
     libraries.map(|(name, _)| name.to_vec()).collect()
 }
 
-fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match &args[2..] {
         [] => {}
         [how] if is(how, "sync") || is(how, "async") => {}
         [_] => {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR FUNCTION FLUSH only supports SYNC|ASYNC option",
             ));
         }
-        _ => return Err(Fail::subcommand(args)),
+        _ => return Err(CommandError::subcommand(args)),
     }
     let all = names(x);
     drop_all(x, all)?;
@@ -187,18 +197,18 @@ fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (mut with_code, mut pattern) = (false, None);
     let mut rest = args[2..].iter();
     while let Some(arg) = rest.next() {
         if !with_code && is(arg, "withcode") {
             with_code = true;
         } else if pattern.is_none() && is(arg, "libraryname") {
-            let missing = Fail::new("ERR library name argument was not given");
+            let missing = CommandError::new("ERR library name argument was not given");
             pattern = Some(*rest.next().ok_or(missing)?);
         } else {
             let arg = quoted(arg);
-            return Err(Fail::text(format!("ERR Unknown argument {arg}")));
+            return Err(CommandError::text(format!("ERR Unknown argument {arg}")));
         }
     }
     machine(x, |m| {
@@ -235,7 +245,7 @@ fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     })
 }
 
-fn dump(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn dump(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.wait = x.wait.max(x.core.gate.system());
     let mut parts = Vec::new();
     for (_, code) in x.core.ks.system.iter(Table::Libraries) {
@@ -254,20 +264,20 @@ enum Policy {
     Flush,
 }
 
-fn restore(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn restore(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let policy = match &args[3..] {
         [] => Policy::Append,
         [how] if is(how, "append") => Policy::Append,
         [how] if is(how, "replace") => Policy::Replace,
         [how] if is(how, "flush") => Policy::Flush,
         [_] => {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }
-        _ => return Err(Fail::subcommand(args)),
+        _ => return Err(CommandError::subcommand(args)),
     };
-    let wrong = Fail::new("ERR DUMP payload version or checksum are wrong");
+    let wrong = CommandError::new("ERR DUMP payload version or checksum are wrong");
     let parts = rdb::payload::open(args[2]).ok_or(wrong)?;
     let libraries = machine(x, |m| {
         let libraries = libraries_of(m, parts)?;
@@ -278,7 +288,9 @@ fn restore(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
                 .find(|(n, _)| m.libraries().contains_key(n))
         {
             let name = String::from_utf8_lossy(name);
-            return Err(Fail::text(format!("ERR Library {name} already exists")));
+            return Err(CommandError::text(format!(
+                "ERR Library {name} already exists"
+            )));
         }
         let gone = |owner: &[u8]| policy == Policy::Flush || named(owner);
         for (_, library) in &libraries {
@@ -302,8 +314,8 @@ fn restore(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
 }
 
 /// The libraries of an opened payload, loaded.
-fn libraries_of(machine: &Machine, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library)>, Fail> {
-    let fail = |text: &'static str| Err(Fail::new(text));
+fn libraries_of(machine: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library)>, CommandError> {
+    let fail = |text: &'static str| Err(CommandError::new(text));
     let mut input = rdb::input::Input::new(parts);
     let mut libraries: Vec<(Vec<u8>, Library)> = Vec::new();
     let until = Instant::now() + LIBRARY_LOAD_MAX;
@@ -323,7 +335,7 @@ fn libraries_of(machine: &Machine, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library
         let left = until.saturating_duration_since(Instant::now());
         let known = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
         let (name, library) = machine.load(&code, left, |name| match known(name) {
-            true => Err(Fail::text(format!("ERR Library {}", exists(name)))),
+            true => Err(CommandError::text(format!("ERR Library {}", exists(name)))),
             false => Ok(()),
         })?;
         let registered = |f: &&Registered| {
@@ -338,14 +350,14 @@ fn libraries_of(machine: &Machine, parts: &[u8]) -> Result<Vec<(Vec<u8>, Library
     Ok(libraries)
 }
 
-fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     machine(x, |_| ())?;
     write_stats(x.server, None, out);
     Ok(())
 }
 
 /// The reply of FUNCTION STATS, while a function runs and while none does.
-pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut Out) {
+pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut ReplyBuffer) {
     out.map(2);
     out.bulk(b"running_script");
     match running {
@@ -371,13 +383,13 @@ pub fn write_stats(server: &Server, running: Option<&Running>, out: &mut Out) {
     out.int(server.scripts.functions.load(Relaxed) as i64);
 }
 
-fn kill(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn kill(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.server.scripts.kill(true, &x.server.engine.kill)?;
     out.ok();
     Ok(())
 }
 
-fn function_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn function_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "FUNCTION",

@@ -5,8 +5,8 @@
 
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, SPECS, Spec};
-use pontoon_engine::command::{Args, Fail, quoted};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{Exec, Handler, wall_us};
 use crate::stats::Series;
@@ -21,7 +21,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("latency|help", help),
 ];
 
-fn latest(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn latest(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let events = x.server.stats.events();
     out.array(events.len());
     for (name, series) in &events {
@@ -43,7 +43,7 @@ fn series(x: &Exec<'_>, name: &[u8]) -> Option<(&'static str, Series)> {
         .find(|(known, _)| known.as_bytes() == name)
 }
 
-fn history(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn history(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let samples = series(x, args[2]).map_or_else(Default::default, |(_, s)| s.samples);
     out.array(samples.len());
     for (at, ms) in samples {
@@ -54,7 +54,7 @@ fn history(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn reset(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let stats = &x.server.stats;
     out.len_int(if args.len() == 2 {
         stats.forget_events(None)
@@ -71,9 +71,9 @@ fn reset(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 const GRAPH_ROWS: usize = 4;
 const GRAPH_COLUMNS: usize = 80;
 
-fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let Some((name, series)) = series(x, args[2]) else {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR No samples available for event '{}'",
             quoted(args[2])
         )));
@@ -105,7 +105,7 @@ fn graph(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let events = x.server.stats.events();
     let mut text = String::new();
     if x.core.settings.latency_monitor_ms == 0 {
@@ -130,7 +130,7 @@ fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn histogram(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn histogram(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let begun = out.deferred();
     let mut shown = 0;
     if args.len() == 2 {
@@ -152,7 +152,7 @@ fn histogram(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
 }
 
 /// The latencies of a command that was called: counts up to each power of two of microseconds.
-fn one(x: &Exec<'_>, spec: &Spec, out: &mut Out) -> usize {
+fn one(x: &Exec<'_>, spec: &Spec, out: &mut ReplyBuffer) -> usize {
     let Some(histogram) = x.server.stats.latency(spec.id) else {
         return 0;
     };
@@ -181,7 +181,7 @@ fn one(x: &Exec<'_>, spec: &Spec, out: &mut Out) -> usize {
     1
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "LATENCY",

@@ -2,8 +2,8 @@
 
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 
 use super::info::{Memory, human};
 use crate::dispatch::{Exec, Handler};
@@ -16,7 +16,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("memory|help", help),
 ];
 
-fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let m = Memory::now(x);
     let max = x.core.settings.maxmemory;
     let mut text = format!(
@@ -46,7 +46,7 @@ enum Value {
     Float(f64),
 }
 
-fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     use Value::*;
     let m = Memory::now(x);
     let keys = x.core.ks.len() as u64;
@@ -106,7 +106,7 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     let used: Vec<u32> = (0..ks.databases())
         .filter(|&i| !ks.db(i).is_empty())
         .collect();
-    let write = |out: &mut Out, rows: &[(&str, Value)]| {
+    let write = |out: &mut ReplyBuffer, rows: &[(&str, Value)]| {
         for (name, value) in rows {
             out.bulk(name.as_bytes());
             match value {
@@ -135,14 +135,14 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn purge(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn purge(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     pontoon_common::memory::purge()
-        .map_err(|e| Fail::text(format!("ERR Error purging dirty pages: {e}")))?;
+        .map_err(|e| CommandError::text(format!("ERR Error purging dirty pages: {e}")))?;
     out.ok();
     Ok(())
 }
 
-fn malloc_stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn malloc_stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let m = Memory::now(x);
     let text = format!(
         "jemalloc, bytes\nallocated: {}\nactive: {}\nresident: {}\nmapped: {}\nmetadata: {}\nretained: {}\n",
@@ -157,7 +157,7 @@ fn malloc_stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail
     Ok(())
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "MEMORY",

@@ -19,14 +19,14 @@ use tokio::time::timeout;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_engine::command::args as arg;
-use pontoon_engine::command::blocking::{self, Delivery, Parcel, Ran};
+use pontoon_engine::command::blocking::{self, BlockedReply, Ran, ReplySlot};
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::settings::notify;
-use pontoon_engine::command::{Args, Cursor, Fail};
+use pontoon_engine::command::{Args, CommandError, Cursor};
 use pontoon_engine::{Engine, Outcome};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::payload;
-use pontoon_resp::{Out, put_request};
+use pontoon_resp::{ReplyBuffer, put_request};
 
 use super::super::dispatch::{Exec, Handler};
 use crate::limits::MIGRATIONS_MAX;
@@ -42,17 +42,21 @@ const LINE_MAX: u64 = 1024;
 /// The time that zero and negative ones stand for, milliseconds.
 const TIMEOUT_DEFAULT: u64 = 1000;
 
-const KEYS_AND_KEY: Fail = Fail::new(
+const KEYS_AND_KEY: CommandError = CommandError::new(
     "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
 );
-const NOT_IN_MULTI: Fail = Fail::new("ERR MIGRATE cannot be part of a transaction here");
-const TOO_MANY: Fail = Fail::new("ERR too many MIGRATE at once: try again");
-const TOO_LARGE: Fail =
-    Fail::new("ERR the keys are larger than one MIGRATE may be: name fewer of them");
-const CONNECTING: Fail = Fail::new("IOERR error or timeout connecting to the client");
-const WRITING: Fail = Fail::new("IOERR error or timeout writing to target instance");
-const READING: Fail = Fail::new("IOERR error or timeout reading to target instance");
-const CHANGED: Fail = Fail::new(
+const NOT_IN_MULTI: CommandError =
+    CommandError::new("ERR MIGRATE cannot be part of a transaction here");
+const TOO_MANY: CommandError = CommandError::new("ERR too many MIGRATE at once: try again");
+const TOO_LARGE: CommandError =
+    CommandError::new("ERR the keys are larger than one MIGRATE may be: name fewer of them");
+const CONNECTING: CommandError =
+    CommandError::new("IOERR error or timeout connecting to the client");
+const WRITING: CommandError =
+    CommandError::new("IOERR error or timeout writing to target instance");
+const READING: CommandError =
+    CommandError::new("IOERR error or timeout reading to target instance");
+const CHANGED: CommandError = CommandError::new(
     "ERR a key changed here while it was on its way: the target has the earlier value; migrate it again with REPLACE",
 );
 
@@ -67,7 +71,7 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn parse(args: Args<'a>) -> Result<Request<'a>, Fail> {
+    fn parse(args: Args<'a>) -> Result<Request<'a>, CommandError> {
         let (mut copy, mut replace) = (false, false);
         let (mut keys, mut auth): (Args<'_>, Args<'_>) = (&args[3..4], &[]);
         let mut options = Cursor::from(args, 6);
@@ -90,7 +94,7 @@ impl<'a> Request<'a> {
                 keys = options.rest();
                 break;
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         let ms = arg::int(args[5])?;
@@ -133,7 +137,7 @@ struct Job {
     batch: u64,
 }
 
-fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let request = Request::parse(args)?;
     let db = exec.session.db;
     let limits = exec.core.ks.limits;
@@ -193,7 +197,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
         // A batch from now on: its commit also proves that this node led when the keys were read.
         batch: exec.core.want_mark(),
     };
-    let (parcel, mut reply) = (Arc::<Parcel>::default(), Out::new(out.proto()));
+    let (parcel, mut reply) = (Arc::<ReplySlot>::default(), ReplyBuffer::new(out.proto()));
     exec.parcel = Some(parcel.clone());
     let args = blocking::own(args);
     tokio::spawn(async move {
@@ -207,14 +211,14 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
                 reply.error(fail.as_str());
                 // After a failover the reply waits for a batch that the old era never committed,
                 // which closes the connection, as it does for any other write in flight.
-                match fail.as_str() == Fail::UNKNOWN_OUTCOME.as_str() {
+                match fail.as_str() == CommandError::UNKNOWN_OUTCOME.as_str() {
                     true => (era, u64::MAX),
                     false => (0, 0),
                 }
             }
         };
         drop(slot);
-        parcel.deliver(Delivery {
+        parcel.deliver(BlockedReply {
             reply: reply.take(),
             era,
             wait,
@@ -231,9 +235,9 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
 
 impl Job {
     /// Carries it out; the era and batch that the reply OK waits for.
-    async fn run(self) -> Result<(u64, u64), Fail> {
+    async fn run(self) -> Result<(u64, u64), CommandError> {
         if !self.committed().await {
-            return Err(Fail::UNKNOWN_OUTCOME);
+            return Err(CommandError::UNKNOWN_OUTCOME);
         }
         let (taken, result) = self.send().await;
         if self.copy || taken.is_empty() {
@@ -264,7 +268,7 @@ impl Job {
     }
 
     /// Sends all, reads all replies; which keys the target took, and whether all went well.
-    async fn send(&self) -> (Vec<&Item>, Result<(), Fail>) {
+    async fn send(&self) -> (Vec<&Item>, Result<(), CommandError>) {
         let connect = TcpStream::connect((self.address.0.as_str(), self.address.1));
         let Ok(Ok(mut stream)) = timeout(self.timeout, connect).await else {
             return (Vec::new(), Err(CONNECTING));
@@ -290,7 +294,7 @@ impl Job {
                     // A target that does not know AUTH quotes the password.
                     let error = pontoon_common::secret::without_arguments(error.trim_end());
                     let text = format!("ERR Target instance replied with error: {error}");
-                    refused.get_or_insert_with(|| Fail::text(text));
+                    refused.get_or_insert_with(|| CommandError::text(text));
                     is_entered &= item.is_some();
                 }
                 // Where AUTH or SELECT was refused, the keys went elsewhere if anywhere.
@@ -302,14 +306,14 @@ impl Job {
     }
 
     /// Deletes what the target took.
-    async fn delete(&self, taken: &[&Item]) -> Result<(u64, u64), Fail> {
+    async fn delete(&self, taken: &[&Item]) -> Result<(u64, u64), CommandError> {
         let mut core = self.engine.locked().await;
         if !core.leading_role() {
-            return Err(Fail::UNKNOWN_OUTCOME);
+            return Err(CommandError::UNKNOWN_OUTCOME);
         }
         if core.settings.follows {
             // REPLICAOF came between: nothing is deleted here but by the source.
-            return Err(Fail::READONLY);
+            return Err(CommandError::READONLY);
         }
         core.tick();
         let mut changed = false;

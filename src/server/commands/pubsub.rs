@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use pontoon_engine::command::batch::Event;
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{Exec, Handler};
 use crate::pubsub::Kind;
@@ -29,7 +29,12 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("pubsub|help", help),
 ];
 
-fn publish(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, sharded: bool) -> Result<(), Fail> {
+fn publish(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    sharded: bool,
+) -> Result<(), CommandError> {
     let (channel, payload) = (
         Bytes::copy_from_slice(args[1]),
         Bytes::copy_from_slice(args[2]),
@@ -59,9 +64,14 @@ fn count(x: &Exec<'_>, kind: Kind) -> i64 {
     }
 }
 
-fn subscribe(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, kind: Kind) -> Result<(), Fail> {
+fn subscribe(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    kind: Kind,
+) -> Result<(), CommandError> {
     if kind == Kind::Shard && x.session.in_exec {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
         ));
     }
@@ -81,7 +91,12 @@ fn subscribe(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, kind: Kind) -> Res
     Ok(())
 }
 
-fn unsubscribe(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, kind: Kind) -> Result<(), Fail> {
+fn unsubscribe(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    kind: Kind,
+) -> Result<(), CommandError> {
     let names: Vec<Bytes> = if args.len() > 1 {
         args[1..]
             .iter()
@@ -108,9 +123,14 @@ fn unsubscribe(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, kind: Kind) -> R
     Ok(())
 }
 
-fn channels(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, sharded: bool) -> Result<(), Fail> {
+fn channels(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    sharded: bool,
+) -> Result<(), CommandError> {
     if args.len() > 3 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let names = x.server.hub.channels(args.get(2).copied(), sharded);
     out.array(names.len());
@@ -118,7 +138,12 @@ fn channels(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, sharded: bool) -> R
     Ok(())
 }
 
-fn numsub(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, sharded: bool) -> Result<(), Fail> {
+fn numsub(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    sharded: bool,
+) -> Result<(), CommandError> {
     out.array((args.len() - 2) * 2);
     for name in &args[2..] {
         out.bulk(name);
@@ -127,12 +152,12 @@ fn numsub(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, sharded: bool) -> Res
     Ok(())
 }
 
-fn numpat(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn numpat(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.int(x.server.hub.patterns() as i64);
     Ok(())
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "PUBSUB",

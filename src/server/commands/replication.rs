@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use pontoon_engine::command::{Args, Fail, args, quoted};
+use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::dispatch::{Exec, Handler};
@@ -23,20 +23,25 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 
 /// Answers the data, behind which the stream follows, unless the copy alone is wanted: then the connection ends. There is no
 /// going on from an earlier place: all of it is sent.
-fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Result<(), Fail> {
+fn attach(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    partial: bool,
+) -> Result<(), CommandError> {
     // As in Redis, who reads the stream already, or monitors, is not answered.
     if x.session.replica || x.session.monitor {
         return Ok(());
     }
     // FAILOVER at the source: it would follow this service, and this service it. Refused, it keeps its role.
     if partial && args.get(3).is_some_and(|word| args::is(word, "failover")) {
-        return Err(Fail::new(match x.core.settings.follows {
+        return Err(CommandError::new(match x.core.settings.follows {
             true => "ERR PSYNC FAILOVER replid must match my replid.",
             false => "ERR PSYNC FAILOVER can't be sent to a master.",
         }));
     }
     if x.core.settings.follows && x.server.follow.link().state != replicaof::State::Connected {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "NOMASTERLINK Can't SYNC while not connected with my master",
         ));
     }
@@ -44,11 +49,11 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
         args::int(args[2])?;
     }
     if x.session.only.is_none() && x.core.memory() > REPLICA_DATA_MAX {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR the data is too large to be copied while the service waits: use pontoon export",
         ));
     }
-    let failed = |e| Fail::text(format!("ERR the data could not be copied: {e}"));
+    let failed = |e| CommandError::text(format!("ERR the data could not be copied: {e}"));
     let data = replicas::copy(x.core, x.session.only).map_err(failed)?;
     let (client, port) = (&x.session.client, x.session.listening_port);
     if x.session.copy_alone {
@@ -56,7 +61,7 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
     } else if x.server.replicas.add(x.core, client, port) {
         x.session.replica = true;
     } else {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR too many clients read the replication stream",
         ));
     }
@@ -76,14 +81,14 @@ fn attach(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, partial: bool) -> Res
     Ok(())
 }
 
-fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.get(1).is_some_and(|word| args::is(word, "import")) {
         replicaof::lease::command(x, &args[2..])?;
         out.ok();
         return Ok(());
     }
     if args.len().is_multiple_of(2) {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     for pair in args[1..].chunks_exact(2) {
         match pair[0] {
@@ -105,7 +110,7 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
                 let parts = pair[1].split(u8::is_ascii_whitespace);
                 let parts: Vec<&[u8]> = parts.filter(|part| !part.is_empty()).collect();
                 if let Some(part) = parts.iter().find(|part| !args::is(part, "functions")) {
-                    return Err(Fail::text(format!(
+                    return Err(CommandError::text(format!(
                         "ERR Unsupported rdb-filter-only option: {}",
                         quoted(part)
                     )));
@@ -118,7 +123,7 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
             word if args::is(word, "capa") || args::is(word, "ip-address") => {}
             word => {
                 let text = quoted(word);
-                return Err(Fail::text(format!(
+                return Err(CommandError::text(format!(
                     "ERR Unrecognized REPLCONF option: {text}"
                 )));
             }
@@ -131,12 +136,14 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
 /// The longest name of a host, bytes.
 const HOST_LEN_MAX: usize = 255;
 
-fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.server.live.redirects() {
-        return Err(Fail::new("ERR REPLICAOF not allowed in cluster mode."));
+        return Err(CommandError::new(
+            "ERR REPLICAOF not allowed in cluster mode.",
+        ));
     }
     if !x.leading() {
-        return Err(Fail::LOADING);
+        return Err(CommandError::LOADING);
     }
     let (table, name) = (Table::Settings as u8, replicaof::SETTING.as_bytes());
     if args::is(args[1], "no") && args::is(args[2], "one") {
@@ -150,16 +157,16 @@ fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
         return Ok(());
     }
     if x.session.replica {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR Command is not valid when client is a replica.",
         ));
     }
     let port = number::parse_i64(args[2]).and_then(|port| u16::try_from(port).ok());
-    let port = port.ok_or(Fail::new("ERR Invalid master port"))?;
+    let port = port.ok_or(CommandError::new("ERR Invalid master port"))?;
     let host = std::str::from_utf8(args[1]).ok().filter(|host| {
         host.len() <= HOST_LEN_MAX && !host.contains(|c: char| c.is_whitespace() || c.is_control())
     });
-    let host = host.ok_or(Fail::new("ERR Invalid master host"))?;
+    let host = host.ok_or(CommandError::new("ERR Invalid master host"))?;
     let same = |(h, p): (String, u16)| h.eq_ignore_ascii_case(host) && p == port;
     if x.server.follow.source().is_some_and(same) {
         out.simple("OK Already connected to specified master");

@@ -11,10 +11,10 @@ use pontoon_common::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_MAX};
 use pontoon_engine::command::args::{int, is};
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Flags;
-use pontoon_engine::command::{Args, Fail};
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_script::sha1_hex;
 
 use crate::dispatch::{self, Exec, Handler};
@@ -34,9 +34,14 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("script|help", script_help),
 ];
 
-const NO_SCRIPT: Fail = Fail::new("NOSCRIPT No matching script. Please use EVAL.");
+const NO_SCRIPT: CommandError = CommandError::new("NOSCRIPT No matching script. Please use EVAL.");
 
-fn eval(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, read_only: bool) -> Result<(), Fail> {
+fn eval(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    read_only: bool,
+) -> Result<(), CommandError> {
     caller::announce(x, args);
     let keys = number_of_keys(args, int)?;
     let sha = name(args[1])?;
@@ -49,16 +54,21 @@ fn eval(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, read_only: bool) -> Res
 }
 
 /// The SHA-1 of a script that is not too long to be compiled, nor to be walked while all others wait.
-fn name(body: &[u8]) -> Result<String, Fail> {
+fn name(body: &[u8]) -> Result<String, CommandError> {
     if body.len() > SCRIPT_CODE_MAX {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR Error compiling script (new function): not enough memory",
         ));
     }
     Ok(sha1_hex(body))
 }
 
-fn evalsha(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out, read_only: bool) -> Result<(), Fail> {
+fn evalsha(
+    x: &mut Exec<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    read_only: bool,
+) -> Result<(), CommandError> {
     caller::announce(x, args);
     x.wait = x.wait.max(x.core.gate.system());
     if args[1].len() != 40 {
@@ -79,7 +89,7 @@ fn plan<'a>(
     command: Args<'a>,
     keys: usize,
     read_only: bool,
-) -> Result<Plan<'a>, Fail> {
+) -> Result<Plan<'a>, CommandError> {
     let scripts = &x.server.scripts;
     let (script, marks) = scripts.machine(&x.server.engine.kill, &x.core.ks.system, |m| {
         m.script(name, body)
@@ -96,7 +106,7 @@ fn plan<'a>(
 }
 
 /// Keeps a script for EVALSHA, at all nodes.
-fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Fail> {
+fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
     let system = &x.core.ks.system;
     if system.get(Table::Scripts, sha.as_bytes()).is_some() {
         // It may be another's that is not committed: then a later EVALSHA could fail after this reply.
@@ -135,7 +145,7 @@ fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), Fail> {
     Ok(())
 }
 
-fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let sha = name(args[2])?;
     let scripts = &x.server.scripts;
     scripts.machine(&x.server.engine.kill, &x.core.ks.system, |m| {
@@ -150,7 +160,7 @@ fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn exists(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn exists(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.wait = x.wait.max(x.core.gate.system());
     out.array(args.len() - 2);
     for sha in &args[2..] {
@@ -164,9 +174,11 @@ fn exists(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 || args.len() == 3 && !is(args[2], "sync") && !is(args[2], "async") {
-        return Err(Fail::new("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+        return Err(CommandError::new(
+            "ERR SCRIPT FLUSH only support SYNC|ASYNC option",
+        ));
     }
     let scripts = x.core.ks.system.iter(Table::Scripts);
     let names: Vec<Vec<u8>> = scripts.map(|(name, _)| name.to_vec()).collect();
@@ -183,23 +195,23 @@ fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn kill(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn kill(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.server.scripts.kill(false, &x.server.engine.kill)?;
     out.ok();
     Ok(())
 }
 
-fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if is(args[2], "no") {
         out.ok();
         return Ok(());
     }
     if is(args[2], "yes") || is(args[2], "sync") {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR scripts cannot be debugged on a service that others use",
         ));
     }
-    Err(Fail::new("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
+    Err(CommandError::new("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
 }
 
 /// Bytes of the scripts that are kept and how many there are; bytes of the machine; libraries and functions.
@@ -211,7 +223,7 @@ pub fn stats(x: &Exec<'_>) -> [u64; 5] {
     [count as u64, bytes as u64, memory, libraries, functions]
 }
 
-fn script_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn script_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "SCRIPT",

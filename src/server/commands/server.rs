@@ -3,14 +3,14 @@
 
 use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail, args};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError, args};
+use pontoon_resp::ReplyBuffer;
 
 use super::cluster::split;
 use super::info::REDIS_VERSION;
 use crate::dispatch::{Exec, Handler, wall_us};
 use crate::replicas::Position;
-use crate::wait::{Target, Wanted};
+use crate::wait::{Target, WaitTarget};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("time", time),
@@ -39,31 +39,31 @@ pub const COMMANDS: &[(&str, Handler)] = &[
         Ok(())
     }),
     ("shutdown", |_, _, _| {
-        Err(Fail::new(
+        Err(CommandError::new(
             "ERR a node is stopped by its operator (SIGTERM), not by a client",
         ))
     }),
     ("failover", |_, _, _| {
-        Err(Fail::new(
+        Err(CommandError::new(
             "ERR a failover is the operator's to ask for (pontoon admin)",
         ))
     }),
 ];
 
 /// Every write is on disk before its reply: what is not yet, this reply waits for.
-fn save(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn save(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.wait = x.wait.max(x.core.unsettled().unwrap_or(0));
     x.core.saved();
     out.ok();
     Ok(())
 }
 
-fn bgsave(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn bgsave(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     match args[1..] {
         [] => {}
         // What it would wait for, another save, is never in progress.
         [word] if args::is(word, "schedule") => {}
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     }
     x.core.saved();
     // Redis forks after the transaction.
@@ -74,16 +74,16 @@ fn bgsave(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn no_modules(_: &mut Exec<'_>, _: Args<'_>, _: &mut Out) -> Result<(), Fail> {
-    Err(Fail::new("ERR modules are not available here"))
+fn no_modules(_: &mut Exec<'_>, _: Args<'_>, _: &mut ReplyBuffer) -> Result<(), CommandError> {
+    Err(CommandError::new("ERR modules are not available here"))
 }
 
-fn module_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn module_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(out, "MODULE", &[("LIST", "Empty: there are no modules.")]);
     Ok(())
 }
 
-fn time(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn time(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // Within a transaction or a script time stands still.
     let still = x.session.in_exec || x.session.in_script;
     let us = if still {
@@ -97,7 +97,7 @@ fn time(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let facts = (x.server.facts)();
     if x.leading()
         && let Some((host, port)) = x.server.follow.source()
@@ -149,7 +149,7 @@ fn role(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.get(1).is_some_and(|a| args::is(a, "version")) && args.len() > 2 {
         // The pictures of these versions take their sizes; ours has one.
         let sizes = match args::int(args[2])? {
@@ -169,15 +169,21 @@ fn lolwut(_: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-const NO_WAIT: Fail = Fail::new(
+const NO_WAIT: CommandError = CommandError::new(
     "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be writable (which is not the default) writes to replicas are just local and are not propagated.",
 );
-const NO_WAITAOF: Fail = Fail::new(
+const NO_WAITAOF: CommandError = CommandError::new(
     "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are not propagated.",
 );
 
 /// Answers how many standbys have what was executed before, or waits until so many have it.
-fn acknowledged(x: &mut Exec<'_>, out: &mut Out, standbys: i64, timeout_ms: u64, aof: bool) {
+fn acknowledged(
+    x: &mut Exec<'_>,
+    out: &mut ReplyBuffer,
+    standbys: i64,
+    timeout_ms: u64,
+    aof: bool,
+) {
     let (era, applied, batch) = (x.core.era(), x.core.applied.0, x.core.gate.all());
     let (target, known) = match batch {
         0 => (Target::Index(applied), x.server.standbys_with(applied)),
@@ -186,7 +192,7 @@ fn acknowledged(x: &mut Exec<'_>, out: &mut Out, standbys: i64, timeout_ms: u64,
     };
     // What a script does no standby has before the script ends: none is promised to it.
     let known = if x.session.in_script { 0 } else { known };
-    let wanted = Wanted {
+    let wanted = WaitTarget {
         target,
         standbys: usize::try_from(standbys).unwrap_or(0),
         aof,
@@ -200,7 +206,7 @@ fn acknowledged(x: &mut Exec<'_>, out: &mut Out, standbys: i64, timeout_ms: u64,
     }
 }
 
-fn wait(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn wait(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.core.settings.follows {
         return Err(NO_WAIT);
     }
@@ -210,9 +216,9 @@ fn wait(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn waitaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn waitaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     args::int_between(args[1], 0, 1)?;
-    let standbys = args::int_from(args[2], 0, Fail::OUT_OF_RANGE_POSITIVE)?;
+    let standbys = args::int_from(args[2], 0, CommandError::OUT_OF_RANGE_POSITIVE)?;
     let timeout_ms = timeout_ms(args[3])?;
     if x.core.settings.follows {
         return Err(NO_WAITAOF);
@@ -221,15 +227,15 @@ fn waitaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
     Ok(())
 }
 
-fn lastsave(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn lastsave(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // Every write is saved before its reply.
     out.int((wall_us() / 1_000_000) as i64);
     Ok(())
 }
 
-fn monitor(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn monitor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.session.in_exec {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR MONITOR isn't allowed for DENY BLOCKING client",
         ));
     }
@@ -238,7 +244,7 @@ fn monitor(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
         return Ok(());
     }
     if !x.server.monitors.add(&x.session.client) {
-        return Err(Fail::new("ERR too many clients monitor already"));
+        return Err(CommandError::new("ERR too many clients monitor already"));
     }
     x.session.monitor = true;
     out.ok();

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::dispatch::{Exec, Handler};
@@ -83,9 +83,9 @@ fn kept(args: Args<'_>) -> Vec<Vec<u8>> {
     kept
 }
 
-fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let count = match args.get(2) {
         None => 10,
@@ -93,7 +93,9 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             Some(-1) => usize::MAX,
             Some(n) if n >= 0 => n as usize,
             _ => {
-                return Err(Fail::new("ERR count should be greater than or equal to -1"));
+                return Err(CommandError::new(
+                    "ERR count should be greater than or equal to -1",
+                ));
             }
         },
     };
@@ -113,18 +115,18 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn len(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn len(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.len_int(x.server.slowlog.lock().entries.len());
     Ok(())
 }
 
-fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.server.slowlog.lock().entries.clear();
     out.ok();
     Ok(())
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "SLOWLOG",

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use pontoon_engine::command::tracking::Options;
-use pontoon_engine::command::{Args, Cursor, Fail, quoted};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
+use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{Exec, Handler};
 use crate::limits::TRACKING_PREFIXES_LEN_MAX;
@@ -16,28 +16,28 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("client|getredir", getredir),
 ];
 
-const SWITCH_BROADCAST: Fail = Fail::new(
+const SWITCH_BROADCAST: CommandError = CommandError::new(
     "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode.",
 );
-const SWITCH_OPT: Fail = Fail::new(
+const SWITCH_OPT: CommandError = CommandError::new(
     "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode.",
 );
 
 /// The options of CLIENT TRACKING; prefixes in the order in which they were given.
-fn parse<'a>(x: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), Fail> {
+fn parse<'a>(x: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), CommandError> {
     let (mut options, mut prefixes) = (Options::default(), Vec::new());
     let mut c = Cursor::from(args, 3);
     while !c.is_empty() {
         let more = c.left() > 1;
         if more && c.keyword("redirect") {
             if options.redirect != 0 {
-                return Err(Fail::new(
+                return Err(CommandError::new(
                     "ERR A client can only redirect to a single other client",
                 ));
             }
             let id = c.int()? as u64;
             if x.server.clients.get(id).is_none() {
-                return Err(Fail::new(
+                return Err(CommandError::new(
                     "ERR The client ID you want redirect to does not exist",
                 ));
             }
@@ -53,16 +53,20 @@ fn parse<'a>(x: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), F
         } else if more && c.keyword("prefix") {
             prefixes.push(c.next()?);
         } else {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
     Ok((options, prefixes))
 }
 
 /// Whether the options go together, and with what the client has.
-fn check(options: &Options, prefixes: &[&[u8]], before: Option<&Options>) -> Result<(), Fail> {
+fn check(
+    options: &Options,
+    prefixes: &[&[u8]],
+    before: Option<&Options>,
+) -> Result<(), CommandError> {
     if !options.broadcast && !prefixes.is_empty() {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR PREFIX option requires BCAST mode to be enabled",
         ));
     }
@@ -70,12 +74,12 @@ fn check(options: &Options, prefixes: &[&[u8]], before: Option<&Options>) -> Res
         return Err(SWITCH_BROADCAST);
     }
     if options.broadcast && (options.opt_in || options.opt_out) {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR OPTIN and OPTOUT are not compatible with BCAST",
         ));
     }
     if options.opt_in && options.opt_out {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR You can't specify both OPTIN mode and OPTOUT mode",
         ));
     }
@@ -86,10 +90,10 @@ fn check(options: &Options, prefixes: &[&[u8]], before: Option<&Options>) -> Res
 }
 
 /// No prefix of a client may be within another.
-fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), Fail> {
+fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), CommandError> {
     let within = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
     let fail = |prefix: &[u8], which: &str, other: &[u8]| {
-        Fail::text(format!(
+        CommandError::text(format!(
             "ERR Prefix '{}' overlaps with {which} prefix '{}'. Prefixes for a single client must not overlap.",
             quoted(prefix),
             quoted(other)
@@ -106,14 +110,14 @@ fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), Fail> 
     let given = prefixes.iter().map(|p| p.len());
     let len: usize = given.chain(before.iter().map(Vec::len)).sum();
     if len > TRACKING_PREFIXES_LEN_MAX {
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR the prefixes of a client have at most {TRACKING_PREFIXES_LEN_MAX} bytes"
         )));
     }
     Ok(())
 }
 
-fn tracking(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn tracking(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (mut options, prefixes) = parse(x, args)?;
     let id = x.session.client.id;
     if args[2].eq_ignore_ascii_case(b"on") {
@@ -128,32 +132,32 @@ fn tracking(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
     } else if args[2].eq_ignore_ascii_case(b"off") {
         x.session.track(x.core, None);
     } else {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     out.ok();
     Ok(())
 }
 
-fn caching(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn caching(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let Some(options) = x.core.tracking.options(x.session.client.id) else {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
         ));
     };
     if args[2].eq_ignore_ascii_case(b"yes") {
         if !options.opt_in {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             ));
         }
     } else if args[2].eq_ignore_ascii_case(b"no") {
         if !options.opt_out {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             ));
         }
     } else {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     x.session.tracking.caching = true;
     out.ok();
@@ -165,12 +169,12 @@ fn redirection(x: &Exec<'_>) -> i64 {
     options.map_or(-1, |o| o.redirect as i64)
 }
 
-fn getredir(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn getredir(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.int(redirection(x));
     Ok(())
 }
 
-fn trackinginfo(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn trackinginfo(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let options = x.core.tracking.options(x.session.client.id);
     let broken = x.session.client.about.lock().redirect_broken;
     let has = |of: fn(&Options) -> bool| options.is_some_and(of);

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use pontoon_engine::command::table;
-use pontoon_engine::command::{Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::slot;
 
 use crate::authorize;
-use crate::dispatch::{self, Exec, Handler, Step};
+use crate::dispatch::{self, DispatchResult, Exec, Handler};
 use crate::session::Watch;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -26,34 +26,34 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("unwatch", unwatch),
 ];
 
-fn multi(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn multi(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.session.multi.is_some() {
-        return Err(Fail::new("ERR MULTI calls can not be nested"));
+        return Err(CommandError::new("ERR MULTI calls can not be nested"));
     }
     dispatch::multi(x.session);
     out.ok();
     Ok(())
 }
 
-fn discard(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn discard(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.session.multi.take().is_none() {
-        return Err(Fail::new("ERR DISCARD without MULTI"));
+        return Err(CommandError::new("ERR DISCARD without MULTI"));
     }
     x.session.unwatch();
     out.ok();
     Ok(())
 }
 
-fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let Some(multi) = x.session.multi.take() else {
-        return Err(Fail::new("ERR EXEC without MULTI"));
+        return Err(CommandError::new("ERR EXEC without MULTI"));
     };
     let mut watch = std::mem::take(&mut x.session.watch);
     if x.server.live.redirects() && crosses_slots(&multi.queue) {
         return Err(dispatch::CROSS_SLOT);
     }
     if multi.aborted {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "EXECABORT Transaction discarded because of previous errors.",
         ));
     }
@@ -101,8 +101,8 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
             continue;
         }
         match dispatch::execute(server, core, session, spec, &args, out) {
-            Step::Replied { wait: waits } => *wait = (*wait).max(waits),
-            Step::Long => {
+            DispatchResult::Replied { wait: waits } => *wait = (*wait).max(waits),
+            DispatchResult::Long => {
                 long = true;
                 break;
             }
@@ -128,7 +128,7 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     if core.bytes_since(&start) > pontoon_common::limits::BATCH_LEN_MAX {
         core.rollback(start);
         session.db = db;
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "EXECABORT the transaction changes more than one batch may hold; nothing was changed: split it",
         ));
     }
@@ -151,7 +151,7 @@ fn crosses_slots(queue: &[Vec<Bytes>]) -> bool {
 }
 
 /// The batch that the watched keys' state waits for. A watch from before a failover cannot be kept: it counts as touched.
-fn touched(x: &mut Exec<'_>, watch: &Watch) -> Result<u64, Fail> {
+fn touched(x: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
     // Batches are counted anew in each era: one of another is nothing to wait for.
     let mut wait = match watch.era == x.core.era() {
         true => watch.wait,
@@ -175,9 +175,9 @@ fn watch_expired(x: &Exec<'_>, watch: &Watch) -> bool {
     })
 }
 
-fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if x.session.multi.is_some() {
-        return Err(Fail::new("ERR WATCH inside MULTI is not allowed"));
+        return Err(CommandError::new("ERR WATCH inside MULTI is not allowed"));
     }
     let db = x.session.db;
     let now = x.core.now_ms();
@@ -210,7 +210,7 @@ fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn unwatch(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn unwatch(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.unwatch();
     out.ok();
     Ok(())

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 
 use super::Conn;
 use crate::limits::COMMANDS_PER_TURN_MAX;
@@ -55,7 +55,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 return false;
             }
         }
-        let mut core = Core::without_data(self.server.users.load().as_ref().clone());
+        let mut core = EngineState::without_data(self.server.users.load().as_ref().clone());
         let (mut at, mut ran) = (0, 0);
         while ran < COMMANDS_PER_TURN_MAX && !self.session.closing {
             let next = self

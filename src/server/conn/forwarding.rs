@@ -149,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
 
     /// Whether a blocked request that was not served can keep waiting at another primary.
     pub(super) fn may_wait_on(&self) -> bool {
-        let returns = |teller: &forward::Teller| teller.takes_back && !self.session.stays();
+        let returns = |teller: &forward::StateSender| teller.takes_back && !self.session.stays();
         self.teller.as_ref().is_none_or(returns)
     }
 

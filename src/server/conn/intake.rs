@@ -15,7 +15,7 @@ use bytes::{Buf, BytesMut};
 use tokio::time::{Instant, Sleep};
 
 use pontoon_common::memory::{self, Reservation, STEP};
-use pontoon_engine::command::Fail;
+use pontoon_engine::command::CommandError;
 use pontoon_engine::command::args::is;
 use pontoon_resp::{Parser, Partial, Skip};
 
@@ -53,7 +53,7 @@ struct State {
     /// When bytes last arrived, or the reservation was granted.
     active_at: Option<Instant>,
     /// The request that is being discarded, and its error reply.
-    refused: Option<(Skip, Fail)>,
+    refused: Option<(Skip, CommandError)>,
 }
 
 #[derive(Clone, Copy)]
@@ -198,7 +198,7 @@ impl<S> Conn<S> {
                 "OOM the request is larger than {limit} bytes, a quarter of the plan's memory: \
                  split it, or use a larger plan"
             );
-            return self.refuse_request(request, Fail::text(text));
+            return self.refuse_request(request, CommandError::text(text));
         }
         let name = request
             .name
@@ -234,7 +234,7 @@ impl<S> Conn<S> {
         };
         match state.keep_waiting(cx, evict) {
             true => Admission::Wait,
-            false => self.refuse_request(request, Fail::NO_MEMORY),
+            false => self.refuse_request(request, CommandError::NO_MEMORY),
         }
     }
 
@@ -264,7 +264,7 @@ impl<S> Conn<S> {
         Admission::Wait
     }
 
-    fn refuse_request(&mut self, request: Partial, fail: Fail) -> Admission {
+    fn refuse_request(&mut self, request: Partial, fail: CommandError) -> Admission {
         self.intake.0 = Some(Box::new(State {
             refused: Some((request.skip(), fail)),
             ..State::default()
@@ -301,7 +301,7 @@ impl<S> Conn<S> {
                 dispatch::refuse(&self.server, &mut self.session, None, out, fail);
                 let errors = &self.server.counters.errors;
                 errors.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                dispatch::hush(&mut self.session, out, from);
+                dispatch::suppress_reply(&mut self.session, out, from);
             }
             Err(error) => {
                 out.error_bytes(&error.message());

@@ -11,13 +11,13 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory;
-use pontoon_engine::Core;
-use pontoon_engine::command::blocking::{self, Block, Delivery, Parcel, Waiter};
+use pontoon_engine::EngineState;
+use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
 use pontoon_engine::command::table::{CommandId, Flags, Spec};
-use pontoon_engine::command::{self, Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{self, Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 
-use super::{Blocked, Exec, Step, out_of_reach};
+use super::{Blocked, DispatchResult, Exec, out_of_reach};
 use crate::{Server, Session, authorize, commands, monitor, wait};
 
 /// How often a read is tried again while the store has the memory that its reply needs.
@@ -26,12 +26,12 @@ const REPLY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Runs a command that passed all gates.
 pub fn execute(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     spec: &'static Spec,
     args: Args<'_>,
-    out: &mut Out,
-) -> Step {
+    out: &mut ReplyBuffer,
+) -> DispatchResult {
     let from = out.len();
     // What runs within a transaction or a script is not what the client sent last. All that a source tells is.
     if !session.in_exec || session.source {
@@ -49,14 +49,14 @@ pub fn execute(
     // What EXEC and scripts run is recorded by itself, in between.
     let record = core.begin_record();
     let nested = session.in_exec;
-    let mut run = |core: &mut Core| handle(server, core, session, spec, args, out);
+    let mut run = |core: &mut EngineState| handle(server, core, session, spec, args, out);
     let mut ran = match nested {
         true => run(core),
         false => core.within_budget(run),
     };
-    let overflow = Fail::of_overflow(out);
+    let overflow = CommandError::of_overflow(out);
     // A transaction or script is refused as a whole if one of its writes does not fit in memory.
-    let refused = ran.result == Err(Fail::NO_MEMORY);
+    let refused = ran.result == Err(CommandError::NO_MEMORY);
     let out_of_memory = match nested {
         true => {
             core.out_of_memory |= refused && spec.has(Flags::WRITE);
@@ -70,9 +70,9 @@ pub fn execute(
         core.rollback(mark);
         core.stats = stats;
         out.truncate(from);
-        return Step::Long;
+        return DispatchResult::Long;
     }
-    if overflow == Some(Fail::NO_MEMORY_FOR_REPLY)
+    if overflow == Some(CommandError::NO_MEMORY_FOR_REPLY)
         && !nested
         && spec.has(Flags::READONLY)
         && memory::store_is_busy()
@@ -84,14 +84,14 @@ pub fn execute(
         core.stats = stats;
         out.truncate(from);
         let until = Instant::now() + REPLY_RETRY_INTERVAL;
-        return Step::Held { until };
+        return DispatchResult::Held { until };
     }
     let counts = session.counts();
     let too_much = if core.bytes_since(&mark) > BATCH_LEN_MAX {
-        Some(Fail::TOO_MUCH)
+        Some(CommandError::TOO_MUCH)
     } else if out_of_memory {
         session.db = db;
-        Some(Fail::NO_MEMORY)
+        Some(CommandError::NO_MEMORY)
     } else {
         overflow
     };
@@ -139,24 +139,24 @@ pub fn execute(
         show(server, session, spec, args);
     }
     session.progress.step();
-    blocked.map_or(Step::Replied { wait }, Step::Blocked)
+    blocked.map_or(DispatchResult::Replied { wait }, DispatchResult::Blocked)
 }
 
 /// What a handler left besides the reply in `out`.
 struct Ran {
     /// The batch that the reply waits for.
     wait: u64,
-    result: Result<(), Fail>,
+    result: Result<(), CommandError>,
     /// The keys that the command waits for.
     block: Option<Block>,
     /// What of the standbys it waits for.
-    acks: Option<wait::Wanted>,
+    acks: Option<wait::WaitTarget>,
     /// Where a task puts its reply.
-    parcel: Option<Arc<Parcel>>,
+    parcel: Option<Arc<ReplySlot>>,
 }
 
 impl Ran {
-    fn new(wait: u64, result: Result<(), Fail>) -> Ran {
+    fn new(wait: u64, result: Result<(), CommandError>) -> Ran {
         Ran {
             wait,
             result,
@@ -170,11 +170,11 @@ impl Ran {
 /// Has a command's handler run it.
 fn handle(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     spec: &Spec,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
 ) -> Ran {
     if let Some(fail) = out_of_reach(server, session, spec, args) {
         return Ran::new(0, Err(fail));
@@ -221,11 +221,11 @@ fn handle(
         };
     }
     let text = format!("ERR the command '{}' is not available here", spec.full_name);
-    Ran::new(0, Err(Fail::text(text)))
+    Ran::new(0, Err(CommandError::text(text)))
 }
 
 /// The client may cache what it has read.
-fn remember(core: &mut Core, session: &Session, spec: &Spec, args: Args<'_>) {
+fn remember(core: &mut EngineState, session: &Session, spec: &Spec, args: Args<'_>) {
     let (id, caching) = (session.client.id, session.tracking.caching);
     core.tracking.read(id, caching, spec, args);
     core.tracking.bound(&mut core.rng);
@@ -234,11 +234,11 @@ fn remember(core: &mut Core, session: &Session, spec: &Spec, args: Args<'_>) {
 /// Where the reply of a command that waits will be; `None`: it is in `out`.
 fn reply_later(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &Session,
     spec: &Spec,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     ran: Ran,
 ) -> Option<Blocked> {
     if let Some(block) = ran.block {
@@ -265,11 +265,11 @@ fn reply_later(
 
 /// Lets a session stand in line with the command that found nothing. `wait`: the batch that what it saw waits for.
 fn stand_in_line(
-    core: &mut Core,
+    core: &mut EngineState,
     session: &Session,
     spec: &Spec,
     args: Args<'_>,
-    out: &Out,
+    out: &ReplyBuffer,
     (mut block, wait): (Block, u64),
 ) -> Blocked {
     let blocked = Blocked {
@@ -297,10 +297,10 @@ fn stand_in_line(
 /// Counts a command that waited, with what came of it: whoever changed its key ran it, or its wait ended.
 pub fn served(
     server: &Server,
-    core: &Core,
+    core: &EngineState,
     session: &Session,
     command: CommandId,
-    delivery: &Delivery,
+    delivery: &BlockedReply,
 ) {
     let error = delivery.reply.strip_prefix(b"-");
     if let Some(error) = error {
@@ -337,7 +337,7 @@ fn count(server: &Server, spec: &Spec, took: Duration, is_failure: bool) {
 /// Notes a command in the slow log and the latency monitor where it took long enough.
 fn note_slow(
     server: &Server,
-    core: &Core,
+    core: &EngineState,
     session: &Session,
     spec: &Spec,
     args: Args<'_>,

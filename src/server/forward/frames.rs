@@ -30,7 +30,7 @@ const HEAD: usize = 5;
 
 /// What a primary says of a session between two replies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Note {
+pub struct SessionState {
     /// Bytes of input that are answered, or taken by a request that waits.
     pub consumed: u64,
     /// The last request waits: for a key, or for standbys.
@@ -44,7 +44,7 @@ pub struct Note {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     Data(Bytes),
-    Session(Box<Note>),
+    Session(Box<SessionState>),
     /// The session is as it was; so much of the input is answered; whether the last request waits.
     Answered(u64, bool),
     /// The session ended.
@@ -72,17 +72,17 @@ pub fn refusal(bytes: &[u8]) -> BytesMut {
 
 /// Tells the other node of the session. What it says leaves with the next flush, in its place between the replies.
 #[derive(Default)]
-pub struct Teller {
+pub struct StateSender {
     out: Arc<Mutex<BytesMut>>,
     /// What was said last.
-    last: Option<Note>,
+    last: Option<SessionState>,
     /// The session's count of changes to its subscriptions at that time.
     names: u64,
     /// The other node takes back a request that waited.
     pub takes_back: bool,
 }
 
-impl Teller {
+impl StateSender {
     /// Says how far the session is, and what it has become where that changed. `anew`: though it was said before, since
     /// something was sent behind it. Answers whether there is something to flush.
     pub fn tell(
@@ -109,7 +109,7 @@ impl Teller {
             return true;
         }
         self.names = session.names_changed;
-        let mut note = Note {
+        let mut note = SessionState {
             consumed,
             blocked,
             stays: session.stays(),
@@ -154,10 +154,10 @@ pub struct Framed {
 }
 
 impl Framed {
-    pub fn new(inner: Stream, takes_back: bool) -> (Framed, Teller) {
-        let teller = Teller {
+    pub fn new(inner: Stream, takes_back: bool) -> (Framed, StateSender) {
+        let teller = StateSender {
             takes_back,
-            ..Teller::default()
+            ..StateSender::default()
         };
         let out = teller.out.clone();
         (Framed { inner, out }, teller)

@@ -34,7 +34,7 @@ use super::session::{Multi, ReplyMode};
 use super::{Server, Session, invalidation};
 use crate::limits::{RELAY_TRY_MAX, RELAY_WAIT_SECONDS_MAX};
 
-pub use frames::{Framed, Teller};
+pub use frames::{Framed, StateSender};
 pub use proxy::{After, Returned, carry};
 
 pub(crate) use close::{CLOSE_TIMEOUT, close, disconnect};

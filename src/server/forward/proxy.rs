@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 use pontoon_net::transport::Stream;
 
 use super::Preamble;
-use super::frames::{Frame, Frames, Note};
+use super::frames::{Frame, Frames, SessionState};
 use super::retry::{self, BlockedRead};
 use crate::Server;
 use crate::clients::Client;
@@ -44,8 +44,8 @@ pub struct Returned {
 }
 
 /// Bytes on their way.
-pub(super) struct Way {
-    note: Note,
+pub(super) struct Pipe {
+    note: SessionState,
     /// The primary has spoken: it took the session.
     pub(super) taken: bool,
     /// Bytes that were sent to it.
@@ -62,10 +62,10 @@ pub(super) struct Way {
     heard_at: Option<Instant>,
 }
 
-impl Way {
-    pub(super) fn new(session: Preamble) -> Way {
-        Way {
-            note: Note {
+impl Pipe {
+    pub(super) fn new(session: Preamble) -> Pipe {
+        Pipe {
+            note: SessionState {
                 consumed: 0,
                 blocked: false,
                 stays: false,
@@ -191,7 +191,7 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     let (reading, writing) = tokio::io::split(&mut stream);
     let mut first = preamble.encode();
     first.extend_from_slice(&input);
-    let way = Mutex::new(Way::new(preamble));
+    let way = Mutex::new(Pipe::new(preamble));
     way.lock().send(&input);
     drop(input);
     let (from, to) = tokio::io::split(socket);
@@ -229,7 +229,7 @@ async fn up<C: AsyncRead + AsyncWrite + Unpin>(
     first: Vec<u8>,
     mut from: ReadHalf<&mut C>,
     mut to: WriteHalf<&mut Stream>,
-    way: &Mutex<Way>,
+    way: &Mutex<Pipe>,
 ) -> Ended {
     if to.write_all(&first).await.is_err() || to.flush().await.is_err() {
         return std::future::pending().await;
@@ -259,7 +259,7 @@ async fn up<C: AsyncRead + AsyncWrite + Unpin>(
 async fn down<C: AsyncRead + AsyncWrite + Unpin>(
     mut from: Frames<ReadHalf<&mut Stream>>,
     mut to: WriteHalf<&mut C>,
-    way: &Mutex<Way>,
+    way: &Mutex<Pipe>,
 ) -> Ended {
     loop {
         let frame = match from.next().await {
@@ -302,7 +302,7 @@ async fn down<C: AsyncRead + AsyncWrite + Unpin>(
 
 /// Resolves when `node`, which led, has a successor, and owes no answer or does not give it: it may be paused or cut off,
 /// and its connection may stay open for ever.
-async fn overtaken(server: &Server, node: u64, way: &Mutex<Way>) {
+async fn overtaken(server: &Server, node: u64, way: &Mutex<Pipe>) {
     let mut view = server.view.clone();
     let mut since = None;
     loop {

@@ -8,7 +8,7 @@ use tokio::io::AsyncWriteExt;
 use pontoon_resp::{Proto, put_request};
 
 use super::frames::{Frame, Frames};
-use super::proxy::Way;
+use super::proxy::Pipe;
 use super::retry::BlockedRead;
 use super::{After, Framed, Preamble};
 use crate::Session;
@@ -21,8 +21,8 @@ fn session() -> Session {
     session
 }
 
-fn way(sent: &[u8]) -> Way {
-    let mut way = Way::new(Preamble {
+fn way(sent: &[u8]) -> Pipe {
+    let mut way = Pipe::new(Preamble {
         authenticated: true,
         ..Preamble::default()
     });
@@ -32,7 +32,7 @@ fn way(sent: &[u8]) -> Way {
 }
 
 /// The input that comes back; `None`: the connection is closed.
-fn back(way: Way, handed_back: bool) -> Option<BytesMut> {
+fn back(way: Pipe, handed_back: bool) -> Option<BytesMut> {
     match way.end(handed_back.then(Bytes::new)) {
         After::Over => None,
         After::Back(returned) => Some(returned.input),
@@ -40,7 +40,7 @@ fn back(way: Way, handed_back: bool) -> Option<BytesMut> {
 }
 
 /// A session whose last request is blocked at the primary.
-fn blocked(requests: &str) -> Way {
+fn blocked(requests: &str) -> Pipe {
     let mut way = way(requests.as_bytes());
     way.answered(requests.len() as u64, true).unwrap();
     assert!(!way.settled());
@@ -103,7 +103,7 @@ fn only_reads_are_run_again() {
     half_answered.open = true;
     assert_eq!(back(half_answered, false), None);
 
-    let mut in_multi = Way::new(Preamble {
+    let mut in_multi = Pipe::new(Preamble {
         multi: true,
         ..Preamble::default()
     });

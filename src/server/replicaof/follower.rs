@@ -11,12 +11,12 @@ use anyhow::{Context, ensure};
 use smallvec::SmallVec;
 
 use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_psync::{Begun, Change, Conn, Place, Source, Told, Uri};
-use pontoon_resp::{Out, Proto};
+use pontoon_psync::{Change, Conn, ReplEvent, ReplOffset, Source, SyncReply, Uri};
+use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::guard::{Hold, TICK, failed};
 use super::{COPYING, PLACE, State, UNAPPLIED, Unapplied, rewrite};
@@ -29,7 +29,7 @@ const KEEP_EVERY: u64 = 4096;
 const SHOWN_LEN_MAX: usize = 120;
 
 /// What the source told, and the place behind it: offset and database.
-type Step = (Told, (u64, u32));
+type Step = (ReplEvent, (u64, u32));
 
 /// Follows one source.
 pub(super) struct Follower {
@@ -94,14 +94,14 @@ impl Follower {
         self.hold.note(|link| link.state = State::Handshake);
         let mut source = Source::open(conn, Some(self.hold.server.options.port))?;
         let begun = source.begin(place.as_ref())?;
-        if begun == Begun::Copies {
+        if begun == SyncReply::Copies {
             self.copied = true;
             self.copy(&mut source)?;
         }
         tracing::info!(
             source = uri.shown(),
             offset = source.place().offset,
-            whole = begun == Begun::Copies,
+            whole = begun == SyncReply::Copies,
             "the service follows a Redis"
         );
         self.copied = false;
@@ -116,7 +116,7 @@ impl Follower {
     }
 
     /// Looks where the source is, how it is entered, and at which place in its history the data are.
-    fn prepare(&mut self) -> anyhow::Result<(Uri, Option<PathBuf>, Option<Place>)> {
+    fn prepare(&mut self) -> anyhow::Result<(Uri, Option<PathBuf>, Option<ReplOffset>)> {
         self.hold.server.clients.remove(self.session.client.id);
         self.session = session(&self.hold);
         self.hold.begin();
@@ -136,7 +136,7 @@ impl Follower {
         };
         let ca = Some(shown("tls-ca-cert-file")).filter(|path| !path.is_empty());
         let place = core.ks.system.get(Table::Source, PLACE);
-        let place = place.and_then(|text| Place::parse(text).ok());
+        let place = place.and_then(|text| ReplOffset::parse(text).ok());
         let patience = shown("repl-timeout").parse().unwrap_or(60);
         drop(core);
         self.patience = Duration::from_secs(patience);
@@ -160,7 +160,7 @@ impl Follower {
             loop {
                 let mut next = source.next_told()?;
                 let over = next.is_none();
-                if let Some(Told::Change(change)) = &mut next {
+                if let Some(ReplEvent::Change(change)) = &mut next {
                     rewrite(&mut change.words);
                     len += change.words.iter().map(|w| w.len() + 32).sum::<usize>();
                 }
@@ -193,13 +193,13 @@ impl Follower {
     }
 
     /// Applies changes, and keeps the place behind them; returns when that is committed. One batch, where that may hold them all.
-    fn apply(&mut self, told: &[Step], place: &Place) -> anyhow::Result<()> {
+    fn apply(&mut self, told: &[Step], place: &ReplOffset) -> anyhow::Result<()> {
         let hold = self.hold.clone();
         let scripts = told.iter().any(|(told, _)| match told {
-            Told::Change(change) => {
+            ReplEvent::Change(change) => {
                 spec_of(change).is_some_and(|spec| spec.has(Flags::NO_MANDATORY_KEYS))
             }
-            Told::Exec => false,
+            ReplEvent::Exec => false,
         });
         let mut rest = told;
         loop {
@@ -223,14 +223,14 @@ impl Follower {
         &mut self,
         hold: &Hold,
         told: &[Step],
-        place: &Place,
+        place: &ReplOffset,
         most: usize,
     ) -> anyhow::Result<(u64, usize)> {
         let mut core = hold.engine()?;
         hold.room(&core)?;
         let databases = core.ks.selectable();
         for (one, _) in told {
-            if let Told::Change(change) = one {
+            if let ReplEvent::Change(change) = one {
                 ensure!(
                     change.db < databases,
                     "it has a database {}, and the service has {databases}: CONFIG SET databases",
@@ -244,11 +244,11 @@ impl Follower {
         let (mut count, mut unit) = (0, start);
         for (at, (one, _)) in told.iter().enumerate() {
             let ends = match one {
-                Told::Change(change) => {
+                ReplEvent::Change(change) => {
                     self.change(&mut core, change);
                     !change.within
                 }
-                Told::Exec => true,
+                ReplEvent::Exec => true,
             };
             if !ends {
                 continue;
@@ -267,7 +267,7 @@ impl Follower {
             (count, unit) = (at + 1, core.mark());
         }
         let behind = match told[..count].last() {
-            Some((_, (offset, db))) if count < told.len() => Place {
+            Some((_, (offset, db))) if count < told.len() => ReplOffset {
                 id: place.id.clone(),
                 offset: *offset,
                 db: *db,
@@ -280,9 +280,9 @@ impl Follower {
     }
 
     /// Makes one change. One that cannot be made is counted and told, as a replica of Redis does.
-    pub fn change(&mut self, core: &mut Core, change: &Change) {
+    pub fn change(&mut self, core: &mut EngineState, change: &Change) {
         let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
-        let mut out = Out::new(Proto::Resp2);
+        let mut out = ReplyBuffer::new(Proto::Resp2);
         self.session.db = change.db;
         let fault = match spec_of(change) {
             Some(spec) => {
@@ -314,7 +314,7 @@ impl Drop for Follower {
 }
 
 /// Counts a change that could not be applied, in the batch that moves the position past it.
-fn record_unapplied(core: &mut Core, args: &[&[u8]], fault: &str) {
+fn record_unapplied(core: &mut EngineState, args: &[&[u8]], fault: &str) {
     let shown = |bytes: &[u8]| -> String {
         let escaped = bytes.escape_ascii().take(SHOWN_LEN_MAX);
         escaped.map(char::from).collect()
@@ -344,16 +344,16 @@ fn session(hold: &Hold) -> Session {
 }
 
 /// Keeps the place in the source's history that the data are at.
-pub(super) fn keep(core: &mut Core, place: &Place) -> anyhow::Result<()> {
+pub(super) fn keep(core: &mut EngineState, place: &ReplOffset) -> anyhow::Result<()> {
     put(core, PLACE, place.text().as_bytes())
 }
 
 /// Says that the data are a part of the source's copy from now on.
-pub(super) fn keep_copying(core: &mut Core) -> anyhow::Result<()> {
+pub(super) fn keep_copying(core: &mut EngineState) -> anyhow::Result<()> {
     put(core, COPYING, b"1")
 }
 
-fn put(core: &mut Core, name: &[u8], value: &[u8]) -> anyhow::Result<()> {
+fn put(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<()> {
     let table = Table::Source as u8;
     let row = Mutation::SystemPut { table, name, value };
     core.ctx(0).apply(row).map_err(failed)
@@ -385,11 +385,14 @@ mod tests {
         let step = |line: &str, offset| {
             let words = line.split(' ').map(|word| word.into()).collect();
             let (db, within) = (0, false);
-            (Told::Change(Change { db, words, within }), (offset, db))
+            (
+                ReplEvent::Change(Change { db, words, within }),
+                (offset, db),
+            )
         };
         let large = format!("xadd s 1-1 f {}", "v".repeat(1000));
         let steps = [step("set a 1", 1), step(&large, 2), step("incr a", 3)];
-        let place = Place {
+        let place = ReplOffset {
             id: "id".into(),
             offset: 3,
             db: 0,

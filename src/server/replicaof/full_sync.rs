@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use anyhow::{Context, anyhow, bail, ensure};
 
-use pontoon_engine::command::batch::Mark;
+use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::generic;
-use pontoon_engine::{Core, Guard};
+use pontoon_engine::{EngineState, Guard};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{Reader, Record};
 use pontoon_keyspace::types::Limits;
@@ -164,7 +164,7 @@ impl Read for Tee<'_> {
 /// Writes to the engine piece by piece, each a batch of its own, while the one before is committed.
 struct Pen<'a> {
     hold: &'a Hold,
-    core: Option<(Guard<'a>, Mark)>,
+    core: Option<(Guard<'a>, Savepoint)>,
     /// The last piece.
     before: u64,
 }
@@ -179,7 +179,7 @@ impl<'a> Pen<'a> {
     }
 
     /// The engine, to write one thing more.
-    fn core(&mut self) -> anyhow::Result<&mut Core> {
+    fn core(&mut self) -> anyhow::Result<&mut EngineState> {
         if self.core.is_none() {
             let core = self.hold.engine()?;
             self.hold.room(&core)?;

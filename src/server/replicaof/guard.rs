@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 
-use pontoon_engine::command::Fail;
+use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Flags;
-use pontoon_engine::{self as engine, Core, Guard, Outcome};
+use pontoon_engine::{self as engine, EngineState, Guard, Outcome};
 
-use super::{Aim, Link};
+use super::{Link, Upstream};
 use crate::limits::FOLLOW_EXCESS_PERCENT;
 use crate::{Server, dispatch};
 
@@ -25,7 +25,7 @@ pub const TICK: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct Hold {
     pub server: Arc<Server>,
-    pub aim: Aim,
+    pub aim: Upstream,
     /// Raised when the thread is to end.
     pub halt: Arc<AtomicBool>,
     /// Its number.
@@ -35,7 +35,7 @@ pub struct Hold {
 }
 
 impl Hold {
-    pub fn new(server: Arc<Server>, aim: Aim, halt: Arc<AtomicBool>) -> Hold {
+    pub fn new(server: Arc<Server>, aim: Upstream, halt: Arc<AtomicBool>) -> Hold {
         Hold {
             thread: server.follow.begin(),
             server,
@@ -89,7 +89,7 @@ impl Hold {
     ///
     /// # Errors
     /// Which it lacks.
-    pub fn room(&self, core: &Core) -> anyhow::Result<()> {
+    pub fn room(&self, core: &EngineState) -> anyhow::Result<()> {
         let max = core.settings.maxmemory;
         let most = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
         ensure!(
@@ -132,6 +132,6 @@ impl Hold {
     }
 }
 
-pub fn failed(fail: Fail) -> anyhow::Error {
+pub fn failed(fail: CommandError) -> anyhow::Error {
     anyhow!(fail.as_str().to_string())
 }

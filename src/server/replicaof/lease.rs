@@ -11,9 +11,9 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::{Args, Fail};
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::IMPORT_LEASE;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -42,7 +42,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    pub fn read(core: &Core) -> Lease {
+    pub fn read(core: &EngineState) -> Lease {
         let row = core.ks.system.get(Table::Source, IMPORT_LEASE);
         let words = row.into_iter().flat_map(|row| row.split(|b| *b == b' '));
         match words.filter_map(parse_u64).collect::<Vec<_>>()[..] {
@@ -56,7 +56,7 @@ impl Lease {
         }
     }
 
-    pub fn is_active(&self, core: &Core) -> bool {
+    pub fn is_active(&self, core: &EngineState) -> bool {
         self.until_ms > core.now_ms()
     }
 
@@ -77,20 +77,24 @@ fn put(row: &str) -> Mutation<'_> {
 }
 
 /// `BEGIN id suspend-expiry(0|1)`, `RENEW id unapplied` or `END id unapplied`.
-pub fn command(x: &mut Exec<'_>, args: Args<'_>) -> Result<(), Fail> {
+pub fn command(x: &mut Exec<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let &[verb, id, value] = args else {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     };
-    let (id, value) = parse_u64(id).zip(parse_u64(value)).ok_or(Fail::SYNTAX)?;
+    let (id, value) = parse_u64(id)
+        .zip(parse_u64(value))
+        .ok_or(CommandError::SYNTAX)?;
     if !x.leading() {
-        return Err(Fail::LOADING);
+        return Err(CommandError::LOADING);
     }
     let mut lease = Lease::read(x.core);
     let is_active = lease.is_active(x.core);
     let until_ms = x.core.now_ms() + LEASE_TTL.as_millis() as u64;
     if is(verb, "begin") {
         if is_active {
-            return Err(Fail::text(format!("{BUSY} another import is running")));
+            return Err(CommandError::text(format!(
+                "{BUSY} another import is running"
+            )));
         }
         lease = Lease {
             id,
@@ -100,12 +104,12 @@ pub fn command(x: &mut Exec<'_>, args: Args<'_>) -> Result<(), Fail> {
         };
     } else if is(verb, "renew") || is(verb, "end") {
         if !is_active || lease.id != id {
-            return Err(Fail::new("ERR the import's lease has expired"));
+            return Err(CommandError::new("ERR the import's lease has expired"));
         }
         lease.until_ms = if is(verb, "end") { 0 } else { until_ms };
         lease.unapplied = lease.unapplied.max(value);
     } else {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     x.change_system(put(&lease.encode()))?;
     let holder = (lease.until_ms != 0).then_some(x.session.client.id);

@@ -25,9 +25,9 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{Flags, Spec};
-use pontoon_engine::command::{Ctx, Fail};
+use pontoon_engine::command::{CommandError, Ctx};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 
@@ -46,12 +46,13 @@ const COPYING: &[u8] = b"copying";
 /// Likewise, the changes that could not be applied since the last full copy: see [`Unapplied`].
 const UNAPPLIED: &[u8] = b"unapplied";
 
-const MASTER_DOWN: Fail =
-    Fail::new("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.");
+const MASTER_DOWN: CommandError = CommandError::new(
+    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
+);
 
 /// Whom the service follows.
 #[derive(Debug, Clone, Default)]
-pub struct Aim {
+pub struct Upstream {
     /// Host and port; `None`: nobody.
     pub source: Option<(String, u16)>,
     /// Counts what was asked for: what an earlier one still does is of no account.
@@ -105,7 +106,7 @@ pub struct Link {
 /// What a node knows of the Redis that the service follows.
 #[derive(Default)]
 pub struct Follow {
-    aim: watch::Sender<Aim>,
+    aim: watch::Sender<Upstream>,
     link: Mutex<Link>,
     /// Threads that were begun.
     threads: AtomicU64,
@@ -125,7 +126,7 @@ pub(crate) struct Unapplied {
 }
 
 impl Unapplied {
-    pub fn read(core: &Core) -> Unapplied {
+    pub fn read(core: &EngineState) -> Unapplied {
         let parse = |row: &[u8]| {
             let (count, last) = std::str::from_utf8(row).ok()?.split_once(' ')?;
             let (count, last) = (count.parse().ok()?, last.into());
@@ -159,7 +160,7 @@ impl Follow {
     }
 
     /// Whether nothing else was asked for since.
-    fn aims_at(&self, aim: &Aim) -> bool {
+    fn aims_at(&self, aim: &Upstream) -> bool {
         self.aim.borrow().round == aim.round
     }
 
@@ -186,28 +187,28 @@ impl Follow {
 /// of the commands that it will run.
 pub fn refusal(
     server: &Server,
-    core: &Core,
+    core: &EngineState,
     spec: &Spec,
     flags: Flags,
     lacks: Flags,
-) -> Option<Fail> {
+) -> Option<CommandError> {
     if !core.settings.follows {
         return None;
     }
     if flags.intersects(Flags::WRITE) {
-        return Some(Fail::READONLY);
+        return Some(CommandError::READONLY);
     }
     if lacks.intersects(Flags::STALE) && stale(server, core) {
         return Some(MASTER_DOWN);
     }
     // Whoever asked for the copy can also end it.
     let ends = matches!(spec.full_name, "replicaof" | "slaveof");
-    (lacks.intersects(Flags::LOADING) && !ends && copying(core)).then_some(Fail::LOADING)
+    (lacks.intersects(Flags::LOADING) && !ends && copying(core)).then_some(CommandError::LOADING)
 }
 
 /// Whether the data may be old, and replica-serve-stale-data says that nobody is to see them then. A standby's source is
 /// its primary.
-pub fn stale(server: &Server, core: &Core) -> bool {
+pub fn stale(server: &Server, core: &EngineState) -> bool {
     let shown = &core.settings.shown;
     core.settings.follows
         && shown
@@ -220,31 +221,31 @@ pub fn stale(server: &Server, core: &Core) -> bool {
 /// Why a script may not run; `marks`: what it declares of itself.
 pub fn script_refusal(
     server: &Server,
-    core: &Core,
-    marks: Option<pontoon_script::Marks>,
-) -> Option<Fail> {
+    core: &EngineState,
+    marks: Option<pontoon_script::ScriptFlags>,
+) -> Option<CommandError> {
     if !core.settings.follows {
         return None;
     }
     let stale = stale(server, core);
     match marks {
         None => stale.then_some(MASTER_DOWN),
-        Some(marks) if stale && !marks.allow_stale() => Some(Fail::new(
+        Some(marks) if stale && !marks.allow_stale() => Some(CommandError::new(
             "MASTERDOWN Link with MASTER is down, replica-serve-stale-data is set to 'no' and 'allow-stale' flag is not set on the script.",
         )),
-        Some(marks) => (!marks.no_writes()).then_some(Fail::new(
+        Some(marks) => (!marks.no_writes()).then_some(CommandError::new(
             "READONLY Can not run script with write flag on readonly replica",
         )),
     }
 }
 
 /// Whether the data are a part of the source's copy.
-fn copying(core: &Core) -> bool {
+fn copying(core: &EngineState) -> bool {
     core.ks.system.get(Table::Source, COPYING).is_some()
 }
 
 /// Removes all that a source has given: its databases and functions.
-fn empty(ctx: &mut Ctx<'_>) -> Result<(), Fail> {
+fn empty(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     for db in 0..ctx.ks.databases() {
         if !ctx.ks.db(db).is_empty() {
             ctx.apply(Mutation::FlushDb { db })?;
@@ -261,12 +262,12 @@ fn empty(ctx: &mut Ctx<'_>) -> Result<(), Fail> {
 }
 
 /// Forgets where in the source's history the data are: they are the service's own from now on.
-fn forget(ctx: &mut Ctx<'_>) -> Result<(), Fail> {
+fn forget(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     remove_row(ctx, PLACE)?;
     remove_row(ctx, COPYING)
 }
 
-fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), Fail> {
+fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
     if ctx.ks.system.get(Table::Source, name).is_none() {
         return Ok(());
     }
@@ -278,7 +279,7 @@ fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), Fail> {
 ///
 /// # Errors
 /// Never, where this node leads.
-pub fn end(core: &mut Core) -> Result<(), Fail> {
+pub fn end(core: &mut EngineState) -> Result<(), CommandError> {
     let part = copying(core);
     let mut ctx = core.ctx(0);
     match part {

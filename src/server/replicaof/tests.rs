@@ -168,7 +168,7 @@ fn data_and_changes_are_the_sources() {
 }
 
 fn readonly() -> String {
-    format!("-{}", Fail::READONLY.as_str())
+    format!("-{}", CommandError::READONLY.as_str())
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn a_part_of_a_copy_is_seen_by_nobody() {
     shell.run("set part 1");
     shell.run("replicaof localhost 1");
     follower::keep_copying(&mut shell.server.engine.lock()).expect("kept");
-    let loading = format!("-{}", Fail::LOADING.as_str());
+    let loading = format!("-{}", CommandError::LOADING.as_str());
     shell.check(&[
         ("get part", &loading),
         ("ping", &loading),
@@ -266,7 +266,10 @@ fn who_follows_is_refused_as_by_a_replica() {
             .run("wait x 0")
             .starts_with("-ERR WAIT cannot be used")
     );
-    assert_eq!(waiter.served(), format!("-{}", Fail::UNBLOCKED.as_str()));
+    assert_eq!(
+        waiter.served(),
+        format!("-{}", CommandError::UNBLOCKED.as_str())
+    );
     let written = shell.run("eval \"return redis.call('set', 'z', 3)\" 0");
     assert!(written.starts_with(&readonly), "{written}");
     // Expired keys are not seen, and stay.

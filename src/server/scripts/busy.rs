@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::Args;
 use pontoon_engine::command::table::{self, Flags};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::commands::functions;
 use crate::{Server, Session, authorize, dispatch};
@@ -25,10 +25,10 @@ pub fn since(server: &Server) -> Option<Instant> {
 /// about connections.
 pub fn answer(
     server: &Server,
-    core: &mut Core,
+    core: &mut EngineState,
     session: &mut Session,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
 ) -> bool {
     let Some(running) = server.scripts.running() else {
         return false;
@@ -56,7 +56,7 @@ pub fn answer(
         .or_else(|| (!spec.has(Flags::ALLOW_BUSY)).then(|| running.busy()));
     if let Some(fail) = refusal {
         dispatch::refuse(server, session, Some(spec), out, &fail);
-        dispatch::hush(session, out, from);
+        dispatch::suppress_reply(session, out, from);
         return true;
     }
     if spec.full_name == "reset" && session.tracking.on {
@@ -72,7 +72,7 @@ pub fn answer(
             "function|stats" if !running.function => Some(Err(running.busy())),
             "function|stats" => {
                 functions::write_stats(server, Some(&running), out);
-                dispatch::hush(session, out, from);
+                dispatch::suppress_reply(session, out, from);
                 return true;
             }
             _ => None,
@@ -80,13 +80,13 @@ pub fn answer(
         match ended {
             Some(Ok(())) => {
                 out.ok();
-                dispatch::hush(session, out, from);
+                dispatch::suppress_reply(session, out, from);
                 return true;
             }
             Some(Err(fail)) => {
                 server.stats.error(fail.as_str().as_bytes());
                 out.error(fail.as_str());
-                dispatch::hush(session, out, from);
+                dispatch::suppress_reply(session, out, from);
                 return true;
             }
             None => {}
@@ -113,8 +113,8 @@ mod tests {
             ("ping", "PONG"),
         ]);
         server.scripts.begin("a script", &[], false);
-        let mut core = Core::without_data(server.engine.lock().users.clone());
-        let mut out = Out::new(Proto::Resp2);
+        let mut core = EngineState::without_data(server.engine.lock().users.clone());
+        let mut out = ReplyBuffer::new(Proto::Resp2);
         let (session, get): (_, [&[u8]; 2]) = (&mut early.session, [b"get", b"k"]);
         assert!(!session.authenticated);
         assert!(answer(&server, &mut core, session, &get, &mut out));
@@ -128,10 +128,10 @@ mod tests {
         admin.check(&[("acl setuser guest on nopass ~* +get", "OK")]);
         guest.check(&[("auth guest x", "OK")]);
         server.scripts.begin("a script", &[], false);
-        let mut core = Core::without_data(server.engine.lock().users.clone());
+        let mut core = EngineState::without_data(server.engine.lock().users.clone());
         let mut ask = |shell: &mut Shell, words: &str| {
             let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-            let mut out = Out::new(Proto::Resp2);
+            let mut out = ReplyBuffer::new(Proto::Resp2);
             let session = &mut shell.session;
             assert!(answer(&server, &mut core, session, &args, &mut out));
             Shell::render(out.as_slice())

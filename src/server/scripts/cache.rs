@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use pontoon_engine::command::Fail;
+use pontoon_engine::command::CommandError;
 use pontoon_keyspace::System;
 use pontoon_keyspace::system::Table;
 use pontoon_resp as resp;
-use pontoon_script::{BAD_NAME, Marks, Registered, Script, Vm, is_name};
+use pontoon_script::{BAD_NAME, Registered, Script, ScriptFlags, Vm, is_name};
 
 use super::Scripts;
 use crate::limits::{LIBRARY_AGAIN_MAX, SCRIPTS_MAX};
@@ -26,9 +26,9 @@ pub struct Library {
 }
 
 /// A virtual machine and what it has compiled.
-pub struct Machine {
+pub struct CachedVm {
     pub vm: Vm,
-    scripts: HashMap<String, (Script, Option<Marks>)>,
+    scripts: HashMap<String, (Script, Option<ScriptFlags>)>,
     libraries: BTreeMap<Vec<u8>, Library>,
     /// Lower-case name of a function -> its library, and its place there.
     functions: HashMap<Vec<u8>, (Vec<u8>, usize)>,
@@ -45,12 +45,12 @@ impl Scripts {
         &self,
         kill: &Arc<AtomicBool>,
         system: &System,
-        f: impl FnOnce(&mut Machine) -> R,
-    ) -> Result<R, Fail> {
+        f: impl FnOnce(&mut CachedVm) -> R,
+    ) -> Result<R, CommandError> {
         let mut slot = self.machine.lock();
         let machine = match &mut *slot {
             Some(machine) => machine,
-            slot => slot.insert(Machine::new(kill.clone())?),
+            slot => slot.insert(CachedVm::new(kill.clone())?),
         };
         machine.sync(system);
         let result = f(machine);
@@ -66,10 +66,10 @@ impl Scripts {
     }
 }
 
-impl Machine {
-    fn new(kill: Arc<AtomicBool>) -> Result<Machine, Fail> {
-        Ok(Machine {
-            vm: Vm::new(kill).map_err(Fail::text)?,
+impl CachedVm {
+    fn new(kill: Arc<AtomicBool>) -> Result<CachedVm, CommandError> {
+        Ok(CachedVm {
+            vm: Vm::new(kill).map_err(CommandError::text)?,
             scripts: HashMap::new(),
             libraries: BTreeMap::new(),
             functions: HashMap::new(),
@@ -81,15 +81,18 @@ impl Machine {
     ///
     /// # Errors
     /// It cannot be compiled, or its first line not be understood.
-    pub fn script(&mut self, sha: &str, body: &[u8]) -> Result<(Script, Option<Marks>), Fail> {
+    pub fn script(
+        &mut self,
+        sha: &str,
+        body: &[u8],
+    ) -> Result<(Script, Option<ScriptFlags>), CommandError> {
         if let Some(found) = self.scripts.get(sha) {
             return Ok(found.clone());
         }
         let (marks, skipped) = shebang(body)?;
-        let script = self
-            .vm
-            .compile(&body[skipped..])
-            .map_err(|e| Fail::text(format!("ERR Error compiling script (new function): {e}")))?;
+        let script = self.vm.compile(&body[skipped..]).map_err(|e| {
+            CommandError::text(format!("ERR Error compiling script (new function): {e}"))
+        })?;
         if self.scripts.len() >= SCRIPTS_MAX {
             self.forget_scripts();
         }
@@ -122,11 +125,11 @@ impl Machine {
         &self,
         code: &[u8],
         time: Duration,
-        check: impl FnOnce(&[u8]) -> Result<(), Fail>,
-    ) -> Result<(Vec<u8>, Library), Fail> {
+        check: impl FnOnce(&[u8]) -> Result<(), CommandError>,
+    ) -> Result<(Vec<u8>, Library), CommandError> {
         let (name, skipped) = metadata(code)?;
         check(&name)?;
-        let fail = |text: &str| Fail::text(format!("ERR {text}"));
+        let fail = |text: &str| CommandError::text(format!("ERR {text}"));
         let functions = self
             .vm
             .load_library(&code[skipped..], time)
@@ -211,11 +214,11 @@ fn words(line: &[u8]) -> Option<Vec<String>> {
 ///
 /// # Errors
 /// It begins with `#!` and cannot be understood.
-pub fn shebang(body: &[u8]) -> Result<(Option<Marks>, usize), Fail> {
+pub fn shebang(body: &[u8]) -> Result<(Option<ScriptFlags>, usize), CommandError> {
     if !body.starts_with(b"#!") {
         return Ok((None, 0));
     }
-    let fail = |text: String| Err(Fail::text(format!("ERR {text}")));
+    let fail = |text: String| Err(CommandError::text(format!("ERR {text}")));
     let Some(end) = body.iter().position(|&b| b == b'\n') else {
         return fail("Invalid script shebang".into());
     };
@@ -226,7 +229,7 @@ pub fn shebang(body: &[u8]) -> Result<(Option<Marks>, usize), Fail> {
         let engine = &words[0];
         return fail(format!("Unexpected engine in script shebang: {engine}"));
     }
-    let mut marks = Marks::default();
+    let mut marks = ScriptFlags::default();
     for word in &words[1..] {
         let Some(flags) = word.strip_prefix("flags=") else {
             return fail(format!("Unknown lua shebang option: {word}"));
@@ -241,8 +244,8 @@ pub fn shebang(body: &[u8]) -> Result<(Option<Marks>, usize), Fail> {
 }
 
 /// The name that a library's first line gives it, and how many bytes of it are no Lua.
-fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), Fail> {
-    let fail = |text: String| Err(Fail::text(format!("ERR {text}")));
+fn metadata(code: &[u8]) -> Result<(Vec<u8>, usize), CommandError> {
+    let fail = |text: String| Err(CommandError::text(format!("ERR {text}")));
     if !code.starts_with(b"#!") {
         return fail("Missing library metadata".into());
     }

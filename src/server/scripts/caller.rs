@@ -7,25 +7,28 @@ use pontoon_common::limits::SCRIPT_MEMORY_MAX;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Flags, Spec};
-use pontoon_engine::command::{Args, Fail};
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::slot;
-use pontoon_resp::{Out, Proto};
-use pontoon_script::{Ended, Host, Marks, Run, Script};
+use pontoon_resp::{Proto, ReplyBuffer};
+use pontoon_script::{Ended, Host, Run, Script, ScriptFlags};
 
-use crate::dispatch::{self, Exec, Step, wall_us};
+use crate::dispatch::{self, DispatchResult, Exec, wall_us};
 use crate::limits::{SCRIPT_CALL_REPLY_MAX, SCRIPT_INLINE_MAX};
 use crate::{authorize, replicaof};
 
-const OOM_FLAG: Fail = Fail::new(
+const OOM_FLAG: CommandError = CommandError::new(
     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
 );
-const NO_CLUSTER: Fail = Fail::new("ERR Can not run script on cluster, 'no-cluster' flag is set.");
-const WRITES_IN_RO: Fail =
-    Fail::new("ERR Can not execute a script with write flag using *_ro command.");
-const TOO_LONG: Fail = Fail::new("ERR the script ran too long and was ended; nothing was changed");
-const DEPOSED: Fail =
-    Fail::new("ERR the script was ended since its primary is none any more; nothing was changed");
-const KILLED: Fail = Fail::new("ERR Script killed by user with SCRIPT KILL...");
+const NO_CLUSTER: CommandError =
+    CommandError::new("ERR Can not run script on cluster, 'no-cluster' flag is set.");
+const WRITES_IN_RO: CommandError =
+    CommandError::new("ERR Can not execute a script with write flag using *_ro command.");
+const TOO_LONG: CommandError =
+    CommandError::new("ERR the script ran too long and was ended; nothing was changed");
+const DEPOSED: CommandError = CommandError::new(
+    "ERR the script was ended since its primary is none any more; nothing was changed",
+);
+const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
 
 /// What is to run.
 pub struct Plan<'a> {
@@ -33,7 +36,7 @@ pub struct Plan<'a> {
     pub name: &'a str,
     pub script: Script,
     /// What it declares; `None`: nothing, as scripts did before Redis 7.
-    pub marks: Option<Marks>,
+    pub marks: Option<ScriptFlags>,
     pub function: bool,
     /// Called by EVAL_RO, EVALSHA_RO or FCALL_RO.
     pub read_only: bool,
@@ -48,15 +51,15 @@ pub struct Plan<'a> {
 /// It is negative, or there are fewer arguments. `parse` says what it is, or that it is no number.
 pub fn number_of_keys(
     args: Args<'_>,
-    parse: impl Fn(&[u8]) -> Result<i64, Fail>,
-) -> Result<usize, Fail> {
+    parse: impl Fn(&[u8]) -> Result<i64, CommandError>,
+) -> Result<usize, CommandError> {
     let keys = parse(args[2])?;
     if keys > args.len() as i64 - 3 {
-        return Err(Fail::new(
+        return Err(CommandError::new(
             "ERR Number of keys can't be greater than number of args",
         ));
     }
-    usize::try_from(keys).map_err(|_| Fail::new("ERR Number of keys can't be negative"))
+    usize::try_from(keys).map_err(|_| CommandError::new("ERR Number of keys can't be negative"))
 }
 
 /// Shows a command that calls a script to those who monitor: ahead of what the script calls, and whatever comes of it.
@@ -72,7 +75,7 @@ pub fn announce(x: &mut Exec<'_>, command: Args<'_>) {
 ///
 /// # Errors
 /// It may not run here or now. What it raised itself is its reply.
-pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     // Room is made before a request alone: what a transaction has just written is there for its scripts.
     let full = x.session.full;
     if !x.session.source
@@ -105,10 +108,10 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut Out) -> Result<(), Fail>
     };
     x.session.in_exec = true;
     x.session.in_script = true;
-    let cross_slot = plan.marks.is_none_or(Marks::cross_slot);
+    let cross_slot = plan.marks.is_none_or(ScriptFlags::cross_slot);
     let mut host = Caller {
-        read_only: plan.read_only || plan.marks.is_some_and(Marks::no_writes),
-        full: full && !plan.marks.is_some_and(Marks::allow_oom),
+        read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
+        full: full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
         wrote: false,
         slot: (server.live.redirects() && !cross_slot).then(|| {
             let first = plan.command.get(3).filter(|_| plan.keys > 0);
@@ -174,7 +177,7 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut Out) -> Result<(), Fail>
                 x.session.errors_counted += out.error_count() - errors;
             }
         }
-        None => return Err(Fail::new("ERR cannot start Lua")),
+        None => return Err(CommandError::new("ERR cannot start Lua")),
     }
     Ok(())
 }
@@ -208,7 +211,7 @@ impl Caller<'_, '_> {
     }
 
     /// Why a command is not run.
-    fn refused(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), Fail> {
+    fn refused(&mut self, spec: &'static Spec, args: Args<'_>) -> Result<(), CommandError> {
         let server = self.x.server;
         let debug = || {
             let harmless = args
@@ -217,32 +220,32 @@ impl Caller<'_, '_> {
             spec.full_name == "debug" && harmless && server.live.debug_in_scripts.load(Relaxed)
         };
         if spec.has(Flags::NOSCRIPT) && !debug() {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR This Redis command is not allowed from script",
             ));
         }
         let stale = !spec.has(Flags::STALE) && replicaof::stale(server, self.x.core);
         if stale && !self.x.session.source {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR Can not execute the command on a stale replica",
             ));
         }
         if let Err(denied) = self.allowed(spec, args) {
             let user = self.x.session.identity.user();
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR ACL failure in script: {}",
                 denied.message(user, spec)
             )));
         }
         if self.read_only && spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
         if !self.wrote {
             let follows = self.x.core.settings.follows && !self.x.session.source;
             if follows && spec.has(Flags::WRITE) {
-                return Err(Fail::READONLY);
+                return Err(CommandError::READONLY);
             }
             if let Some(fail) = dispatch::no_room(server.disk.for_commands(), spec.flags) {
                 return Err(fail);
@@ -251,7 +254,7 @@ impl Caller<'_, '_> {
                 return Err(fail);
             }
             if self.full && spec.has(Flags::DENYOOM) {
-                return Err(Fail::OOM);
+                return Err(CommandError::OOM);
             }
         }
         if spec.has(Flags::WRITE) && !self.wrote {
@@ -267,21 +270,21 @@ impl Caller<'_, '_> {
     }
 
     /// Refuses a command whose keys are in several slots, or in another than those before where the script keeps to one.
-    fn in_one_slot(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), Fail> {
+    fn in_one_slot(&mut self, spec: &Spec, args: Args<'_>) -> Result<(), CommandError> {
         let keys = table::routed_keys(spec, args);
         let mut slots = keys.iter().map(|key| slot::of(args[key.at]));
         let Some(first) = slots.next() else {
             return Ok(());
         };
         if slots.any(|slot| slot != first) {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR Script attempted to access a non local key in a cluster node",
             ));
         }
         if let Some(known) = &mut self.slot
             && *known.get_or_insert(first) != first
         {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR Script attempted to access keys that do not hash to the same slot",
             ));
         }
@@ -292,14 +295,18 @@ impl Caller<'_, '_> {
 impl Host for Caller<'_, '_> {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
         let proto = if resp3 { Proto::Resp3 } else { Proto::Resp2 };
-        let mut out = Out::new(proto).limited(SCRIPT_CALL_REPLY_MAX).budgeted();
+        let mut out = ReplyBuffer::new(proto)
+            .limited(SCRIPT_CALL_REPLY_MAX)
+            .budgeted();
         let counts = self.x.session.counts();
         let resolved = match table::resolve(args) {
             Ok(spec) if spec.accepts(args.len()) => self.refused(spec, args).map(|()| spec),
-            Ok(_) => Err(Fail::new(
+            Ok(_) => Err(CommandError::new(
                 "ERR Wrong number of args calling Redis command from script",
             )),
-            Err(_) => Err(Fail::new("ERR Unknown Redis command called from script")),
+            Err(_) => Err(CommandError::new(
+                "ERR Unknown Redis command called from script",
+            )),
         };
         match resolved {
             Ok(spec) => {
@@ -311,7 +318,7 @@ impl Host for Caller<'_, '_> {
                     ..
                 } = &mut *self.x;
                 let step = dispatch::execute(server, core, session, spec, args, &mut out);
-                if let Step::Replied { wait: waits } = step {
+                if let DispatchResult::Replied { wait: waits } = step {
                     *wait = (*wait).max(waits);
                 }
             }

@@ -17,21 +17,21 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{Flags, Spec};
-use pontoon_engine::command::{Args, Fail};
+use pontoon_engine::command::{Args, CommandError};
 use pontoon_keyspace::system::Table;
-use pontoon_script::Marks;
+use pontoon_script::ScriptFlags;
 
 use super::Server;
 
-pub use cache::{Library, Machine, shebang};
+pub use cache::{CachedVm, Library, shebang};
 
 /// What a server has for its scripts.
 #[derive(Default)]
 pub struct Scripts {
     /// Made when it is first needed. Locked only under the engine's lock.
-    pub machine: Mutex<Option<Machine>>,
+    pub machine: Mutex<Option<CachedVm>>,
     running: Mutex<Option<Running>>,
     thread: OnceLock<mpsc::Sender<worker::Job>>,
     /// Bytes of the machine, and how many libraries and functions it has, as last known.
@@ -55,7 +55,12 @@ pub struct Running {
 }
 
 /// What the script or function that a command calls declares of itself; `None`: nothing, or it is no such command.
-fn declared(server: &Server, core: &Core, spec: &Spec, args: Args<'_>) -> Option<Marks> {
+fn declared(
+    server: &Server,
+    core: &EngineState,
+    spec: &Spec,
+    args: Args<'_>,
+) -> Option<ScriptFlags> {
     let system = &core.ks.system;
     match spec.full_name {
         "eval" | "eval_ro" => shebang(args[1]).ok()?.0,
@@ -64,7 +69,7 @@ fn declared(server: &Server, core: &Core, spec: &Spec, args: Args<'_>) -> Option
             shebang(body).ok()?.0
         }
         "fcall" | "fcall_ro" => {
-            let find = |m: &mut Machine| m.function(args[1]).map(|f| f.marks);
+            let find = |m: &mut CachedVm| m.function(args[1]).map(|f| f.marks);
             let found = server.scripts.machine(&server.engine.kill, system, find);
             found.ok().flatten()
         }
@@ -73,7 +78,7 @@ fn declared(server: &Server, core: &Core, spec: &Spec, args: Args<'_>) -> Option
 }
 
 /// The flags of a command that calls a script or function: writing and growing as that declares.
-pub fn flags_of(server: &Server, core: &Core, spec: &Spec, args: Args<'_>) -> Flags {
+pub fn flags_of(server: &Server, core: &EngineState, spec: &Spec, args: Args<'_>) -> Flags {
     let Some(marks) = declared(server, core, spec, args) else {
         return spec.flags;
     };
@@ -90,15 +95,15 @@ pub fn flags_of(server: &Server, core: &Core, spec: &Spec, args: Args<'_>) -> Fl
     flags
 }
 
-const NOT_BUSY: Fail = Fail::new("NOTBUSY No scripts in execution right now.");
-const UNKILLABLE: Fail = Fail::new(
+const NOT_BUSY: CommandError = CommandError::new("NOTBUSY No scripts in execution right now.");
+const UNKILLABLE: CommandError = CommandError::new(
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",
 );
 /// What others get while a script, or a function, takes long.
-const BUSY_SCRIPT: Fail = Fail::new(
+const BUSY_SCRIPT: CommandError = CommandError::new(
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.",
 );
-const BUSY_FUNCTION: Fail = Fail::new(
+const BUSY_FUNCTION: CommandError = CommandError::new(
     "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.",
 );
 
@@ -140,7 +145,11 @@ impl Scripts {
     ///
     /// # Errors
     /// None runs, it has written, or it is one of the other kind.
-    pub fn kill(&self, function: bool, kill: &std::sync::atomic::AtomicBool) -> Result<(), Fail> {
+    pub fn kill(
+        &self,
+        function: bool,
+        kill: &std::sync::atomic::AtomicBool,
+    ) -> Result<(), CommandError> {
         let mut running = self.running.lock();
         let running = running.as_mut().ok_or(NOT_BUSY)?;
         if running.wrote {
@@ -157,7 +166,7 @@ impl Scripts {
 
 impl Running {
     /// What others get while it takes long.
-    pub fn busy(&self) -> Fail {
+    pub fn busy(&self) -> CommandError {
         match self.function {
             true => BUSY_FUNCTION,
             false => BUSY_SCRIPT,

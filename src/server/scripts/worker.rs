@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use pontoon_common::limits::THREAD_STACK_LEN;
-use pontoon_resp::{Out, Proto};
+use pontoon_resp::{Proto, ReplyBuffer};
 
-use crate::dispatch::{self, Step};
+use crate::dispatch::{self, DispatchResult};
 use crate::limits::{SCRIPT_GAP, SCRIPT_RUN_MAX};
 use crate::{Server, Session};
 
@@ -100,10 +100,10 @@ pub fn run(server: &Server, session: &mut Session, args: &[Bytes], proto: Proto)
     core.tick();
     session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
     let args: SmallVec<[&[u8]; 16]> = args.iter().map(|a| &a[..]).collect();
-    let mut out = Out::new(proto).budgeted();
+    let mut out = ReplyBuffer::new(proto).budgeted();
     let step = dispatch::run(server, &mut core, session, &args, &mut out);
     session.patient = None;
-    let Step::Replied { mut wait } = step else {
+    let DispatchResult::Replied { mut wait } = step else {
         return None;
     };
     // As a connection does: without a lease only a batch proposed from now on proves what was read.

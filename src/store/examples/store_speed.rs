@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use pontoon_store::{Options, Position, Rows, Store};
+use pontoon_store::{Options, Position, Store, WriteBatch};
 
 /// Row keys of the shape that a keyspace makes: a kind, a database, a hash, the key itself.
 fn key(number: u64) -> Vec<u8> {
@@ -66,7 +66,7 @@ fn main() -> anyhow::Result<()> {
         let (wall, cpu, bytes) = (Instant::now(), processor(), written());
         let mut rest = 0..count;
         while !rest.is_empty() {
-            let mut rows = Rows::new();
+            let mut rows = WriteBatch::new();
             for number in rest.by_ref().take(16) {
                 state ^= state << 13;
                 state ^= state >> 7;

@@ -15,8 +15,8 @@ fn key(index: u64, n: u64) -> Vec<u8> {
 }
 
 /// Rows of 1 MiB that no compression makes smaller.
-fn run(index: u64) -> Rows {
-    let mut rows = Rows::new();
+fn run(index: u64) -> WriteBatch {
+    let mut rows = WriteBatch::new();
     for n in 0..64 {
         let value: Vec<u8> = (0..1024).flat_map(|_| rand::random::<[u8; 16]>()).collect();
         rows.put(&key(index, n), &value);
@@ -24,7 +24,7 @@ fn run(index: u64) -> Rows {
     rows
 }
 
-fn write(store: &Store, index: u64, rows: Rows) {
+fn write(store: &Store, index: u64, rows: WriteBatch) {
     store.submit(rows, at(index));
     assert_eq!(store.flush_blocking().unwrap(), Some(at(index)));
 }
@@ -87,7 +87,7 @@ fn no_merge_begins_that_may_take_the_last_of_the_disk() {
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
     // Each run has the same key.
     let runs_after = |index| {
-        let mut rows = Rows::new();
+        let mut rows = WriteBatch::new();
         rows.put(b"key", &[0; 2000]);
         write(&store, index, rows);
         store.shared.db().unwrap().runs()

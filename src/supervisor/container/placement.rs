@@ -9,7 +9,7 @@ use std::time::Duration;
 use bollard::errors::Error;
 
 use super::{Container, GONE};
-use crate::docker_host::{Engine, Engines};
+use crate::docker_host::{DockerHost, DockerHosts};
 use crate::spec::replace;
 
 /// For how long an engine that refused a node gets none where there are others.
@@ -27,8 +27,8 @@ pub fn has_refused(dir: &Path, engine: &str) -> bool {
 }
 
 /// Those that have not; all of them where each has.
-pub fn willing(mut engines: Engines, dir: &Path) -> Engines {
-    let has = |engine: &Engine| has_refused(dir, &engine.name);
+pub fn willing(mut engines: DockerHosts, dir: &Path) -> DockerHosts {
+    let has = |engine: &DockerHost| has_refused(dir, &engine.name);
     if !engines.all.iter().all(has) {
         engines.all.retain(|engine| !has(engine));
     }
@@ -54,7 +54,7 @@ impl Container {
             return Ok(());
         };
         replace(&mark(&self.dir, &home.engine), b"", false)?;
-        let able = Engines::read(&ground.file)?.able(&self.spec.program)?;
+        let able = DockerHosts::read(&ground.file)?.able(&self.spec.program)?;
         let has_other = able.all.iter().any(|e| !has_refused(&self.dir, &e.name));
         // One that is to make the cluster waits for its engine: the others know it by its address.
         if self.spec.formed && has_other {

@@ -11,15 +11,15 @@ use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 
-use pontoon_admin_client::View;
+use pontoon_admin_client::Topology;
 use pontoon_common::data_dir::NEW;
 use pontoon_control::plan::Plan;
 
 use super::*;
-use crate::cluster_dir::{Folder, set_plan};
+use crate::cluster_dir::{ClusterDir, set_plan};
 use crate::run::stop_all;
-use crate::spec::{Wanted, add_node, free_ports, restart_node};
-use crate::status_file::Service;
+use crate::spec::{SpecOverrides, add_node, free_ports, restart_node};
+use crate::status_file::StatusFile;
 
 /// An engine of four processors, with room for one container.
 #[derive(Default)]
@@ -151,7 +151,7 @@ impl Fake {
 }
 
 /// A cluster in `dir` that was not begun yet, and its engine, which has three names and the image `one`.
-pub fn cluster(dir: &Path, plan: Plan) -> (Folder, Arc<Mutex<Fake>>) {
+pub fn cluster(dir: &Path, plan: Plan) -> (ClusterDir, Arc<Mutex<Fake>>) {
     let (socket, file) = (dir.join("socket"), dir.join("engines.toml"));
     let engine = Arc::new(Mutex::new(Fake::default()));
     engine.lock().images.push("one".into());
@@ -181,15 +181,15 @@ pub fn cluster(dir: &Path, plan: Plan) -> (Folder, Arc<Mutex<Fake>>) {
             &format!("[[engine]]\nname = \"{name}\"\naddress = \"127.0.0.1\"\nurl = \"{url}\"\n");
     }
     std::fs::write(&file, text).unwrap();
-    let wanted = Wanted {
+    let wanted = SpecOverrides {
         plan: Some(plan),
         port: Some(free_ports(1).unwrap()[0]),
         // More than the engine has.
         cpu_percent: Some(800),
         engines: Some(file),
-        ..Wanted::default()
+        ..SpecOverrides::default()
     };
-    let folder = Folder::open(&dir.join("cluster"), &wanted).unwrap();
+    let folder = ClusterDir::open(&dir.join("cluster"), &wanted).unwrap();
     (folder, engine)
 }
 
@@ -347,12 +347,12 @@ async fn a_container_whose_engine_did_not_answer_at_the_stop_is_ended_by_the_nex
     let (folder, engine) = cluster(top.path(), Plan::Startup);
     let dir = folder.dir.clone();
     begin(&dir).await.unwrap();
-    let service = Service::of(&folder, "", &BTreeMap::new(), &View::default(), 1, true);
+    let service = StatusFile::of(&folder, "", &BTreeMap::new(), &Topology::default(), 1, true);
     service.write(&dir).unwrap();
     drop(folder);
     let (socket, away) = (top.path().join("socket"), top.path().join("away"));
     std::fs::rename(&socket, &away).unwrap();
-    let may_run = || Service::read(&dir).unwrap().nodes[0].left;
+    let may_run = || StatusFile::read(&dir).unwrap().nodes[0].left;
     // It names this process as the one to end, and seems held while another test begins a process.
     let forget_lock = || std::fs::remove_file(dir.join("lock")).unwrap();
     forget_lock();
@@ -389,14 +389,14 @@ async fn a_node_that_takes_the_place_of_all_listens_at_the_port_of_the_name() {
     let text = std::fs::read_to_string(top.path().join("engines.toml")).unwrap();
     let file = top.path().join("others.toml");
     std::fs::write(&file, text.replace("127.0.0.1", "127.0.0.2")).unwrap();
-    let wanted = Wanted {
+    let wanted = SpecOverrides {
         plan: Some(Plan::Startup),
         port: Some(free_ports(1).unwrap()[0]),
         name: "one.cache.test".into(),
         engines: Some(file),
-        ..Wanted::default()
+        ..SpecOverrides::default()
     };
-    let mut folder = Folder::open(&top.path().join("named"), &wanted).unwrap();
+    let mut folder = ClusterDir::open(&top.path().join("named"), &wanted).unwrap();
     assert_eq!(folder.spec.nodes[0].client_port, folder.spec.port);
     let restored = folder.beside().unwrap();
     assert_eq!(restored.client_port, folder.spec.port);

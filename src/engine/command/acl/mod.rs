@@ -17,7 +17,7 @@ pub use selector::Selector;
 pub use user::{Operator, User};
 pub use users::Users;
 
-use super::{Fail, quoted};
+use super::{CommandError, quoted};
 
 /// Why a rule was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,7 +70,7 @@ fn is(op: &[u8], word: &str) -> bool {
 ///
 /// # Errors
 /// A parenthesis that is not closed.
-pub fn merged(ops: &[&[u8]]) -> Result<Vec<Vec<u8>>, Fail> {
+pub fn merged(ops: &[&[u8]]) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut merged: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<&[u8]> = None;
     for op in ops {
@@ -94,7 +94,7 @@ pub fn merged(ops: &[&[u8]]) -> Result<Vec<Vec<u8>>, Fail> {
         }
     }
     match open {
-        Some(op) => Err(Fail::text(format!(
+        Some(op) => Err(CommandError::text(format!(
             "ERR Unmatched parenthesis in acl selector starting at '{}'.",
             quoted(op)
         ))),

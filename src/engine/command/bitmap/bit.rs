@@ -1,20 +1,24 @@
 //! One bit: SETBIT and GETBIT.
 
 use pontoon_keyspace::types::Str;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::super::settings::notify;
-use super::super::{Args, Ctx, Fail};
+use super::super::{Args, CommandError, Ctx};
 
 /// SETBIT key offset bit: replies the bit that was there.
-pub fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn setbit(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let offset = offset(ctx, args[2])?;
     let on = match number::parse_i64(args[3]) {
         Some(0) => false,
         Some(1) => true,
-        _ => return Err(Fail::BIT_VALUE),
+        _ => return Err(CommandError::BIT_VALUE),
     };
     let (at, mask) = place(offset);
     let byte = ctx.string_write(key)?.and_then(|string| byte(string, at));
@@ -30,7 +34,11 @@ pub fn setbit(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 }
 
 /// GETBIT key offset
-pub fn getbit(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn getbit(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (at, mask) = place(offset(ctx, args[2])?);
     let byte = ctx.string(args[1])?.and_then(|string| byte(string, at));
     out.int(i64::from(byte.is_some_and(|byte| byte & mask != 0)));
@@ -38,12 +46,12 @@ pub fn getbit(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 }
 
 /// A bit's offset as an argument: within the longest string that may be.
-pub fn offset(ctx: &Ctx<'_>, arg: &[u8]) -> Result<u64, Fail> {
+pub fn offset(ctx: &Ctx<'_>, arg: &[u8]) -> Result<u64, CommandError> {
     in_range(ctx, number::parse_i64(arg))
 }
 
 /// An offset that also may be counted in fields of `bits` (`#3`).
-pub fn field_offset(ctx: &Ctx<'_>, arg: &[u8], bits: u32) -> Result<u64, Fail> {
+pub fn field_offset(ctx: &Ctx<'_>, arg: &[u8], bits: u32) -> Result<u64, CommandError> {
     match arg.strip_prefix(b"#") {
         None => offset(ctx, arg),
         Some(arg) => in_range(
@@ -53,11 +61,11 @@ pub fn field_offset(ctx: &Ctx<'_>, arg: &[u8], bits: u32) -> Result<u64, Fail> {
     }
 }
 
-fn in_range(ctx: &Ctx<'_>, offset: Option<i64>) -> Result<u64, Fail> {
+fn in_range(ctx: &Ctx<'_>, offset: Option<i64>) -> Result<u64, CommandError> {
     offset
         .and_then(|offset| u64::try_from(offset).ok())
         .filter(|offset| offset >> 3 < ctx.settings.bulk_len_max)
-        .ok_or(Fail::BIT_OFFSET)
+        .ok_or(CommandError::BIT_OFFSET)
 }
 
 /// The byte that holds a bit, and the bit in it.

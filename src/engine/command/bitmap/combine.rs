@@ -3,11 +3,11 @@
 use pontoon_keyspace::Value;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::super::args::is;
 use super::super::settings::notify;
-use super::super::{Args, Ctx, Fail};
+use super::super::{Args, CommandError, Ctx};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Op {
@@ -18,7 +18,7 @@ enum Op {
 }
 
 /// BITOP AND | OR | XOR | NOT destination key [key ...]: replies the result's length in bytes.
-pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (target, keys) = (args[2], &args[3..]);
     let ops = [
         ("AND", Op::And),
@@ -29,13 +29,13 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
     let (_, op) = ops
         .into_iter()
         .find(|(word, _)| is(args[1], word))
-        .ok_or(Fail::SYNTAX)?;
+        .ok_or(CommandError::SYNTAX)?;
     if op == Op::Not && keys.len() != 1 {
-        return Err(Fail::BITOP_NOT_ONE_KEY);
+        return Err(CommandError::BITOP_NOT_ONE_KEY);
     }
     for key in keys {
         if !pontoon_common::memory::fits_scratch(ctx.string(key)?.map_or(0, Str::len)) {
-            return Err(Fail::NO_MEMORY);
+            return Err(CommandError::NO_MEMORY);
         }
     }
     let result = combine(ctx, op, keys);

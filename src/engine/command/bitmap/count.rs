@@ -2,14 +2,18 @@
 
 use std::ops::Range;
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::super::args::{int, is};
 use super::super::string::byte_range;
-use super::super::{Args, Ctx, Fail};
+use super::super::{Args, CommandError, Ctx};
 
 /// BITCOUNT key [start end [BYTE | BIT]]
-pub fn bitcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn bitcount(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     // An absent key is told before a wrong range.
     let Some(string) = ctx.string(args[1])? else {
         out.int(0);
@@ -26,18 +30,22 @@ pub fn bitcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), 
                 bit_range(start, Some(end), args.get(4), bytes.len())?
             }
         }
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     out.int(range.map_or(0, |range| count(&bytes, range)) as i64);
     Ok(())
 }
 
 /// BITPOS key bit [start [end [BYTE | BIT]]]
-pub fn bitpos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn bitpos(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let bit = match int(args[2])? {
         0 => false,
         1 => true,
-        _ => return Err(Fail::BIT_ARGUMENT),
+        _ => return Err(CommandError::BIT_ARGUMENT),
     };
     let Some(string) = ctx.string(args[1])? else {
         out.int(if bit { -1 } else { 0 });
@@ -54,7 +62,7 @@ pub fn bitpos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
             counts_bits(unit)?;
             (start, Some(int(args[4])?))
         }
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     let range = bit_range(start, end, unit, bytes.len())?;
     let found = match &range {
@@ -68,12 +76,12 @@ pub fn bitpos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 }
 
 /// Whether a range is in bits, by the argument behind it.
-fn counts_bits(unit: Option<&&[u8]>) -> Result<bool, Fail> {
+fn counts_bits(unit: Option<&&[u8]>) -> Result<bool, CommandError> {
     match unit {
         None => Ok(false),
         Some(unit) if is(unit, "BIT") => Ok(true),
         Some(unit) if is(unit, "BYTE") => Ok(false),
-        Some(_) => Err(Fail::SYNTAX),
+        Some(_) => Err(CommandError::SYNTAX),
     }
 }
 
@@ -83,7 +91,7 @@ fn bit_range(
     end: Option<i64>,
     unit: Option<&&[u8]>,
     len: usize,
-) -> Result<Option<Range<usize>>, Fail> {
+) -> Result<Option<Range<usize>>, CommandError> {
     let end = end.unwrap_or(-1);
     Ok(if counts_bits(unit)? {
         byte_range(start, end, len * 8)

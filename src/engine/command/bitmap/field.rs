@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use pontoon_keyspace::types::Str;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::super::args::int;
 use super::super::settings::notify;
-use super::super::{Args, Ctx, Cursor, Fail};
+use super::super::{Args, CommandError, Ctx, Cursor};
 use super::bit::field_offset;
 
 /// Changed bytes that lie no further apart are written as one range: each range costs a row of the store, which
@@ -55,7 +55,11 @@ struct Field {
 
 /// BITFIELD key [GET type offset | SET type offset value | INCRBY type offset increment
 /// | OVERFLOW WRAP | SAT | FAIL] ...
-pub fn bitfield(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn bitfield(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let ops = parse(ctx, args)?;
     let writes = ops.iter().filter(|op| op.writes());
     match writes.map(|op| op.field.end()).max() {
@@ -65,15 +69,19 @@ pub fn bitfield(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), 
 }
 
 /// BITFIELD_RO key [GET type offset ...]
-pub fn bitfield_ro(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn bitfield_ro(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let ops = parse(ctx, args)?;
     if ops.iter().any(Op::writes) {
-        return Err(Fail::BITFIELD_READ_ONLY);
+        return Err(CommandError::BITFIELD_READ_ONLY);
     }
     read(ctx, args[1], &ops, out)
 }
 
-fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, Fail> {
+fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, CommandError> {
     let mut ops = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut cursor = Cursor::from(args, 2);
@@ -90,7 +98,7 @@ fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, Fail> {
             overflow = overflow_type(&mut cursor)?;
             continue;
         } else {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         };
         let (signed, bits) = field_type(cursor.next()?)?;
         let field = Field {
@@ -112,7 +120,7 @@ fn parse(ctx: &Ctx<'_>, args: Args<'_>) -> Result<Vec<Op>, Fail> {
     Ok(ops)
 }
 
-fn overflow_type(cursor: &mut Cursor<'_>) -> Result<Overflow, Fail> {
+fn overflow_type(cursor: &mut Cursor<'_>) -> Result<Overflow, CommandError> {
     let types = [
         ("WRAP", Overflow::Wrap),
         ("SAT", Overflow::Saturate),
@@ -121,23 +129,28 @@ fn overflow_type(cursor: &mut Cursor<'_>) -> Result<Overflow, Fail> {
     types
         .into_iter()
         .find_map(|(word, overflow)| cursor.keyword(word).then_some(overflow))
-        .ok_or(Fail::BITFIELD_OVERFLOW_TYPE)
+        .ok_or(CommandError::BITFIELD_OVERFLOW_TYPE)
 }
 
 /// A type such as `i16` or `u8`: whether it is signed, and its bits.
-fn field_type(arg: &[u8]) -> Result<(bool, u32), Fail> {
+fn field_type(arg: &[u8]) -> Result<(bool, u32), CommandError> {
     let (signed, bits) = match arg {
         [b'i', bits @ ..] => (true, bits),
         [b'u', bits @ ..] => (false, bits),
-        _ => return Err(Fail::BITFIELD_TYPE),
+        _ => return Err(CommandError::BITFIELD_TYPE),
     };
     number::parse_i64(bits)
         .filter(|bits| (1..=if signed { 64 } else { 63 }).contains(bits))
         .map(|bits| (signed, bits as u32))
-        .ok_or(Fail::BITFIELD_TYPE)
+        .ok_or(CommandError::BITFIELD_TYPE)
 }
 
-fn read(ctx: &mut Ctx<'_>, key: &[u8], ops: &[Op], out: &mut Out) -> Result<(), Fail> {
+fn read(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    ops: &[Op],
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let string = ctx.string(key)?.map(Str::as_bytes);
     let bytes = string.as_deref().unwrap_or(b"");
     out.array(ops.len());
@@ -149,7 +162,13 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8], ops: &[Op], out: &mut Out) -> Result<(), 
 }
 
 /// Runs operations of which some write; `end` is the byte behind the last one that any may write.
-fn write(ctx: &mut Ctx<'_>, key: &[u8], ops: &[Op], end: usize, out: &mut Out) -> Result<(), Fail> {
+fn write(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    ops: &[Op],
+    end: usize,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let string = ctx.string_write(key)?.map(Str::as_bytes);
     let old = string.as_deref().unwrap_or(b"");
     let grows = old.len() < end;

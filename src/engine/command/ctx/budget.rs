@@ -10,7 +10,7 @@ use pontoon_keyspace::Entry;
 use pontoon_keyspace::mutation::Mutation;
 
 use super::Ctx;
-use crate::command::Fail;
+use crate::command::CommandError;
 
 /// The length of what a mutation carries, where that can be long.
 #[inline]
@@ -36,7 +36,7 @@ fn payload_len(m: &Mutation<'_>) -> usize {
 impl Ctx<'_> {
     /// Fails if applying `m` would take more memory than is free.
     #[inline]
-    pub(super) fn afford(&mut self, m: &Mutation<'_>) -> Result<(), Fail> {
+    pub(super) fn afford(&mut self, m: &Mutation<'_>) -> Result<(), CommandError> {
         let Some(check_at) = self.turn.mutations.check_at else {
             return Ok(());
         };
@@ -68,7 +68,12 @@ impl Ctx<'_> {
     }
 
     #[cold]
-    fn ask_budget(&mut self, m: &Mutation<'_>, held: usize, cost: usize) -> Result<(), Fail> {
+    fn ask_budget(
+        &mut self,
+        m: &Mutation<'_>,
+        held: usize,
+        cost: usize,
+    ) -> Result<(), CommandError> {
         // Deleting keys frees memory, and a followed Redis has already made its change.
         if self.source || matches!(m, Mutation::Del { .. } | Mutation::FlushDb { .. }) {
             return Ok(());
@@ -78,7 +83,7 @@ impl Ctx<'_> {
         let copied = log.copied_by(room).max(self.turn.effects.weight());
         // A mutation that is smaller than a step got here because many like it came before.
         if !memory::draw(cost.max(3 * STEP)) && !memory::fits(cost.saturating_add(copied + STEP)) {
-            return Err(Fail::NO_MEMORY);
+            return Err(CommandError::NO_MEMORY);
         }
         if log.copied_by(room) > 0 || log.is_empty() {
             log.reserve(room + STEP);

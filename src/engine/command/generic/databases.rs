@@ -1,34 +1,42 @@
 //! DBSIZE, FLUSHDB, FLUSHALL, SWAPDB.
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
-use crate::command::{Args, Ctx, Fail};
+use crate::command::{Args, CommandError, Ctx};
 
-pub(super) fn dbsize(ctx: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn dbsize(
+    ctx: &mut Ctx<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     ctx.look_at_all();
     out.len_int(ctx.ks.db(ctx.db).len());
     Ok(())
 }
 
 /// ASYNC and SYNC are the same here: memory is always freed in the background.
-fn mode(args: Args<'_>) -> Result<(), Fail> {
+fn mode(args: Args<'_>) -> Result<(), CommandError> {
     match args {
         [_] => Ok(()),
         [_, word] if arg::is(word, "async") || arg::is(word, "sync") => Ok(()),
-        _ => Err(Fail::SYNTAX),
+        _ => Err(CommandError::SYNTAX),
     }
 }
 
-fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), Fail> {
+fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
     if ctx.ks.db(db).is_empty() {
         return Ok(());
     }
     ctx.apply(Mutation::FlushDb { db })
 }
 
-pub(super) fn flushdb(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn flushdb(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     mode(args)?;
     ctx.look_at_all();
     // Also where nothing is flushed.
@@ -39,7 +47,11 @@ pub(super) fn flushdb(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resul
     Ok(())
 }
 
-pub(super) fn flushall(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn flushall(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     mode(args)?;
     ctx.look_at_all();
     ctx.tracking.touch_all();
@@ -50,10 +62,14 @@ pub(super) fn flushall(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resu
     Ok(())
 }
 
-pub(super) fn swapdb(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn swapdb(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let number = |arg: &[u8], what| {
-        let number = pontoon_resp::number::parse_i64(arg).ok_or(Fail::new(what))?;
-        i32::try_from(number).map_err(|_| Fail::new(what))
+        let number = pontoon_resp::number::parse_i64(arg).ok_or(CommandError::new(what))?;
+        i32::try_from(number).map_err(|_| CommandError::new(what))
     };
     let a = number(args[1], "ERR invalid first DB index")?;
     let b = number(args[2], "ERR invalid second DB index")?;
@@ -61,7 +77,7 @@ pub(super) fn swapdb(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result
         u32::try_from(n)
             .ok()
             .filter(|&n| n < ctx.ks.selectable())
-            .ok_or(Fail::DB_INDEX)
+            .ok_or(CommandError::DB_INDEX)
     };
     let (a, b) = (known(a)?, known(b)?);
     ctx.look_at_all();

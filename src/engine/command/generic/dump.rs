@@ -6,18 +6,19 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{self, ValueRef, kind, payload};
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::{Value, evict};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
-const BUSY_KEY: Fail = Fail::new("BUSYKEY Target key name already exists.");
-const WRONG_FOOTER: Fail = Fail::new("ERR DUMP payload version or checksum are wrong");
-const BAD_FORMAT: Fail = Fail::new("ERR Bad data format");
-const TTL: Fail = Fail::new("ERR Invalid TTL value, must be >= 0");
-const IDLE_TIME: Fail = Fail::new("ERR Invalid IDLETIME value, must be >= 0");
-const FREQ: Fail = Fail::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
+const BUSY_KEY: CommandError = CommandError::new("BUSYKEY Target key name already exists.");
+const WRONG_FOOTER: CommandError =
+    CommandError::new("ERR DUMP payload version or checksum are wrong");
+const BAD_FORMAT: CommandError = CommandError::new("ERR Bad data format");
+const TTL: CommandError = CommandError::new("ERR Invalid TTL value, must be >= 0");
+const IDLE_TIME: CommandError = CommandError::new("ERR Invalid IDLETIME value, must be >= 0");
+const FREQ: CommandError = CommandError::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
 
 /// A key's value for encoding.
 pub fn view(value: &Value) -> ValueRef<'_> {
@@ -32,12 +33,16 @@ pub fn view(value: &Value) -> ValueRef<'_> {
     }
 }
 
-pub(super) fn dump(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn dump(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let limits = ctx.ks.limits;
     match ctx.lookup(args[1]) {
         // The payload, and its copy in the reply.
         Some(entry) if !pontoon_common::memory::fits_scratch(2 * entry.bytes() as usize) => {
-            return Err(Fail::NO_MEMORY_FOR_REPLY);
+            return Err(CommandError::NO_MEMORY_FOR_REPLY);
         }
         Some(entry) => out.bulk(&payload::encode(view(&entry.value), &limits)),
         None => out.null(),
@@ -55,7 +60,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>) -> Result<Options, Fail> {
+    fn parse(args: Args<'_>) -> Result<Options, CommandError> {
         let mut options = Options::default();
         let mut words = Cursor::from(args, 4);
         while !words.is_empty() {
@@ -69,7 +74,7 @@ impl Options {
             } else if words.left() >= 2 && options.idle_seconds.is_none() && words.keyword("freq") {
                 options.freq = Some(u8::try_from(words.int()?).map_err(|_| FREQ)?);
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(options)
@@ -95,7 +100,11 @@ pub fn used(
     }
 }
 
-pub(super) fn restore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn restore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let options = Options::parse(args)?;
     let (db, key) = (ctx.db, args[1]);
     let exists = ctx.lookup_write(key).is_some();

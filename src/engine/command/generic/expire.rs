@@ -3,11 +3,11 @@
 //! Times become absolute here, from the service time: what is logged is when, never how long.
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Fail, quoted};
+use crate::command::{Args, CommandError, Ctx, quoted};
 
 /// NX, XX, GT, LT.
 #[derive(Default)]
@@ -19,7 +19,7 @@ struct When {
 }
 
 impl When {
-    fn parse(options: Args<'_>) -> Result<When, Fail> {
+    fn parse(options: Args<'_>) -> Result<When, CommandError> {
         let mut when = When::default();
         for option in options {
             let flag = match &option.to_ascii_lowercase()[..] {
@@ -29,18 +29,20 @@ impl When {
                 b"lt" => &mut when.lt,
                 _ => {
                     let shown = quoted(option);
-                    return Err(Fail::text(format!("ERR Unsupported option {shown}")));
+                    return Err(CommandError::text(format!(
+                        "ERR Unsupported option {shown}"
+                    )));
                 }
             };
             *flag = true;
         }
         if when.nx && (when.xx || when.gt || when.lt) {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR NX and XX, GT or LT options at the same time are not compatible",
             ));
         }
         if when.gt && when.lt {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR GT and LT options at the same time are not compatible",
             ));
         }
@@ -59,10 +61,16 @@ impl When {
 }
 
 /// A time that stands for itself or counts from `base`, in units of `unit` milliseconds.
-fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, base: u64, unit: i64) -> Result<(), Fail> {
+fn set(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    base: u64,
+    unit: i64,
+) -> Result<(), CommandError> {
     let key = args[1];
     let when = When::parse(&args[3..])?;
-    let invalid = || Fail::expire_time(&String::from_utf8_lossy(args[0]));
+    let invalid = || CommandError::expire_time(&String::from_utf8_lossy(args[0]));
     let at = arg::int(args[2])?.checked_mul(unit).ok_or_else(invalid)?;
     let at = at.checked_add(base as i64).ok_or_else(invalid)?;
     let db = ctx.db;
@@ -96,21 +104,37 @@ fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, base: u64, unit: i64) -
     Ok(())
 }
 
-pub(super) fn expire(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn expire(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let now = ctx.now;
     set(ctx, args, out, now, 1000)
 }
 
-pub(super) fn pexpire(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn pexpire(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let now = ctx.now;
     set(ctx, args, out, now, 1)
 }
 
-pub(super) fn expireat(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn expireat(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     set(ctx, args, out, 0, 1000)
 }
 
-pub(super) fn pexpireat(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn pexpireat(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     set(ctx, args, out, 0, 1)
 }
 
@@ -118,9 +142,9 @@ pub(super) fn pexpireat(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Res
 fn time(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     show: impl Fn(u64, u64) -> u64,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let at = ctx.lookup_untouched(args[1]).map(|e| e.expire_at);
     out.int(match at {
         None => -2,
@@ -130,25 +154,45 @@ fn time(
     Ok(())
 }
 
-pub(super) fn ttl(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn ttl(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     time(ctx, args, out, |at, now| {
         (at.saturating_sub(now) + 500) / 1000
     })
 }
 
-pub(super) fn pttl(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn pttl(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     time(ctx, args, out, |at, now| at.saturating_sub(now))
 }
 
-pub(super) fn expiretime(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn expiretime(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     time(ctx, args, out, |at, _| (at + 500) / 1000)
 }
 
-pub(super) fn pexpiretime(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn pexpiretime(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     time(ctx, args, out, |at, _| at)
 }
 
-pub(super) fn persist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn persist(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key) = (ctx.db, args[1]);
     let expires = ctx.lookup_write(key).is_some_and(|e| e.expire_at != 0);
     if expires {

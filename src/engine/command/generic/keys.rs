@@ -1,12 +1,16 @@
 //! DEL, UNLINK, EXISTS, TOUCH, TYPE.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Fail};
+use crate::command::{Args, CommandError, Ctx};
 
 /// DEL and UNLINK: large values are freed in the background by both.
-pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn del(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut gone = 0;
     for key in &args[1..] {
         ctx.prepare(ctx.db, key);
@@ -20,7 +24,11 @@ pub(super) fn del(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<()
     Ok(())
 }
 
-pub(super) fn exists(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn exists(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut there = 0;
     for key in &args[1..] {
         there += i64::from(ctx.lookup_untouched(key).is_some());
@@ -29,7 +37,11 @@ pub(super) fn exists(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result
     Ok(())
 }
 
-pub(super) fn touch(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn touch(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     // TOUCH notes the access even for a client that asked for none of its own (CLIENT NO-TOUCH).
     let no_touch = std::mem::replace(&mut ctx.no_touch, false);
     let mut there = 0;
@@ -41,7 +53,11 @@ pub(super) fn touch(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<
     Ok(())
 }
 
-pub(super) fn kind(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn kind(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let name = ctx
         .lookup_untouched(args[1])
         .map_or("none", |e| e.value.type_name());

@@ -1,9 +1,9 @@
 //! OBJECT: what is known of a key besides its value.
 
 use pontoon_keyspace::{Entry, Value, evict};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
-use crate::command::{Args, Ctx, Cursor, Fail, help};
+use crate::command::{Args, CommandError, Ctx, Cursor, help};
 
 /// The entry of the key, looked at without a trace but in the counters of hits and misses.
 fn entry<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<&'a Entry> {
@@ -18,7 +18,11 @@ fn entry<'a>(ctx: &'a mut Ctx<'_>, key: &[u8]) -> Option<&'a Entry> {
     ctx.peek(db, key)
 }
 
-pub(super) fn encoding(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn encoding(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     match entry(ctx, args[2]) {
         Some(e) => out.bulk(e.value.encoding().as_bytes()),
         None => out.null(),
@@ -26,14 +30,18 @@ pub(super) fn encoding(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resu
     Ok(())
 }
 
-const NO_LFU: Fail = Fail::new(
+const NO_LFU: CommandError = CommandError::new(
     "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
-const LFU: Fail = Fail::new(
+const LFU: CommandError = CommandError::new(
     "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies at runtime LRU and LFU data will take some time to adjust.",
 );
 
-pub(super) fn freq(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn freq(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (now, settings) = (ctx.now, ctx.settings.eviction);
     match entry(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
@@ -43,7 +51,11 @@ pub(super) fn freq(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
     Ok(())
 }
 
-pub(super) fn idletime(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn idletime(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (now, settings) = (ctx.now, ctx.settings.eviction);
     match entry(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
@@ -55,7 +67,11 @@ pub(super) fn idletime(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resu
 
 /// Values are not shared here. Redis shares small numbers where no access clock needs a value of its own, and
 /// shows the largest count for them; so does this.
-pub(super) fn refcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn refcount(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let shares = ctx.settings.maxmemory == 0 || !ctx.settings.eviction.policy.goes_by_use();
     // One that was changed in place is no number to Redis, whatever it reads.
     let small = |e: &Entry| match &e.value {
@@ -73,11 +89,15 @@ pub(super) fn refcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resu
 }
 
 /// SAMPLES is read and not needed: sizes are kept as the data change.
-pub(super) fn memory_usage(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn memory_usage(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut options = Cursor::from(args, 3);
     while !options.is_empty() {
         if options.left() < 2 || !options.keyword("samples") || options.int()? < 0 {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
     let db = ctx.db;
@@ -89,7 +109,11 @@ pub(super) fn memory_usage(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> 
     Ok(())
 }
 
-pub(super) fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn help(
+    _: &mut Ctx<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     help::reply(
         out,
         "OBJECT",

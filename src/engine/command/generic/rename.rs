@@ -1,27 +1,35 @@
 //! RENAME, RENAMENX, COPY, MOVE: a value gets another key or database, by one structural mutation.
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
-pub(super) fn rename(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn rename(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     moved(ctx, args[1], args[2], false)?;
     out.ok();
     Ok(())
 }
 
-pub(super) fn renamenx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn renamenx(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let done = moved(ctx, args[1], args[2], true)?;
     out.int(done.into());
     Ok(())
 }
 
-fn moved(ctx: &mut Ctx<'_>, key: &[u8], to: &[u8], only_new: bool) -> Result<bool, Fail> {
+fn moved(ctx: &mut Ctx<'_>, key: &[u8], to: &[u8], only_new: bool) -> Result<bool, CommandError> {
     let db = ctx.db;
-    ctx.lookup_write(key).ok_or(Fail::NO_KEY)?;
+    ctx.lookup_write(key).ok_or(CommandError::NO_KEY)?;
     if key == to {
         return Ok(!only_new);
     }
@@ -40,7 +48,11 @@ fn moved(ctx: &mut Ctx<'_>, key: &[u8], to: &[u8], only_new: bool) -> Result<boo
     Ok(true)
 }
 
-pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn copy(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key, to) = (ctx.db, args[1], args[2]);
     let (mut to_db, mut replace) = (db, false);
     let mut options = Cursor::from(args, 3);
@@ -50,11 +62,11 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
         } else if options.left() >= 2 && options.keyword("db") {
             to_db = arg::database(options.next()?, ctx.ks.selectable())?;
         } else {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
     if db == to_db && key == to {
-        return Err(Fail::SAME_OBJECT);
+        return Err(CommandError::SAME_OBJECT);
     }
     if ctx.lookup(key).is_none() {
         out.int(0);
@@ -71,11 +83,15 @@ pub(super) fn copy(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
     Ok(())
 }
 
-pub(super) fn move_key(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn move_key(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key) = (ctx.db, args[1]);
     let to_db = arg::database(args[2], ctx.ks.selectable())?;
     if db == to_db {
-        return Err(Fail::SAME_OBJECT);
+        return Err(CommandError::SAME_OBJECT);
     }
     if ctx.lookup_write(key).is_none() {
         out.int(0);

@@ -1,12 +1,16 @@
 //! KEYS, SCAN, RANDOMKEY: looking through a whole database.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
 use crate::command::scan::{self, ScanArgs};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
-pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn keys(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let pattern = args[1];
     ctx.look_at_all();
     let db = ctx.db;
@@ -32,7 +36,11 @@ pub(super) fn keys(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
     Ok(())
 }
 
-pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn scan(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[1])?;
     let options = ScanArgs::parse(Cursor::from(args, 2), true)?;
     ctx.look_at_all();
@@ -80,7 +88,11 @@ pub(super) fn scan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
 /// deleted: at a standby, and while CLIENT PAUSE holds writes back.
 const DRAWS_MAX: usize = 100;
 
-pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn randomkey(
+    ctx: &mut Ctx<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     ctx.look_at_all();
     let db = ctx.db;
     for draw in 0.. {

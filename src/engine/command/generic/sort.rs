@@ -10,20 +10,21 @@ use pontoon_common::memory;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Str, View};
 use pontoon_keyspace::{Entry, Value};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::args as arg;
 use crate::command::settings::notify;
 use crate::command::table;
-use crate::command::{Args, Ctx, Cursor, Fail, REPLY_TOO_LONG};
+use crate::command::{Args, CommandError, Ctx, Cursor, REPLY_TOO_LONG};
 
-const NOT_NUMBERS: Fail = Fail::new("ERR One or more scores can't be converted into double");
+const NOT_NUMBERS: CommandError =
+    CommandError::new("ERR One or more scores can't be converted into double");
 
-const BY_DENIED: Fail =
-    Fail::new("ERR BY option of SORT denied due to insufficient ACL permissions.");
-const GET_DENIED: Fail =
-    Fail::new("ERR GET option of SORT denied due to insufficient ACL permissions.");
+const BY_DENIED: CommandError =
+    CommandError::new("ERR BY option of SORT denied due to insufficient ACL permissions.");
+const GET_DENIED: CommandError =
+    CommandError::new("ERR GET option of SORT denied due to insufficient ACL permissions.");
 
 /// What was asked for.
 #[derive(Default)]
@@ -40,7 +41,7 @@ struct Options<'a> {
 
 impl<'a> Options<'a> {
     /// `all_keys`: BY and GET may name any key.
-    fn parse(args: Args<'a>, may_store: bool, all_keys: bool) -> Result<Self, Fail> {
+    fn parse(args: Args<'a>, may_store: bool, all_keys: bool) -> Result<Self, CommandError> {
         let mut options = Options::default();
         let mut args = Cursor::from(args, 2);
         while !args.is_empty() {
@@ -70,7 +71,7 @@ impl<'a> Options<'a> {
                 }
                 options.gets.push(args.next()?);
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(options)
@@ -96,11 +97,19 @@ enum Weight<'a> {
     Text(Option<View<'a>>),
 }
 
-pub(super) fn sort(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sort(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     run(ctx, args, out, true)
 }
 
-pub(super) fn sort_ro(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sort_ro(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     run(ctx, args, out, false)
 }
 
@@ -111,7 +120,12 @@ fn reads_all_keys(ctx: &Ctx<'_>, args: Args<'_>) -> bool {
         .is_none_or(|user| table::resolve(args).is_ok_and(|spec| user.reads_all_keys(spec, args)))
 }
 
-fn run(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, may_store: bool) -> Result<(), Fail> {
+fn run(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    may_store: bool,
+) -> Result<(), CommandError> {
     let mut options = Options::parse(args, may_store, reads_all_keys(ctx, args))?;
     let (elements, is_set) = elements(ctx, args[1], &options)?;
     // What is stored of a set must not depend on how the set lies in memory.
@@ -130,13 +144,13 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, may_store: bool) -> Res
         let count = chosen.len().saturating_mul(options.gets.len().max(1));
         // Nulls take room, too.
         if count > REPLY_LEN_MAX / b"$-1\r\n".len() {
-            return Err(Fail::new(REPLY_TOO_LONG));
+            return Err(CommandError::new(REPLY_TOO_LONG));
         }
         out.array(count);
         return each(ctx, chosen, &options.gets, |value| {
             out.bulk_or_null(value);
             match out.take_overflown() {
-                true => Err(Fail::new(REPLY_TOO_LONG)),
+                true => Err(CommandError::new(REPLY_TOO_LONG)),
                 false => Ok(()),
             }
         });
@@ -146,10 +160,10 @@ fn run(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, may_store: bool) -> Res
         let before = bytes;
         bytes += size_of::<Option<Element>>() + value.map_or(0, <[u8]>::len);
         if bytes > BATCH_LEN_MAX {
-            return Err(Fail::TOO_MUCH);
+            return Err(CommandError::TOO_MUCH);
         }
         if memory::crosses_step(before, bytes) && !memory::fits(2 * bytes) {
-            return Err(Fail::NO_MEMORY);
+            return Err(CommandError::NO_MEMORY);
         }
         values.push(value.map(Box::from));
         Ok(())
@@ -164,8 +178,8 @@ fn each(
     ctx: &mut Ctx<'_>,
     elements: &[Element],
     gets: &[&[u8]],
-    mut take: impl FnMut(Option<&[u8]>) -> Result<(), Fail>,
-) -> Result<(), Fail> {
+    mut take: impl FnMut(Option<&[u8]>) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
     for element in elements {
         if gets.is_empty() {
             take(Some(&element[..]))?;
@@ -185,7 +199,7 @@ fn elements(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     options: &Options<'_>,
-) -> Result<(Vec<Element>, bool), Fail> {
+) -> Result<(Vec<Element>, bool), CommandError> {
     let back = options.unsorted && options.descending;
     // The first to be taken, and how many.
     let part = |len: usize| {
@@ -220,7 +234,7 @@ fn elements(
             let members = c.data.range_by_rank(first, count, back);
             (members.map(|(m, _)| Box::from(m)).collect(), false)
         }
-        Some(_) => return Err(Fail::WRONG_TYPE),
+        Some(_) => return Err(CommandError::WRONG_TYPE),
     })
 }
 
@@ -228,7 +242,7 @@ fn ordered(
     ctx: &mut Ctx<'_>,
     elements: &[Element],
     options: &Options<'_>,
-) -> Result<Vec<Element>, Fail> {
+) -> Result<Vec<Element>, CommandError> {
     if let Some(pattern) = options.by {
         for element in elements {
             pointed_at(ctx, pattern, element);
@@ -268,7 +282,7 @@ fn ordered(
 }
 
 /// A text as C's strtod reads it, spaces in front included: it ends at a zero byte, and an empty one is 0.
-fn score(text: &[u8]) -> Result<f64, Fail> {
+fn score(text: &[u8]) -> Result<f64, CommandError> {
     let text = text.split(|&b| b == 0).next().unwrap_or_default();
     if text.is_empty() {
         return Ok(0.0);
@@ -315,7 +329,7 @@ fn held<'a>(entry: &'a Entry, field: Option<&[u8]>) -> Option<View<'a>> {
     }
 }
 
-fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<(), Fail> {
+fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<(), CommandError> {
     let db = ctx.db;
     let replaced = ctx.delete(key)?;
     for value in values {

@@ -10,12 +10,12 @@ mod shape;
 mod tests;
 
 use pontoon_keyspace::types::ZSet;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{self, LongDouble};
 
 use super::args::{float, is};
 use super::zset::add::{self, Options};
-use super::{Args, Ctx, Cursor, Fail, Handler};
+use super::{Args, CommandError, Ctx, Cursor, Handler};
 use cell::{LATITUDE, LONGITUDE, Position};
 use search::{Form, search};
 
@@ -43,30 +43,30 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     }),
 ];
 
-const LOST_MEMBER: Fail = Fail::new("ERR could not decode requested zset member");
+const LOST_MEMBER: CommandError = CommandError::new("ERR could not decode requested zset member");
 
 /// GEOADD key [NX|XX] [CH] longitude latitude member [longitude latitude member ...]
-fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn geoadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut options = Options::default();
     let mut cursor = Cursor::from(args, 2);
     while options.take(&mut cursor) {}
     let rest = cursor.rest();
     if rest.is_empty() || !rest.len().is_multiple_of(3) || (options.nx && options.xx) {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let pairs = rest
         .chunks_exact(3)
         .map(|place| Ok((coordinates(place[0], place[1])?.score(), place[2])))
-        .collect::<Result<Vec<_>, Fail>>()?;
+        .collect::<Result<Vec<_>, CommandError>>()?;
     add::add(ctx, args[1], options, &pairs, out)
 }
 
 /// GEODIST key member1 member2 [unit]
-fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let unit = match args {
         [_, _, _, _] => 1.0,
         [_, _, _, _, of] => unit(of)?,
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     let zset = ctx.zset(args[1])?;
     let ends = zset.and_then(|zset| Some((position(zset, args[2])?, position(zset, args[3])?)));
@@ -78,7 +78,7 @@ fn geodist(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
 }
 
 /// GEOHASH key [member ...]
-fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let zset = ctx.zset(args[1])?;
     out.array(args.len() - 2);
     for member in &args[2..] {
@@ -91,7 +91,7 @@ fn geohash(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
 }
 
 /// GEOPOS key [member ...]
-fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let zset = ctx.zset(args[1])?;
     out.array(args.len() - 2);
     for member in &args[2..] {
@@ -104,7 +104,7 @@ fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> 
 }
 
 /// Two arguments as a position that can be indexed.
-fn coordinates(longitude: &[u8], latitude: &[u8]) -> Result<Position, Fail> {
+fn coordinates(longitude: &[u8], latitude: &[u8]) -> Result<Position, CommandError> {
     let (longitude, latitude) = (float(longitude)?, float(latitude)?);
     if LONGITUDE.contains(longitude) && LATITUDE.contains(latitude) {
         return Ok(Position {
@@ -112,16 +112,16 @@ fn coordinates(longitude: &[u8], latitude: &[u8]) -> Result<Position, Fail> {
             latitude,
         });
     }
-    Err(Fail::text(format!(
+    Err(CommandError::text(format!(
         "ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}"
     )))
 }
 
 /// Metres in a unit.
-fn unit(arg: &[u8]) -> Result<f64, Fail> {
+fn unit(arg: &[u8]) -> Result<f64, CommandError> {
     const UNITS: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
     let known = UNITS.into_iter().find(|(name, _)| is(arg, name));
-    let (_, metres) = known.ok_or(Fail::new(
+    let (_, metres) = known.ok_or(CommandError::new(
         "ERR unsupported unit provided. please use M, KM, FT, MI",
     ))?;
     Ok(metres)
@@ -133,14 +133,14 @@ fn position(zset: &ZSet, member: &[u8]) -> Option<Position> {
 }
 
 /// A position as a pair.
-fn emit(position: Position, out: &mut Out) {
+fn emit(position: Position, out: &mut ReplyBuffer) {
     out.array(2);
     out.human_double(LongDouble::from(position.longitude));
     out.human_double(LongDouble::from(position.latitude));
 }
 
 /// A distance, with four digits after the point.
-fn bulk_distance(distance: f64, out: &mut Out) {
+fn bulk_distance(distance: f64, out: &mut ReplyBuffer) {
     let text = number::format_fixed(distance, 4);
     out.bulk(text.as_deref().unwrap_or_default());
 }

@@ -4,14 +4,14 @@
 //! error is reported first depends on what it holds.
 
 use pontoon_keyspace::types::ZSet;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::cell::Position;
 use super::shape::{Shape, Size};
 use super::{LOST_MEMBER, bulk_distance, coordinates, position, unit};
 use crate::command::zset::{Member, replace};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// Which syntax.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +73,12 @@ struct Found<'z> {
 }
 
 /// Runs a command of that form.
-pub fn search(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, form: Form) -> Result<(), Fail> {
+pub fn search(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    form: Form,
+) -> Result<(), CommandError> {
     let source = if form == Form::SearchStore { 2 } else { 1 };
     let zset = ctx.zset(args[source])?;
     let query = Query::parse(zset, args, form)?;
@@ -110,7 +115,7 @@ pub fn search(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, form: Form) -> R
 }
 
 impl<'a> Query<'a> {
-    fn parse(zset: Option<&ZSet>, args: Args<'a>, form: Form) -> Result<Self, Fail> {
+    fn parse(zset: Option<&ZSet>, args: Args<'a>, form: Form) -> Result<Self, CommandError> {
         let mut query = Query {
             center: None,
             size: None,
@@ -152,7 +157,7 @@ impl<'a> Query<'a> {
         mut cursor: Cursor<'a>,
         form: Form,
         name: &[u8],
-    ) -> Result<(), Fail> {
+    ) -> Result<(), CommandError> {
         let (mut by_member, mut by_position) = (false, false);
         while !cursor.is_empty() {
             let left = cursor.left();
@@ -172,7 +177,7 @@ impl<'a> Query<'a> {
             } else if left > 1 && cursor.keyword("count") {
                 self.count = usize::try_from(cursor.int()?).unwrap_or(0);
                 if self.count == 0 {
-                    return Err(Fail::new("ERR COUNT must be > 0"));
+                    return Err(CommandError::new("ERR COUNT must be > 0"));
                 }
             } else if left > 1 && form.may_store() && cursor.keyword("store") {
                 (self.store, self.store_dist) = (Some(cursor.next()?), false);
@@ -198,7 +203,7 @@ impl<'a> Query<'a> {
             {
                 self.size = Some(rectangle(cursor.next()?, cursor.next()?, cursor.next()?)?);
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         if self.store.is_some() && (self.with_dist || self.with_hash || self.with_coord) {
@@ -207,13 +212,13 @@ impl<'a> Query<'a> {
             } else {
                 "STORE option in GEORADIUS"
             };
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             )));
         }
         let missing = |what: &str| {
             let name = String::from_utf8_lossy(name);
-            Fail::text(format!(
+            CommandError::text(format!(
                 "ERR exactly one of {what} can be specified for {name}"
             ))
         };
@@ -224,7 +229,9 @@ impl<'a> Query<'a> {
             return Err(missing("BYRADIUS and BYBOX"));
         }
         if self.any && self.count == 0 {
-            return Err(Fail::new("ERR the ANY argument requires COUNT argument"));
+            return Err(CommandError::new(
+                "ERR the ANY argument requires COUNT argument",
+            ));
         }
         // The nearest ones are meant by a count alone.
         if self.count > 0 && self.order == Order::Any && !self.any {
@@ -264,7 +271,7 @@ impl<'a> Query<'a> {
         found
     }
 
-    fn reply(&self, found: &[Found<'_>], unit: f64, out: &mut Out) {
+    fn reply(&self, found: &[Found<'_>], unit: f64, out: &mut ReplyBuffer) {
         let extras = [self.with_dist, self.with_hash, self.with_coord];
         let extras = extras.into_iter().filter(|&with| with).count();
         out.array(found.len());
@@ -287,23 +294,23 @@ impl<'a> Query<'a> {
 }
 
 /// A length that is no number fails with that text.
-fn length(arg: &[u8], otherwise: &'static str) -> Result<f64, Fail> {
-    number::parse_f64(arg).ok_or(Fail::new(otherwise))
+fn length(arg: &[u8], otherwise: &'static str) -> Result<f64, CommandError> {
+    number::parse_f64(arg).ok_or(CommandError::new(otherwise))
 }
 
-fn radius(arg: &[u8], of: &[u8]) -> Result<(Size, f64), Fail> {
+fn radius(arg: &[u8], of: &[u8]) -> Result<(Size, f64), CommandError> {
     let radius = length(arg, "ERR need numeric radius")?;
     if radius < 0.0 {
-        return Err(Fail::new("ERR radius cannot be negative"));
+        return Err(CommandError::new("ERR radius cannot be negative"));
     }
     Ok((Size::Radius(radius), unit(of)?))
 }
 
-fn rectangle(width: &[u8], height: &[u8], of: &[u8]) -> Result<(Size, f64), Fail> {
+fn rectangle(width: &[u8], height: &[u8], of: &[u8]) -> Result<(Size, f64), CommandError> {
     let width = length(width, "ERR need numeric width")?;
     let height = length(height, "ERR need numeric height")?;
     if width < 0.0 || height < 0.0 {
-        return Err(Fail::new("ERR height or width cannot be negative"));
+        return Err(CommandError::new("ERR height or width cannot be negative"));
     }
     Ok((Size::Box { width, height }, unit(of)?))
 }

@@ -4,18 +4,26 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use pontoon_keyspace::types::Hash;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::random::{self, Count};
-use crate::command::{Args, Ctx, Fail, scan};
+use crate::command::{Args, CommandError, Ctx, scan};
 
-pub(super) fn hget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hget(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let hash = ctx.hash(args[1])?;
     out.bulk_or_null(hash.and_then(|h| h.get(args[2])));
     Ok(())
 }
 
-pub(super) fn hmget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hmget(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let hash = ctx.hash(args[1])?;
     out.array(args.len() - 2);
     for field in &args[2..] {
@@ -24,25 +32,41 @@ pub(super) fn hmget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<
     Ok(())
 }
 
-pub(super) fn hexists(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hexists(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let hash = ctx.hash(args[1])?;
     out.int(hash.is_some_and(|h| h.contains(args[2])).into());
     Ok(())
 }
 
-pub(super) fn hlen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hlen(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let hash = ctx.hash(args[1])?;
     out.len_int(hash.map_or(0, Hash::len));
     Ok(())
 }
 
-pub(super) fn hstrlen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hstrlen(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let value = ctx.hash(args[1])?.and_then(|h| h.get(args[2]));
     out.len_int(value.map_or(0, <[u8]>::len));
     Ok(())
 }
 
-pub(super) fn hgetall(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hgetall(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let Some(hash) = ctx.hash(args[1])? else {
         out.map(0);
         return Ok(());
@@ -55,20 +79,28 @@ pub(super) fn hgetall(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resul
     Ok(())
 }
 
-pub(super) fn hkeys(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hkeys(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     column(ctx, args, out, |(field, _)| field)
 }
 
-pub(super) fn hvals(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hvals(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     column(ctx, args, out, |(_, value)| value)
 }
 
 fn column(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     which: impl for<'a> Fn((&'a [u8], &'a [u8])) -> &'a [u8],
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let Some(hash) = ctx.hash(args[1])? else {
         out.array(0);
         return Ok(());
@@ -80,7 +112,11 @@ fn column(
     Ok(())
 }
 
-pub(super) fn hscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hscan(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[2])?;
     let Some(hash) = ctx.hash(args[1])? else {
         scan::nothing(out);
@@ -103,7 +139,11 @@ pub(super) fn hscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<
     Ok(())
 }
 
-pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn hrandfield(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
     if args.len() == 2 {
         let field = ctx.hash(args[1])?.and_then(|h| h.random(&mut rng));
@@ -118,7 +158,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Re
     // RESP3 nests each pair, RESP2 sees one flat array.
     let nested = with_values && out.is_resp3();
     let per_field = if with_values && !nested { 2 } else { 1 };
-    let write = |out: &mut Out, field: &[u8], value: &[u8]| {
+    let write = |out: &mut ReplyBuffer, field: &[u8], value: &[u8]| {
         if nested {
             out.array(2);
         }

@@ -2,10 +2,10 @@
 
 use rand::Rng;
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::super::args::is;
-use super::super::{Args, Ctx, Fail, quoted};
+use super::super::{Args, CommandError, Ctx, quoted};
 use super::sketch::{self, REGISTERS, Sketch};
 use super::{dense, hash, load, write};
 
@@ -15,16 +15,20 @@ const TEST_ELEMENTS: u64 = 1_000_000;
 const TEST_CYCLES: usize = 10;
 
 /// PFDEBUG GETREG | DECODE | ENCODING | TODENSE key
-pub fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn pfdebug(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (what, key) = (args[1], args[2]);
-    let old = load(ctx.string_write(key)?)?.ok_or(Fail::HLL_NO_KEY)?;
+    let old = load(ctx.string_write(key)?)?.ok_or(CommandError::HLL_NO_KEY)?;
     if is(what, "GETREG") {
         let dense = to_dense(ctx, key, &old)?;
         out.array(REGISTERS);
         sketch::runs(dense.bytes(), |value, _| out.int(i64::from(value)))?;
     } else if is(what, "DECODE") {
         if old.is_dense() {
-            return Err(Fail::HLL_NOT_SPARSE);
+            return Err(CommandError::HLL_NOT_SPARSE);
         }
         let ops: Vec<String> = sketch::ops(old.bytes())
             .map(|op| match (op.value, op.width) {
@@ -41,7 +45,7 @@ pub fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), F
         out.int(i64::from(!old.is_dense()));
     } else {
         let what = quoted(what);
-        return Err(Fail::text(format!(
+        return Err(CommandError::text(format!(
             "ERR Unknown PFDEBUG subcommand '{what}'"
         )));
     }
@@ -49,7 +53,7 @@ pub fn pfdebug(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), F
 }
 
 /// Stores it dense where it is sparse.
-fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, Fail> {
+fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, CommandError> {
     let mut dense = old.clone();
     dense.make_dense()?;
     if !old.is_dense() {
@@ -60,7 +64,11 @@ fn to_dense(ctx: &mut Ctx<'_>, key: &[u8], old: &Sketch) -> Result<Sketch, Fail>
 
 /// PFSELFTEST: registers keep what they are given, both encodings agree, and the error is as small
 /// as the theory says.
-pub fn pfselftest(ctx: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn pfselftest(
+    ctx: &mut Ctx<'_>,
+    _: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut packed = vec![0; REGISTERS * 6 / 8];
     for _ in 0..TEST_CYCLES {
         let plain: Vec<u8> = (0..REGISTERS)
@@ -72,7 +80,7 @@ pub fn pfselftest(ctx: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), F
         for (i, &value) in plain.iter().enumerate() {
             let got = dense::get(&packed, i);
             if got != value {
-                return Err(Fail::text(format!(
+                return Err(CommandError::text(format!(
                     "ERR TESTFAILED Register {i} should be {value} but is {got}"
                 )));
             }
@@ -92,11 +100,11 @@ pub fn pfselftest(ctx: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), F
             continue;
         }
         if n < bytes_max as u64 / 2 && sparse.is_dense() {
-            return Err(Fail::new("ERR TESTFAILED sparse encoding not used"));
+            return Err(CommandError::new("ERR TESTFAILED sparse encoding not used"));
         }
         let count = sketch::count(dense.bytes())?;
         if count != sketch::count(sparse.bytes())? {
-            return Err(Fail::new("ERR TESTFAILED dense/sparse disagree"));
+            return Err(CommandError::new("ERR TESTFAILED dense/sparse disagree"));
         }
         let standard_error = 1.04 / (REGISTERS as f64).sqrt();
         // Among few elements one collision is likely enough.
@@ -106,7 +114,7 @@ pub fn pfselftest(ctx: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), F
         };
         let error = count.abs_diff(n);
         if error > error_max {
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR TESTFAILED Too big error. card:{n} abserr:{error}"
             )));
         }

@@ -12,10 +12,10 @@ mod sketch;
 mod sparse;
 
 use pontoon_keyspace::types::Str;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{Args, Ctx, Fail, Handler};
+use super::{Args, CommandError, Ctx, Handler};
 use estimate::Histogram;
 use sketch::{Encoding, REGISTERS, Sketch};
 
@@ -32,7 +32,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 const GAP_MAX: usize = 256;
 
 /// PFADD key [element ...]: replies whether the estimate may have changed.
-fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
     let old = load(ctx.string_write(key)?)?;
@@ -53,7 +53,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
 
 /// PFCOUNT key [key ...]: of one key, the count is kept in the value; of several, their union's is
 /// computed.
-fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 2 {
         let mut union = Union::new();
         for key in &args[1..] {
@@ -84,7 +84,7 @@ fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
 }
 
 /// PFMERGE destination [key ...]: the destination becomes the union of all, itself included.
-fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let mut union = Union::new();
     for key in &args[1..] {
@@ -122,7 +122,7 @@ impl Union {
         }
     }
 
-    fn add(&mut self, string: Option<&Str>) -> Result<(), Fail> {
+    fn add(&mut self, string: Option<&Str>) -> Result<(), CommandError> {
         let Some(string) = string else {
             return Ok(());
         };
@@ -140,14 +140,19 @@ impl Union {
 }
 
 /// A key's HyperLogLog, to be changed.
-fn load(string: Option<&Str>) -> Result<Option<Sketch>, Fail> {
+fn load(string: Option<&Str>) -> Result<Option<Sketch>, CommandError> {
     string
         .map(|string| Sketch::load(&string.as_bytes()))
         .transpose()
 }
 
 /// Writes what changed of a HyperLogLog, at least a byte: who watches the key is told in any case.
-fn write(ctx: &mut Ctx<'_>, key: &[u8], old: Option<&Sketch>, new: &Sketch) -> Result<(), Fail> {
+fn write(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    old: Option<&Sketch>,
+    new: &Sketch,
+) -> Result<(), CommandError> {
     let (old, new) = (old.map_or(&b""[..], Sketch::bytes), new.bytes());
     if new.len() < old.len() {
         // Two opcodes became one. A range cannot shorten a string.

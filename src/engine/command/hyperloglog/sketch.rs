@@ -3,7 +3,7 @@
 //! Header: "HYLL", the encoding (0 dense, 1 sparse), three unused bytes, the count that was
 //! estimated last, 8 bytes in little-endian order; its highest bit says that it no longer holds.
 
-use super::super::Fail;
+use super::super::CommandError;
 use super::estimate::Histogram;
 use super::sparse::Raised;
 use super::{dense, sparse};
@@ -26,9 +26,9 @@ const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Corrupt;
 
-impl From<Corrupt> for Fail {
-    fn from(_: Corrupt) -> Fail {
-        Fail::HLL_CORRUPT
+impl From<Corrupt> for CommandError {
+    fn from(_: Corrupt) -> CommandError {
+        CommandError::HLL_CORRUPT
     }
 }
 
@@ -40,14 +40,14 @@ pub enum Encoding {
 }
 
 /// Whether a string is a HyperLogLog by its header and length; sparse registers are not looked at.
-pub fn check(bytes: &[u8]) -> Result<Encoding, Fail> {
+pub fn check(bytes: &[u8]) -> Result<Encoding, CommandError> {
     if bytes.len() < HEADER_LEN || !bytes.starts_with(MAGIC) {
-        return Err(Fail::HLL_WRONG_TYPE);
+        return Err(CommandError::HLL_WRONG_TYPE);
     }
     match bytes[ENCODING_AT] {
         DENSE if bytes.len() == DENSE_LEN => Ok(Encoding::Dense),
         SPARSE => Ok(Encoding::Sparse),
-        _ => Err(Fail::HLL_WRONG_TYPE),
+        _ => Err(CommandError::HLL_WRONG_TYPE),
     }
 }
 
@@ -108,7 +108,7 @@ impl Sketch {
     }
 
     /// A copy of a string that is one.
-    pub fn load(bytes: &[u8]) -> Result<Self, Fail> {
+    pub fn load(bytes: &[u8]) -> Result<Self, CommandError> {
         check(bytes)?;
         Ok(Sketch(bytes.to_vec()))
     }

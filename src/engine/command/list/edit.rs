@@ -2,16 +2,20 @@
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::List;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{End, add, cut, index, notify_gone, range};
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Fail, args};
+use crate::command::{Args, CommandError, Ctx, args};
 
-pub fn linsert(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn linsert(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let after = args::is(args[2], "after");
     if !after && !args::is(args[2], "before") {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let Some(list) = ctx.list_write(args[1])? else {
         out.int(0);
@@ -33,11 +37,11 @@ pub fn linsert(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), F
     Ok(())
 }
 
-pub fn lset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let Some(list) = ctx.list_write(args[1])? else {
-        return Err(Fail::NO_KEY);
+        return Err(CommandError::NO_KEY);
     };
-    let index = index(args::int(args[2])?, list.len()).ok_or(Fail::INDEX)?;
+    let index = index(args::int(args[2])?, list.len()).ok_or(CommandError::INDEX)?;
     ctx.apply(Mutation::ListSet {
         db: ctx.db,
         key: args[1],
@@ -49,7 +53,7 @@ pub fn lset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
     Ok(())
 }
 
-pub fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (start, stop) = (args::int(args[2])?, args::int(args[3])?);
     let key = args[1];
     if let Some(list) = ctx.list_write(key)? {
@@ -70,7 +74,7 @@ pub fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
     Ok(())
 }
 
-pub fn lrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let count = args::int(args[2])?;
     let key = args[1];
     let Some(list) = ctx.list_write(key)? else {
@@ -113,7 +117,7 @@ const MOVES_PER_REWRITE: usize = 4;
 /// Removes the elements at these places, ascending. Runs at the ends are popped. Within, one removal
 /// moves the elements on its shorter side, so many of them would take quadratic time; then the end of
 /// the list from the furthest match on is popped and what stays of it pushed again, which is linear.
-fn remove(ctx: &mut Ctx<'_>, key: &[u8], len: usize, places: &[usize]) -> Result<(), Fail> {
+fn remove(ctx: &mut Ctx<'_>, key: &[u8], len: usize, places: &[usize]) -> Result<(), CommandError> {
     let tail = places.iter().rev().zip((0..len).rev());
     let tail = tail.take_while(|(place, i)| **place == *i).count();
     cut(ctx, key, End::Right, tail)?;

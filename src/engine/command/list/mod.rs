@@ -8,10 +8,10 @@ mod tests;
 mod waiting;
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{Args, Ctx, Fail, Handler, args};
+use super::{Args, CommandError, Ctx, Handler, args};
 
 /// Names and handlers.
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -63,13 +63,13 @@ pub enum End {
 
 impl End {
     /// LEFT or RIGHT.
-    pub fn parse(arg: &[u8]) -> Result<End, Fail> {
+    pub fn parse(arg: &[u8]) -> Result<End, CommandError> {
         if args::is(arg, "right") {
             Ok(End::Right)
         } else if args::is(arg, "left") {
             Ok(End::Left)
         } else {
-            Err(Fail::SYNTAX)
+            Err(CommandError::SYNTAX)
         }
     }
 
@@ -97,8 +97,8 @@ fn push(
     args: Args<'_>,
     end: End,
     only_present: bool,
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     let len = match ctx.list_write(key)? {
         None if only_present => {
@@ -116,7 +116,7 @@ fn push(
 }
 
 /// Puts an element at an end; says nothing to anyone.
-fn add(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), Fail> {
+fn add(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), CommandError> {
     ctx.apply(Mutation::ListPush {
         db: ctx.db,
         key,
@@ -126,7 +126,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], end: End, value: &[u8]) -> Result<(), Fail
 }
 
 /// Drops elements at an end; says nothing to anyone.
-fn cut(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), Fail> {
+fn cut(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), CommandError> {
     if count == 0 {
         return Ok(());
     }

@@ -2,21 +2,21 @@
 //! [`take`], [`move_one`], [`pop_first`].
 
 use pontoon_keyspace::types::List;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{End, add, cut, notify_gone};
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail, args};
+use crate::command::{Args, CommandError, Ctx, Cursor, args};
 
 /// Takes elements, of which the list has as many, off an end; with the events of a pop.
-pub fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), Fail> {
+pub fn take(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize) -> Result<(), CommandError> {
     cut(ctx, key, end, count)?;
     notify_gone(ctx, end.popped(), key);
     Ok(())
 }
 
 /// Replies an array of the elements that a pop of so many takes, in the order in which they go.
-fn reply_popped(list: &List, end: End, count: usize, out: &mut Out) {
+fn reply_popped(list: &List, end: End, count: usize, out: &mut ReplyBuffer) {
     out.array(count);
     match end {
         End::Left => list.iter().take(count).for_each(|v| out.bulk(v)),
@@ -28,15 +28,20 @@ fn reply_popped(list: &List, end: End, count: usize, out: &mut Out) {
 }
 
 /// LPOP and RPOP.
-pub fn pop(ctx: &mut Ctx<'_>, args: Args<'_>, end: End, out: &mut Out) -> Result<(), Fail> {
+pub fn pop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    end: End,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     if args.len() > 3 {
-        return Err(Fail::arity(match end {
+        return Err(CommandError::arity(match end {
             End::Left => "lpop",
             End::Right => "rpop",
         }));
     }
     let count = match args.get(2) {
-        Some(arg) => Some(args::int_from(arg, 0, Fail::OUT_OF_RANGE_POSITIVE)? as usize),
+        Some(arg) => Some(args::int_from(arg, 0, CommandError::OUT_OF_RANGE_POSITIVE)? as usize),
         None => None,
     };
     let key = args[1];
@@ -82,21 +87,21 @@ pub struct Multi<'a> {
 
 impl<'a> Multi<'a> {
     /// Reads `numkeys key… LEFT|RIGHT [COUNT count]`.
-    pub fn parse(mut args: Cursor<'a>) -> Result<Self, Fail> {
-        let no_keys = Fail::new("ERR numkeys should be greater than 0");
+    pub fn parse(mut args: Cursor<'a>) -> Result<Self, CommandError> {
+        let no_keys = CommandError::new("ERR numkeys should be greater than 0");
         let numkeys = args::int_from(args.next()?, 1, no_keys)? as usize;
         let rest = args.rest();
         if numkeys >= rest.len() {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         let end = End::parse(rest[numkeys])?;
         let mut options = Cursor::from(rest, numkeys + 1);
         let mut count = None;
         while !options.is_empty() {
             if count.is_some() || options.left() < 2 || !options.keyword("count") {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
-            let none = Fail::new("ERR count should be greater than 0");
+            let none = CommandError::new("ERR count should be greater than 0");
             count = Some(args::int_from(options.next()?, 1, none)? as usize);
         }
         Ok(Multi {
@@ -109,7 +114,11 @@ impl<'a> Multi<'a> {
 
 /// Pops from the first of the lists that is there and replies its key and the elements; false, and no
 /// reply, where none is.
-pub fn pop_first(ctx: &mut Ctx<'_>, multi: &Multi<'_>, out: &mut Out) -> Result<bool, Fail> {
+pub fn pop_first(
+    ctx: &mut Ctx<'_>,
+    multi: &Multi<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<bool, CommandError> {
     for key in multi.keys {
         let Some(list) = ctx.list_write(key)? else {
             continue;
@@ -124,7 +133,7 @@ pub fn pop_first(ctx: &mut Ctx<'_>, multi: &Multi<'_>, out: &mut Out) -> Result<
     Ok(false)
 }
 
-pub fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let multi = Multi::parse(Cursor::new(args))?;
     if !pop_first(ctx, &multi, out)? {
         out.null_array();
@@ -138,7 +147,7 @@ pub fn move_one(
     ctx: &mut Ctx<'_>,
     (from, from_end): (&[u8], End),
     (to, to_end): (&[u8], End),
-) -> Result<Option<Box<[u8]>>, Fail> {
+) -> Result<Option<Box<[u8]>>, CommandError> {
     let Some(list) = ctx.list_write(from)? else {
         return Ok(None);
     };
@@ -164,18 +173,22 @@ fn reply_moved(
     ctx: &mut Ctx<'_>,
     from: (&[u8], End),
     to: (&[u8], End),
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let value = move_one(ctx, from, to)?;
     out.bulk_or_null(value.as_deref());
     Ok(())
 }
 
-pub fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (from, to) = (End::parse(args[3])?, End::parse(args[4])?);
     reply_moved(ctx, (args[1], from), (args[2], to), out)
 }
 
-pub fn rpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn rpoplpush(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     reply_moved(ctx, (args[1], End::Right), (args[2], End::Left), out)
 }

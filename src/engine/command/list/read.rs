@@ -1,11 +1,15 @@
 //! LINDEX, LLEN, LPOS, LRANGE.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{index, range};
-use crate::command::{Args, Ctx, Cursor, Fail, args};
+use crate::command::{Args, CommandError, Ctx, Cursor, args};
 
-pub fn lindex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lindex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let Some(list) = ctx.list(args[1])? else {
         out.null();
         return Ok(());
@@ -15,12 +19,16 @@ pub fn lindex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
     Ok(())
 }
 
-pub fn llen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn llen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.len_int(ctx.list(args[1])?.map_or(0, |list| list.len()));
     Ok(())
 }
 
-pub fn lrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lrange(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (start, stop) = (args::int(args[2])?, args::int(args[3])?);
     let Some(list) = ctx.list(args[1])? else {
         out.array(0);
@@ -46,27 +54,27 @@ struct Search {
 }
 
 impl Search {
-    fn parse(mut args: Cursor<'_>) -> Result<Search, Fail> {
+    fn parse(mut args: Cursor<'_>) -> Result<Search, CommandError> {
         let (mut rank, mut count, mut len_max) = (1, None, 0);
         while !args.is_empty() {
             if args.left() < 2 {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
             if args.keyword("rank") {
                 rank = args::int_between(args.next()?, -i64::MAX, i64::MAX)?;
                 if rank == 0 {
-                    return Err(Fail::new(
+                    return Err(CommandError::new(
                         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list",
                     ));
                 }
             } else if args.keyword("count") {
-                let negative = Fail::new("ERR COUNT can't be negative");
+                let negative = CommandError::new("ERR COUNT can't be negative");
                 count = Some(args::int_from(args.next()?, 0, negative)? as u64);
             } else if args.keyword("maxlen") {
-                let negative = Fail::new("ERR MAXLEN can't be negative");
+                let negative = CommandError::new("ERR MAXLEN can't be negative");
                 len_max = args::int_from(args.next()?, 0, negative)? as usize;
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(Search {
@@ -99,7 +107,7 @@ impl Search {
     }
 }
 
-pub fn lpos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lpos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let search = Search::parse(Cursor::from(args, 3))?;
     let mut found = Vec::new();
     if let Some(list) = ctx.list(args[1])? {

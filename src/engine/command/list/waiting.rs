@@ -3,12 +3,12 @@
 //! Each tries what its other form does; where nothing is there it says what it waits for, and is run
 //! anew when that has come (`engine::blocked`).
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::End;
 use super::pop::{Multi, move_one, pop_first, take};
 use crate::command::blocking::{Block, Kind, timeout_seconds};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// `timeout_at`: which argument the timeout is.
 fn wait(
@@ -29,7 +29,12 @@ fn wait(
 }
 
 /// BLPOP and BRPOP.
-pub(super) fn bpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, end: End) -> Result<(), Fail> {
+pub(super) fn bpop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    end: End,
+) -> Result<(), CommandError> {
     let timeout_ms = timeout_seconds(args[args.len() - 1])?;
     let keys = &args[1..args.len() - 1];
     for key in keys {
@@ -49,7 +54,11 @@ pub(super) fn bpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, end: End) -
     Ok(())
 }
 
-pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn blmpop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let multi = Multi::parse(Cursor::from(args, 2))?;
     let timeout_ms = timeout_seconds(args[1])?;
     if !pop_first(ctx, &multi, out)? {
@@ -58,12 +67,20 @@ pub(super) fn blmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result
     Ok(())
 }
 
-pub(super) fn blmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn blmove(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (from, to) = (End::parse(args[3])?, End::parse(args[4])?);
     move_or_wait(ctx, (args[1], from), (args[2], to), (args, 5), out)
 }
 
-pub(super) fn brpoplpush(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn brpoplpush(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (from, to) = ((args[1], End::Right), (args[2], End::Left));
     move_or_wait(ctx, from, to, (args, 3), out)
 }
@@ -73,8 +90,8 @@ fn move_or_wait(
     from: (&[u8], End),
     to: (&[u8], End),
     (args, timeout_at): (Args<'_>, usize),
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let timeout_ms = timeout_seconds(args[timeout_at])?;
     match move_one(ctx, from, to)? {
         Some(value) => out.bulk(&value),

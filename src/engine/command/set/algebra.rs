@@ -5,11 +5,11 @@
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Set, View};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail, args as arg};
+use crate::command::{Args, CommandError, Ctx, Cursor, args as arg};
 
 /// What is made of several sets.
 #[derive(Clone, Copy)]
@@ -95,7 +95,7 @@ fn diff<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
 }
 
 /// Looks at all keys, then holds their sets at once.
-fn sources<'a>(ctx: &'a mut Ctx<'_>, keys: Args<'_>) -> Result<Vec<Option<&'a Set>>, Fail> {
+fn sources<'a>(ctx: &'a mut Ctx<'_>, keys: Args<'_>) -> Result<Vec<Option<&'a Set>>, CommandError> {
     for key in keys {
         ctx.set(key)?;
     }
@@ -104,12 +104,17 @@ fn sources<'a>(ctx: &'a mut Ctx<'_>, keys: Args<'_>) -> Result<Vec<Option<&'a Se
 }
 
 /// Writes integers in their order, and forgets them.
-fn flush(ints: &mut Vec<i64>, out: &mut Out) {
+fn flush(ints: &mut Vec<i64>, out: &mut ReplyBuffer) {
     ints.sort_unstable();
     ints.drain(..).for_each(|int| out.bulk_int(int));
 }
 
-fn reply(ctx: &mut Ctx<'_>, op: Op, keys: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn reply(
+    ctx: &mut Ctx<'_>,
+    op: Op,
+    keys: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let ints_max = ctx.ks.limits.set_max_intset_entries;
     let sets = sources(ctx, keys)?;
     let begun = out.deferred();
@@ -141,8 +146,8 @@ fn store(
     op: Op,
     event: &'static str,
     args: Args<'_>,
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key) = (ctx.db, args[1]);
     let mut result: Vec<Box<[u8]>> = Vec::new();
     op.visit(&sources(ctx, &args[2..])?, |member| {
@@ -162,51 +167,79 @@ fn store(
     Ok(())
 }
 
-pub(super) fn sinter(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sinter(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     reply(ctx, Op::Inter, &args[1..], out)
 }
 
-pub(super) fn sunion(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sunion(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     reply(ctx, Op::Union, &args[1..], out)
 }
 
-pub(super) fn sdiff(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sdiff(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     reply(ctx, Op::Diff, &args[1..], out)
 }
 
-pub(super) fn sinterstore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sinterstore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     store(ctx, Op::Inter, "sinterstore", args, out)
 }
 
-pub(super) fn sunionstore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sunionstore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     store(ctx, Op::Union, "sunionstore", args, out)
 }
 
-pub(super) fn sdiffstore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sdiffstore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     store(ctx, Op::Diff, "sdiffstore", args, out)
 }
 
-pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sintercard(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let keys = arg::int(args[1])
         .ok()
         .filter(|&n| n > 0)
-        .ok_or(Fail::new("ERR numkeys should be greater than 0"))?;
+        .ok_or(CommandError::new("ERR numkeys should be greater than 0"))?;
     let keys = usize::try_from(keys)
         .ok()
         .filter(|&n| n <= args.len() - 2)
-        .ok_or(Fail::new(
+        .ok_or(CommandError::new(
             "ERR Number of keys can't be greater than number of args",
         ))?;
     let mut limit = 0;
     let mut options = Cursor::from(args, 2 + keys);
     while !options.is_empty() {
         if !options.keyword("limit") {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         limit = arg::int(options.next()?)
             .ok()
             .and_then(|n| usize::try_from(n).ok())
-            .ok_or(Fail::new("ERR LIMIT can't be negative"))?;
+            .ok_or(CommandError::new("ERR LIMIT can't be negative"))?;
     }
     let mut count = 0;
     inter(&sources(ctx, &args[2..2 + keys])?, |_| {

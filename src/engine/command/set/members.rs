@@ -2,17 +2,17 @@
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Set;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Fail, scan};
+use crate::command::{Args, CommandError, Ctx, scan};
 
-fn contains(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
+fn contains(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     Ok(ctx.peek_set(key)?.is_some_and(|set| set.contains(member)))
 }
 
 /// Adds a member to a key that was looked at; says whether it is new.
-fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
+fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     if contains(ctx, key, member)? {
         return Ok(false);
     }
@@ -22,7 +22,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
 }
 
 /// Takes a member out of a key that was looked at; says whether it was there.
-fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
+fn remove(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     if !contains(ctx, key, member)? {
         return Ok(false);
     }
@@ -39,7 +39,11 @@ pub(super) fn removed(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
     }
 }
 
-pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sadd(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     ctx.set_write(key)?;
     let mut added = 0;
@@ -53,7 +57,11 @@ pub(super) fn sadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
     Ok(())
 }
 
-pub(super) fn srem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn srem(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let key = args[1];
     ctx.set_write(key)?;
     let mut gone = 0;
@@ -67,7 +75,11 @@ pub(super) fn srem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
     Ok(())
 }
 
-pub(super) fn smove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn smove(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (from, to, member) = (args[1], args[2], args[3]);
     ctx.lookup_write(from);
     ctx.lookup_write(to);
@@ -90,19 +102,31 @@ pub(super) fn smove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<
     Ok(())
 }
 
-pub(super) fn scard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn scard(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let set = ctx.set(args[1])?;
     out.len_int(set.map_or(0, Set::len));
     Ok(())
 }
 
-pub(super) fn sismember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sismember(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let set = ctx.set(args[1])?;
     out.int(set.is_some_and(|s| s.contains(args[2])).into());
     Ok(())
 }
 
-pub(super) fn smismember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn smismember(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let set = ctx.set(args[1])?;
     out.array(args.len() - 2);
     for member in &args[2..] {
@@ -111,7 +135,11 @@ pub(super) fn smismember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Re
     Ok(())
 }
 
-pub(super) fn smembers(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn smembers(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let Some(set) = ctx.set(args[1])? else {
         out.set(0);
         return Ok(());
@@ -121,7 +149,11 @@ pub(super) fn smembers(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resu
     Ok(())
 }
 
-pub(super) fn sscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn sscan(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[2])?;
     let Some(set) = ctx.set(args[1])? else {
         scan::nothing(out);

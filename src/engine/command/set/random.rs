@@ -5,12 +5,12 @@ use rand::rngs::SmallRng;
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Set, View};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::members::removed;
 use crate::command::random::{self, Count};
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Fail, args as arg};
+use crate::command::{Args, CommandError, Ctx, args as arg};
 
 fn choose<'a>(set: &'a Set, rng: &mut SmallRng, count: usize, mut take: impl FnMut(View<'a>)) {
     random::distinct(
@@ -23,7 +23,11 @@ fn choose<'a>(set: &'a Set, rng: &mut SmallRng, count: usize, mut take: impl FnM
     );
 }
 
-pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn srandmember(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
     match args.len() {
         2 => {
@@ -34,7 +38,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> R
             return Ok(());
         }
         3 => {}
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     }
     let count = Count::parse(args[2])?;
     let Some(set) = ctx.set(args[1])? else {
@@ -58,7 +62,11 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> R
     }
 }
 
-pub(super) fn spop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn spop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
     let (db, key) = (ctx.db, args[1]);
     let count = match args.len() {
@@ -67,9 +75,9 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
             arg::int(args[2])
                 .ok()
                 .and_then(|count| usize::try_from(count).ok())
-                .ok_or(Fail::OUT_OF_RANGE_POSITIVE)?,
+                .ok_or(CommandError::OUT_OF_RANGE_POSITIVE)?,
         ),
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     let set = ctx.set_write(key)?;
     let Some(count) = count else {

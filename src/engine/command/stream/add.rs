@@ -3,27 +3,33 @@
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::put_bytes;
 use pontoon_keyspace::types::stream::{Bound, Header, Id};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::id;
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
-const TWO_BOUNDS: Fail =
-    Fail::new("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
-const NEGATIVE_LEN: Fail = Fail::new("ERR The MAXLEN argument must be >= 0.");
-const NEGATIVE_LIMIT: Fail = Fail::new("ERR The LIMIT argument must be >= 0.");
-const LIMIT_WITHOUT_BOUND: Fail =
-    Fail::new("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
-const LIMIT_WITHOUT_APPROX: Fail =
-    Fail::new("ERR syntax error, LIMIT cannot be used without the special ~ option");
-const NO_BOUND: Fail = Fail::new("ERR syntax error, XTRIM must be called with a trimming strategy");
-const ZERO_ID: Fail = Fail::new("ERR The ID specified in XADD must be greater than 0-0");
-const SMALL_ID: Fail =
-    Fail::new("ERR The ID specified in XADD is equal or smaller than the target stream top item");
-const EXHAUSTED: Fail =
-    Fail::new("ERR The stream has exhausted the last possible ID, unable to add more items");
-const TOO_LARGE: Fail = Fail::new("ERR Elements are too large to be stored");
+const TWO_BOUNDS: CommandError = CommandError::new(
+    "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+);
+const NEGATIVE_LEN: CommandError = CommandError::new("ERR The MAXLEN argument must be >= 0.");
+const NEGATIVE_LIMIT: CommandError = CommandError::new("ERR The LIMIT argument must be >= 0.");
+const LIMIT_WITHOUT_BOUND: CommandError = CommandError::new(
+    "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+);
+const LIMIT_WITHOUT_APPROX: CommandError =
+    CommandError::new("ERR syntax error, LIMIT cannot be used without the special ~ option");
+const NO_BOUND: CommandError =
+    CommandError::new("ERR syntax error, XTRIM must be called with a trimming strategy");
+const ZERO_ID: CommandError =
+    CommandError::new("ERR The ID specified in XADD must be greater than 0-0");
+const SMALL_ID: CommandError = CommandError::new(
+    "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+);
+const EXHAUSTED: CommandError = CommandError::new(
+    "ERR The stream has exhausted the last possible ID, unable to add more items",
+);
+const TOO_LARGE: CommandError = CommandError::new("ERR Elements are too large to be stored");
 
 /// Bytes of names and values of one entry, at most.
 const ENTRY_LEN_MAX: usize = 1 << 30;
@@ -51,7 +57,7 @@ struct Options {
 }
 
 impl Options {
-    fn read(ctx: &Ctx<'_>, args: Args<'_>, add: bool) -> Result<Options, Fail> {
+    fn read(ctx: &Ctx<'_>, args: Args<'_>, add: bool) -> Result<Options, CommandError> {
         let mut cur = Cursor::from(args, 2);
         let (mut bound, mut approx, mut limit) = (None, false, None);
         let (mut no_mkstream, mut id) = (false, None);
@@ -80,7 +86,7 @@ impl Options {
                 id = Some(id::to_add(arg)?);
                 break;
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         if bound.is_none() && limit.is_some_and(|limit| limit != 0) {
@@ -112,7 +118,7 @@ impl Options {
 }
 
 /// Takes the first entries of a stream off; how many.
-fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, Fail> {
+fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError> {
     let stream = ctx.peek_stream(key)?;
     let count = stream.map_or(0, |s| s.beyond(trim.bound, trim.whole));
     if count > 0 {
@@ -127,7 +133,7 @@ fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, Fail> {
 }
 
 /// The id of a new entry behind `last`.
-fn next_id(asked: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, Fail> {
+fn next_id(asked: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, CommandError> {
     let id = match asked {
         None if now > id::ms(last) => id::of(now, 0),
         None => last.checked_add(1).ok_or(EXHAUSTED)?,
@@ -140,12 +146,12 @@ fn next_id(asked: Option<(Id, bool)>, last: Id, now: u64) -> Result<Id, Fail> {
     if id > last { Ok(id) } else { Err(SMALL_ID) }
 }
 
-pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let options = Options::read(ctx, args, true)?;
     let fields = args.get(options.fields..).unwrap_or_default();
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
-        return Err(Fail::arity("xadd"));
+        return Err(CommandError::arity("xadd"));
     }
     if options.id == Some((0, true)) {
         return Err(ZERO_ID);
@@ -184,7 +190,7 @@ pub fn xadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
     Ok(())
 }
 
-pub fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let options = Options::read(ctx, args, false)?;
     let present = ctx.stream_write(key)?.is_some();
@@ -197,7 +203,7 @@ pub fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
 }
 
 /// Sets what a stream knows beside its entries.
-fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), Fail> {
+fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), CommandError> {
     ctx.apply(Mutation::StreamSet {
         db: ctx.db,
         key,
@@ -207,7 +213,7 @@ fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), Fail>
     })
 }
 
-pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let Some(stream) = ctx.stream_write(key)? else {
         out.int(0);
@@ -215,7 +221,7 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
     };
     let mut header = stream.header;
     let ids = args[2..].iter().map(|arg| id::exact(arg, 0));
-    let ids = ids.collect::<Result<Vec<Id>, Fail>>()?;
+    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
     let (db, before) = (ctx.db, header.max_deleted);
     let mut gone = 0;
     for id in ids {
@@ -235,17 +241,24 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
     Ok(())
 }
 
-const NEGATIVE_ADDED: Fail = Fail::new("ERR entries_added must be positive");
-const BELOW_GIVEN_DELETED: Fail =
-    Fail::new("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id");
-const BELOW_DELETED: Fail =
-    Fail::new("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id");
-const BELOW_TOP: Fail =
-    Fail::new("ERR The ID specified in XSETID is smaller than the target stream top item");
-const BELOW_LEN: Fail =
-    Fail::new("ERR The entries_added specified in XSETID is smaller than the target stream length");
+const NEGATIVE_ADDED: CommandError = CommandError::new("ERR entries_added must be positive");
+const BELOW_GIVEN_DELETED: CommandError = CommandError::new(
+    "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+);
+const BELOW_DELETED: CommandError = CommandError::new(
+    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+);
+const BELOW_TOP: CommandError =
+    CommandError::new("ERR The ID specified in XSETID is smaller than the target stream top item");
+const BELOW_LEN: CommandError = CommandError::new(
+    "ERR The entries_added specified in XSETID is smaller than the target stream length",
+);
 
-pub fn xsetid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xsetid(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, last) = (args[1], id::exact(args[2], 0)?);
     let (mut added, mut max_deleted) = (None, 0);
     let mut options = Cursor::from(args, 3);
@@ -259,10 +272,10 @@ pub fn xsetid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
                 return Err(BELOW_GIVEN_DELETED);
             }
         } else {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
-    let stream = ctx.stream_write(key)?.ok_or(Fail::NO_KEY)?;
+    let stream = ctx.stream_write(key)?.ok_or(CommandError::NO_KEY)?;
     let header = stream.header;
     if last < header.max_deleted {
         return Err(BELOW_DELETED);

@@ -1,20 +1,21 @@
 //! Groups of consumers and where they stand: XGROUP.
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{id, no_group, peek_group, see_consumer};
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail, help as help_reply};
+use crate::command::{Args, CommandError, Ctx, Cursor, help as help_reply};
 
-const NO_STREAM: Fail = Fail::new(
+const NO_STREAM: CommandError = CommandError::new(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
 );
-const BUSY_GROUP: Fail = Fail::new("BUSYGROUP Consumer Group name already exists");
-const NEGATIVE_READ: Fail = Fail::new("ERR value for ENTRIESREAD must be positive or -1");
+const BUSY_GROUP: CommandError = CommandError::new("BUSYGROUP Consumer Group name already exists");
+const NEGATIVE_READ: CommandError =
+    CommandError::new("ERR value for ENTRIESREAD must be positive or -1");
 
 /// Reads the options of CREATE and SETID: whether the stream is to be made, and the entries read.
-fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), Fail> {
+fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandError> {
     let mut options = Cursor::from(args, 5);
     let (mut make, mut read) = (false, None);
     while !options.is_empty() {
@@ -26,14 +27,14 @@ fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), Fail> {
                 n => Some(u64::try_from(n).map_err(|_| NEGATIVE_READ)?),
             };
         } else {
-            return Err(Fail::subcommand(args));
+            return Err(CommandError::subcommand(args));
         }
     }
     Ok((make, read))
 }
 
 /// Looks at the key and the group, both of which must be there.
-fn look(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), Fail> {
+fn look(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), CommandError> {
     let (key, group) = (args[2], args[3]);
     let stream = ctx.stream_write(key)?.ok_or(NO_STREAM)?;
     match stream.group(group) {
@@ -42,7 +43,11 @@ fn look(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), Fail> {
     }
 }
 
-pub fn create(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn create(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key, group) = (ctx.db, args[2], args[3]);
     let (make, read) = options(args, true)?;
     let known = ctx.stream_write(key)?;
@@ -50,7 +55,7 @@ pub fn create(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
         return Err(NO_STREAM);
     }
     if args.len() > 8 {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let last = match args[4] {
         b"$" => known.map_or(0, |stream| stream.header.last),
@@ -81,12 +86,12 @@ pub fn create(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
     Ok(())
 }
 
-pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (key, group) = (args[2], args[3]);
     let (_, read) = options(args, false)?;
     look(ctx, args)?;
     if !matches!(args.len(), 5 | 7) {
-        return Err(Fail::subcommand(args));
+        return Err(CommandError::subcommand(args));
     }
     let last = match args[4] {
         b"$" => peek_group(ctx, key, group)?.0.header.last,
@@ -104,7 +109,11 @@ pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
     Ok(())
 }
 
-pub fn destroy(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn destroy(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key, group) = (ctx.db, args[2], args[3]);
     let stream = ctx.stream_write(key)?.ok_or(NO_STREAM)?;
     let present = stream.group(group).is_some();
@@ -116,7 +125,11 @@ pub fn destroy(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), F
     Ok(())
 }
 
-pub fn createconsumer(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn createconsumer(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, group, name) = (args[2], args[3], args[4]);
     look(ctx, args)?;
     let known = peek_group(ctx, key, group)?.1.consumers.contains_key(name);
@@ -127,7 +140,11 @@ pub fn createconsumer(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Resul
     Ok(())
 }
 
-pub fn delconsumer(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn delconsumer(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (db, key, group, consumer) = (ctx.db, args[2], args[3], args[4]);
     look(ctx, args)?;
     let known = peek_group(ctx, key, group)?.1.consumers.get(consumer);
@@ -145,7 +162,7 @@ pub fn delconsumer(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
     Ok(())
 }
 
-pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help_reply::reply(
         out,
         "XGROUP",

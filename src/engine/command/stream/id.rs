@@ -1,14 +1,15 @@
 //! Ids of entries as clients write them: `ms-seq`, `ms`, and for a range `-`, `+` and `(` for "not itself".
 
 use pontoon_keyspace::types::stream::Id;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{parse_i64, parse_u64};
 
-use crate::command::Fail;
+use crate::command::CommandError;
 
-const INVALID: Fail = Fail::new("ERR Invalid stream ID specified as stream command argument");
-const START: Fail = Fail::new("ERR invalid start ID for the interval");
-const END: Fail = Fail::new("ERR invalid end ID for the interval");
+const INVALID: CommandError =
+    CommandError::new("ERR Invalid stream ID specified as stream command argument");
+const START: CommandError = CommandError::new("ERR invalid start ID for the interval");
+const END: CommandError = CommandError::new("ERR invalid end ID for the interval");
 
 /// An argument that is longer is no id.
 const LEN_MAX: usize = 127;
@@ -24,7 +25,7 @@ pub fn ms(id: Id) -> u64 {
 }
 
 /// Writes an id as a bulk string.
-pub fn write(out: &mut Out, id: Id) {
+pub fn write(out: &mut ReplyBuffer, id: Id) {
     out.bulk_display(format_args!("{}-{}", ms(id), id as u64));
 }
 
@@ -54,13 +55,13 @@ fn parts(arg: &[u8], seq: impl Fn(Option<&[u8]>) -> Option<u64>) -> Option<Id> {
 }
 
 /// Reads an id; without a sequence number it has `missing`.
-pub fn exact(arg: &[u8], missing: u64) -> Result<Id, Fail> {
+pub fn exact(arg: &[u8], missing: u64) -> Result<Id, CommandError> {
     let seq = |text: Option<&[u8]>| text.map_or(Some(missing), number);
     parts(arg, seq).ok_or(INVALID)
 }
 
 /// Reads an id, or `-` or `+` for the least and the greatest there can be.
-pub fn or_end(arg: &[u8], missing: u64) -> Result<Id, Fail> {
+pub fn or_end(arg: &[u8], missing: u64) -> Result<Id, CommandError> {
     match arg {
         b"-" => Ok(0),
         b"+" => Ok(Id::MAX),
@@ -69,7 +70,7 @@ pub fn or_end(arg: &[u8], missing: u64) -> Result<Id, Fail> {
 }
 
 /// Reads an id for XADD; the flag says whether a sequence number was given: `ms-*` asks for one.
-pub fn to_add(arg: &[u8]) -> Result<(Id, bool), Fail> {
+pub fn to_add(arg: &[u8]) -> Result<(Id, bool), CommandError> {
     match arg.strip_suffix(b"-*") {
         // The first dash ends the milliseconds: none is their sign.
         Some(ms) if arg.len() <= LEN_MAX && !ms.contains(&b'-') => {
@@ -80,7 +81,7 @@ pub fn to_add(arg: &[u8]) -> Result<(Id, bool), Fail> {
 }
 
 /// Reads where an interval starts: the first id that is in it.
-pub fn start(arg: &[u8]) -> Result<Id, Fail> {
+pub fn start(arg: &[u8]) -> Result<Id, CommandError> {
     match arg {
         [b'(', rest @ ..] if !rest.is_empty() => exact(rest, 0)?.checked_add(1).ok_or(START),
         _ => or_end(arg, 0),
@@ -88,7 +89,7 @@ pub fn start(arg: &[u8]) -> Result<Id, Fail> {
 }
 
 /// Reads where an interval ends: the last id that is in it.
-pub fn end(arg: &[u8]) -> Result<Id, Fail> {
+pub fn end(arg: &[u8]) -> Result<Id, CommandError> {
     match arg {
         [b'(', rest @ ..] if !rest.is_empty() => exact(rest, u64::MAX)?.checked_sub(1).ok_or(END),
         _ => or_end(arg, u64::MAX),

@@ -2,25 +2,29 @@
 
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Consumer, Group, Id, Pending};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::position::lag;
 use super::{id, no_group, write_entries, write_entry};
-use crate::command::{Args, Ctx, Fail, args as arguments, help as help_reply};
+use crate::command::{Args, CommandError, Ctx, args as arguments, help as help_reply};
 
-fn word(out: &mut Out, word: &str) {
+fn word(out: &mut ReplyBuffer, word: &str) {
     out.bulk(word.as_bytes());
 }
 
-fn int_or_null(out: &mut Out, value: Option<i64>) {
+fn int_or_null(out: &mut ReplyBuffer, value: Option<i64>) {
     match value {
         Some(value) => out.int(value),
         None => out.null(),
     }
 }
 
-pub fn stream(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    let stream = ctx.stream(args[2])?.ok_or(Fail::NO_KEY)?;
+pub fn stream(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let stream = ctx.stream(args[2])?.ok_or(CommandError::NO_KEY)?;
     let count = match args[3..] {
         [] => None,
         [full] if arguments::is(full, "full") => Some(FULL_COUNT),
@@ -28,7 +32,7 @@ pub fn stream(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
             let n = usize::try_from(arguments::int(n)?).unwrap_or(FULL_COUNT);
             Some(if n == 0 { usize::MAX } else { n })
         }
-        _ => return Err(Fail::subcommand(args)),
+        _ => return Err(CommandError::subcommand(args)),
     };
     out.map(if count.is_some() { 9 } else { 10 });
     let header = stream.header;
@@ -72,14 +76,14 @@ pub fn stream(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 /// Entries, and what is pending with each, that XINFO STREAM FULL shows without a COUNT.
 const FULL_COUNT: usize = 10;
 
-fn entry_or_null(out: &mut Out, entry: Option<(Id, &[u8])>) {
+fn entry_or_null(out: &mut ReplyBuffer, entry: Option<(Id, &[u8])>) {
     match entry {
         Some((id, fields)) => write_entry(out, id, fields),
         None => out.null(),
     }
 }
 
-fn full_group(out: &mut Out, stream: &Stream, name: &[u8], group: &Group, count: usize) {
+fn full_group(out: &mut ReplyBuffer, stream: &Stream, name: &[u8], group: &Group, count: usize) {
     out.map(7);
     word(out, "name");
     out.bulk(name);
@@ -106,7 +110,13 @@ fn full_group(out: &mut Out, stream: &Stream, name: &[u8], group: &Group, count:
     }
 }
 
-fn full_consumer(out: &mut Out, group: &Group, name: &[u8], consumer: &Consumer, count: usize) {
+fn full_consumer(
+    out: &mut ReplyBuffer,
+    group: &Group,
+    name: &[u8],
+    consumer: &Consumer,
+    count: usize,
+) {
     out.map(5);
     word(out, "name");
     out.bulk(name);
@@ -127,13 +137,17 @@ fn full_consumer(out: &mut Out, group: &Group, name: &[u8], consumer: &Consumer,
     }
 }
 
-fn delivery(out: &mut Out, pending: &Pending) {
+fn delivery(out: &mut ReplyBuffer, pending: &Pending) {
     out.int(pending.time as i64);
     out.int(pending.count as i64);
 }
 
-pub fn groups(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
-    let stream = ctx.stream(args[2])?.ok_or(Fail::NO_KEY)?;
+pub fn groups(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let stream = ctx.stream(args[2])?.ok_or(CommandError::NO_KEY)?;
     out.array(stream.group_count());
     for (name, group) in stream.groups() {
         out.map(6);
@@ -153,9 +167,13 @@ pub fn groups(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
     Ok(())
 }
 
-pub fn consumers(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn consumers(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (now, key, name) = (ctx.now, args[2], args[3]);
-    let stream = ctx.stream(key)?.ok_or(Fail::NO_KEY)?;
+    let stream = ctx.stream(key)?.ok_or(CommandError::NO_KEY)?;
     let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
     out.array(group.consumers.len());
     for (name, consumer) in &group.consumers {
@@ -172,7 +190,7 @@ pub fn consumers(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(),
     Ok(())
 }
 
-pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help_reply::reply(
         out,
         "XINFO",

@@ -23,10 +23,10 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::get_bytes;
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Group, Id};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{Ctx, Fail, Handler, quoted};
+use super::{CommandError, Ctx, Handler, quoted};
 
 /// Names and handlers.
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -61,7 +61,7 @@ fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 }
 
 /// Writes an entry: its id, and its names and values.
-fn write_entry(out: &mut Out, id: Id, fields: &[u8]) {
+fn write_entry(out: &mut ReplyBuffer, id: Id, fields: &[u8]) {
     out.array(2);
     id::write(out, id);
     out.array(items(fields).count());
@@ -71,7 +71,10 @@ fn write_entry(out: &mut Out, id: Id, fields: &[u8]) {
 }
 
 /// Writes entries as one array; how many there were.
-fn write_entries<'a>(out: &mut Out, entries: impl Iterator<Item = (Id, &'a [u8])>) -> usize {
+fn write_entries<'a>(
+    out: &mut ReplyBuffer,
+    entries: impl Iterator<Item = (Id, &'a [u8])>,
+) -> usize {
     let array = out.deferred();
     let mut n = 0;
     for (id, fields) in entries {
@@ -83,17 +86,17 @@ fn write_entries<'a>(out: &mut Out, entries: impl Iterator<Item = (Id, &'a [u8])
 }
 
 /// `NOGROUP No such key 'key' or consumer group 'group'`, and what comes behind.
-fn no_key_or_group(key: &[u8], group: &[u8], behind: &str) -> Fail {
+fn no_key_or_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
     let (key, group) = (quoted(key), quoted(group));
-    Fail::text(format!(
+    CommandError::text(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}'{behind}"
     ))
 }
 
 /// `NOGROUP No such consumer group 'group' for key name 'key'`.
-fn no_group(key: &[u8], group: &[u8]) -> Fail {
+fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     let (key, group) = (quoted(key), quoted(group));
-    Fail::text(format!(
+    CommandError::text(format!(
         "NOGROUP No such consumer group '{group}' for key name '{key}'"
     ))
 }
@@ -103,8 +106,8 @@ fn peek_group<'a>(
     ctx: &'a Ctx<'_>,
     key: &[u8],
     group: &[u8],
-) -> Result<(&'a Stream, &'a Group), Fail> {
-    let stream = ctx.peek_stream(key)?.ok_or(Fail::NO_KEY)?;
+) -> Result<(&'a Stream, &'a Group), CommandError> {
+    let stream = ctx.peek_stream(key)?.ok_or(CommandError::NO_KEY)?;
     let group = stream.group(group).ok_or_else(|| no_group(key, group))?;
     Ok((stream, group))
 }
@@ -117,7 +120,7 @@ fn see_consumer(
     group: &[u8],
     consumer: &[u8],
     active: bool,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let known = peek_group(ctx, key, group)?.1.consumers.get(consumer);
     let was = known.map(|c| (c.seen, c.active));
     let now = ctx.now;

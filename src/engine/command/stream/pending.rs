@@ -2,14 +2,14 @@
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::stream::{Id, Pending};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
 use super::{id, no_key_or_group, peek_group, see_consumer, write_entry};
-use crate::command::{Args, Ctx, Cursor, Fail, args as arguments};
+use crate::command::{Args, CommandError, Ctx, Cursor, args as arguments};
 
 /// Looks at the key and the group, both of which must be there.
-fn look(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), Fail> {
+fn look(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
     match ctx.stream(key)?.and_then(|s| s.group(group)) {
         Some(_) => Ok(()),
         None => Err(no_key_or_group(key, group, "")),
@@ -17,12 +17,12 @@ fn look(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), Fail> {
 }
 
 /// An entry is not pending any more.
-fn acknowledge(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8], id: Id) -> Result<(), Fail> {
+fn acknowledge(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8], id: Id) -> Result<(), CommandError> {
     let db = ctx.db;
     ctx.apply(Mutation::StreamAck { db, key, group, id })
 }
 
-pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (key, group) = (args[1], args[2]);
     let stream = ctx.stream(key)?;
     if stream.and_then(|s| s.group(group)).is_none() {
@@ -30,7 +30,7 @@ pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
         return Ok(());
     }
     let ids = args[3..].iter().map(|arg| id::exact(arg, 0));
-    let ids = ids.collect::<Result<Vec<Id>, Fail>>()?;
+    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
     let mut done = 0;
     for id in ids {
         if peek_group(ctx, key, group)?.1.pending.contains_key(&id) {
@@ -52,12 +52,12 @@ struct Asked<'a> {
 }
 
 impl<'a> Asked<'a> {
-    fn read(args: Args<'a>) -> Result<Self, Fail> {
+    fn read(args: Args<'a>) -> Result<Self, CommandError> {
         let (mut first, mut min_idle) = (3, 0);
         if arguments::is(args[3], "idle") {
             min_idle = arguments::int(args[4])?;
             if args.len() < 8 {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
             first = 5;
         }
@@ -83,12 +83,16 @@ fn idle_for(now: u64, pending: &Pending, min: i64) -> bool {
     min <= 0 || now as i64 - pending.time as i64 >= min
 }
 
-pub fn xpending(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xpending(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, group) = (args[1], args[2]);
     let asked = match args.len() {
         3 => None,
         6..=9 => Some(Asked::read(args)?),
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     look(ctx, key, group)?;
     let g = peek_group(ctx, key, group)?.1;
@@ -169,7 +173,12 @@ enum Claimed {
 
 impl Claim<'_> {
     /// Claims one entry and writes it.
-    fn claim(&self, ctx: &mut Ctx<'_>, out: &mut Out, id: Id) -> Result<Claimed, Fail> {
+    fn claim(
+        &self,
+        ctx: &mut Ctx<'_>,
+        out: &mut ReplyBuffer,
+        id: Id,
+    ) -> Result<Claimed, CommandError> {
         let (stream, group) = peek_group(ctx, self.key, self.group)?;
         let pending = group.pending.get(&id);
         let Some(fields) = stream.get(id) else {
@@ -206,7 +215,7 @@ impl Claim<'_> {
     }
 
     /// Makes the consumer where there is none: entries are pending with those alone that are there.
-    fn ensure_consumer(&self, ctx: &mut Ctx<'_>) -> Result<(), Fail> {
+    fn ensure_consumer(&self, ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
         let consumers = &peek_group(ctx, self.key, self.group)?.1.consumers;
         if consumers.contains_key(self.consumer) {
             return Ok(());
@@ -216,11 +225,16 @@ impl Claim<'_> {
 }
 
 /// An argument as an integer, or an error that says of which argument.
-fn number_of(arg: &[u8], what: &str, command: &str) -> Result<i64, Fail> {
-    parse_i64(arg).ok_or_else(|| Fail::text(format!("ERR Invalid {what} argument for {command}")))
+fn number_of(arg: &[u8], what: &str, command: &str) -> Result<i64, CommandError> {
+    parse_i64(arg)
+        .ok_or_else(|| CommandError::text(format!("ERR Invalid {what} argument for {command}")))
 }
 
-pub fn xclaim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xclaim(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, group, consumer) = (args[1], args[2], args[3]);
     look(ctx, key, group)?;
     let now = ctx.now;
@@ -259,7 +273,7 @@ pub fn xclaim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
             last_id = id::exact(options.next()?, 0)?;
         } else {
             let option = super::quoted(option);
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR Unrecognized XCLAIM option '{option}'"
             )));
         }
@@ -297,7 +311,11 @@ const CLAIMED: usize = 100;
 const CLAIMED_MAX: i64 = i64::MAX / 16;
 const LOOKED_AT: usize = 10;
 
-pub fn xautoclaim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xautoclaim(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, group, consumer) = (args[1], args[2], args[3]);
     // A key of another type is found only behind all errors of syntax.
     let min_idle = number_of(args[4], "min-idle-time", "XAUTOCLAIM")?;
@@ -306,7 +324,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<()
     let mut options = Cursor::from(args, 6);
     while !options.is_empty() {
         if options.left() > 1 && options.keyword("count") {
-            let otherwise = Fail::new("ERR COUNT must be > 0");
+            let otherwise = CommandError::new("ERR COUNT must be > 0");
             let count = arguments::int_from(options.next()?, 1, otherwise.clone())?;
             room = match count {
                 ..=CLAIMED_MAX => count as usize,
@@ -315,7 +333,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<()
         } else if options.keyword("justid") {
             just_id = true;
         } else {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
     look(ctx, key, group)?;
@@ -334,7 +352,7 @@ pub fn xautoclaim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<()
     let (mut gone, mut n) = (Vec::new(), 0);
     let mut next = Some(start);
     // The reply begins with where the next call is to go on, which is known last.
-    let mut claimed = Out::new(out.proto());
+    let mut claimed = ReplyBuffer::new(out.proto());
     loop {
         let pending = &peek_group(ctx, key, group)?.1.pending;
         let found = next.and_then(|next| pending.range(next..).next());

@@ -1,24 +1,29 @@
 //! Reading entries by their ids: XRANGE, XREVRANGE, XLEN.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{id, write_entries};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
-pub fn xlen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn xlen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.len_int(ctx.stream(args[1])?.map_or(0, |s| s.len()));
     Ok(())
 }
 
 /// XRANGE, or XREVRANGE, which names the end first.
-pub fn range(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, reverse: bool) -> Result<(), Fail> {
+pub fn range(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    reverse: bool,
+) -> Result<(), CommandError> {
     let (first, last) = if reverse { (3, 2) } else { (2, 3) };
     let (from, to) = (id::start(args[first])?, id::end(args[last])?);
     let mut options = Cursor::from(args, 4);
     let mut count = usize::MAX;
     while !options.is_empty() {
         if options.left() < 2 || !options.keyword("count") {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         count = usize::try_from(options.int()?).unwrap_or(0);
     }

@@ -4,22 +4,24 @@ use bytes::Bytes;
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::stream::Id;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::position::advance;
 use super::{id, no_key_or_group, peek_group, see_consumer, write_entries, write_entry};
 use crate::command::blocking::{Block, Kind, own, timeout_ms};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
-const NO_GROUP_OPTION: Fail =
-    Fail::new("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
-const NO_NOACK_OPTION: Fail =
-    Fail::new("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
-const GROUP_MISSING: Fail = Fail::new("ERR Missing GROUP option for XREADGROUP");
-const LAST_IN_GROUP: Fail = Fail::new(
+const NO_GROUP_OPTION: CommandError = CommandError::new(
+    "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const NO_NOACK_OPTION: CommandError = CommandError::new(
+    "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const GROUP_MISSING: CommandError = CommandError::new("ERR Missing GROUP option for XREADGROUP");
+const LAST_IN_GROUP: CommandError = CommandError::new(
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
 );
-const NEW_WITHOUT_GROUP: Fail = Fail::new(
+const NEW_WITHOUT_GROUP: CommandError = CommandError::new(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
 );
 
@@ -41,17 +43,17 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn read(args: Args<'a>, grouped: bool, script: bool) -> Result<Self, Fail> {
+    fn read(args: Args<'a>, grouped: bool, script: bool) -> Result<Self, CommandError> {
         let mut cur = Cursor::new(args);
         let (mut block, mut count, mut group, mut no_ack) = (None, usize::MAX, None, false);
         let streams = loop {
             if cur.is_empty() {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
             let more = cur.left() - 1;
             if more >= 1 && cur.keyword("block") {
                 if script {
-                    return Err(Fail::text(format!(
+                    return Err(CommandError::text(format!(
                         "ERR {} command is not allowed with BLOCK option from scripts",
                         String::from_utf8_lossy(args[0])
                     )));
@@ -74,7 +76,7 @@ impl<'a> Request<'a> {
                 }
                 no_ack = true;
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         };
         if streams.len() % 2 != 0 {
@@ -83,7 +85,7 @@ impl<'a> Request<'a> {
             } else {
                 ("xread", '$')
             };
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
             )));
         }
@@ -102,7 +104,7 @@ impl<'a> Request<'a> {
     }
 
     /// Behind which id each stream is read. All keys and groups are looked at first.
-    fn starts(&self, ctx: &mut Ctx<'_>) -> Result<Vec<Id>, Fail> {
+    fn starts(&self, ctx: &mut Ctx<'_>) -> Result<Vec<Id>, CommandError> {
         let mut starts = Vec::with_capacity(self.keys.len());
         for (key, arg) in self.keys.iter().zip(self.ids) {
             let stream = ctx.stream(key)?;
@@ -139,7 +141,12 @@ impl<'a> Request<'a> {
 }
 
 /// XREAD and XREADGROUP.
-pub fn read(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, grouped: bool) -> Result<(), Fail> {
+pub fn read(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    grouped: bool,
+) -> Result<(), CommandError> {
     let request = Request::read(args, grouped, ctx.script)?;
     let starts = request.starts(ctx)?;
     let from = out.len();
@@ -176,7 +183,7 @@ pub fn read(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, grouped: bool) -> 
 }
 
 /// Begins what is said of one stream.
-fn name(out: &mut Out, key: &[u8]) {
+fn name(out: &mut ReplyBuffer, key: &[u8]) {
     if !out.is_resp3() {
         out.array(2);
     }
@@ -186,11 +193,11 @@ fn name(out: &mut Out, key: &[u8]) {
 /// Writes what a stream has behind an id; says whether that is anything.
 fn plain(
     ctx: &mut Ctx<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     key: &[u8],
     start: Id,
     count: usize,
-) -> Result<bool, Fail> {
+) -> Result<bool, CommandError> {
     let Some(stream) = ctx.stream(key)? else {
         return Ok(false);
     };
@@ -205,13 +212,13 @@ fn plain(
 /// Writes what a consumer is given of a stream; says whether it is served with that.
 fn of_group(
     ctx: &mut Ctx<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     key: &[u8],
     group: &[u8],
     consumer: &[u8],
     start: Id,
     request: &Request<'_>,
-) -> Result<bool, Fail> {
+) -> Result<bool, CommandError> {
     ctx.stream(key)?;
     if start != NEW {
         see_consumer(ctx, key, group, consumer, false)?;
@@ -264,13 +271,13 @@ fn of_group(
 /// Writes what is pending with a consumer behind an id, and counts it as delivered once more.
 fn history(
     ctx: &mut Ctx<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     key: &[u8],
     group: &[u8],
     consumer: &[u8],
     start: Id,
     count: usize,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let (stream, g) = peek_group(ctx, key, group)?;
     let pending = g.consumers.get(consumer).map(|c| &c.pending);
     let pending = pending.into_iter().flat_map(|ids| ids.range(start + 1..));

@@ -3,7 +3,7 @@
 //! Always: what comes out is a time in milliseconds since 1970, greater than zero. It may lie in the past.
 
 use super::super::args::int;
-use super::super::{Cursor, Fail};
+use super::super::{CommandError, Cursor};
 
 /// What a number in an option means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Unit {
     }
 
     /// The time that an argument of this unit means. `command` is named by the error.
-    pub fn resolve(self, arg: &[u8], now: u64, command: &str) -> Result<u64, Fail> {
+    pub fn resolve(self, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
         let number = int(arg)?;
         let factor = match self {
             Unit::Ex | Unit::ExAt => 1000,
@@ -50,7 +50,7 @@ impl Unit {
             .and_then(|n| n.checked_mul(factor))
             .and_then(|ms| ms.checked_add(base))
             .map(|at| at as u64)
-            .ok_or_else(|| Fail::expire_time(command))
+            .ok_or_else(|| CommandError::expire_time(command))
     }
 }
 
@@ -69,12 +69,12 @@ pub enum Lifetime<'a> {
 
 impl<'a> Lifetime<'a> {
     /// Takes one of SET's options if the next one is about the lifetime; says whether it was.
-    pub fn take_for_set(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, Fail> {
+    pub fn take_for_set(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, CommandError> {
         self.take(cursor, "KEEPTTL", Lifetime::Keep)
     }
 
     /// Likewise one of GETEX's.
-    pub fn take_for_get(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, Fail> {
+    pub fn take_for_get(&mut self, cursor: &mut Cursor<'a>) -> Result<bool, CommandError> {
         self.take(cursor, "PERSIST", Lifetime::Persist)
     }
 
@@ -84,7 +84,7 @@ impl<'a> Lifetime<'a> {
         cursor: &mut Cursor<'a>,
         word: &str,
         meaning: Lifetime<'a>,
-    ) -> Result<bool, Fail> {
+    ) -> Result<bool, CommandError> {
         let said = if cursor.keyword(word) {
             meaning
         } else if let Some(unit) = Unit::take(cursor) {
@@ -98,14 +98,14 @@ impl<'a> Lifetime<'a> {
             (was, said) => was == said,
         };
         if !agrees {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         *self = said;
         Ok(true)
     }
 
     /// The time that was said, if one was.
-    pub fn resolve(self, now: u64, command: &str) -> Result<Option<u64>, Fail> {
+    pub fn resolve(self, now: u64, command: &str) -> Result<Option<u64>, CommandError> {
         match self {
             Lifetime::Until(unit, arg) => unit.resolve(arg, now, command).map(Some),
             _ => Ok(None),

@@ -2,20 +2,24 @@
 
 use pontoon_keyspace::Value;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::super::settings::notify;
-use super::super::{Args, Ctx, Cursor, Fail};
+use super::super::{Args, CommandError, Ctx, Cursor};
 use super::expiry::Lifetime;
 
 /// GET key
-pub fn get(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn get(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     reply_value(ctx, args[1], out)?;
     Ok(())
 }
 
 /// Replies a key's string, or the null; says whether there is one.
-pub fn reply_value(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Out) -> Result<bool, Fail> {
+pub fn reply_value(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    out: &mut ReplyBuffer,
+) -> Result<bool, CommandError> {
     let value = ctx.string(key)?;
     match value {
         Some(value) => out.bulk(&value.as_bytes()),
@@ -25,7 +29,7 @@ pub fn reply_value(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Out) -> Result<bool,
 }
 
 /// MGET key [key ...]: what is no string is a null.
-pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.array(args.len() - 1);
     for key in &args[1..] {
         match ctx
@@ -41,7 +45,11 @@ pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
 }
 
 /// GETDEL key
-pub fn getdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn getdel(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     if reply_value(ctx, args[1], out)? {
         remove(ctx, args[1])?;
     }
@@ -49,13 +57,13 @@ pub fn getdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 }
 
 /// GETEX key [EX seconds | PX ms | EXAT time | PXAT time | PERSIST]
-pub fn getex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn getex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let mut lifetime = Lifetime::Unsaid;
     let mut cursor = Cursor::from(args, 2);
     while !cursor.is_empty() {
         if !lifetime.take_for_get(&mut cursor)? {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
     }
     // An absent key or one of another type is told before a bad expiry.
@@ -75,13 +83,18 @@ pub fn getex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
     Ok(())
 }
 
-fn remove(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Fail> {
+fn remove(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), CommandError> {
     ctx.apply(Mutation::Del { db: ctx.db, key })?;
     ctx.notify(notify::GENERIC, "del", key);
     Ok(())
 }
 
-fn set_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: u64, event: &'static str) -> Result<(), Fail> {
+fn set_expiry(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    at: u64,
+    event: &'static str,
+) -> Result<(), CommandError> {
     ctx.apply(Mutation::Expire {
         db: ctx.db,
         key,

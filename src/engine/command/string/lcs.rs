@@ -6,9 +6,9 @@ use std::ops::Range;
 
 use pontoon_keyspace::Value;
 use pontoon_keyspace::types::Str;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
-use super::super::{Args, Ctx, Cursor, Fail};
+use super::super::{Args, CommandError, Ctx, Cursor};
 
 /// Strings from this length on are refused whatever the other one is.
 const LEN_LIMIT: usize = u32::MAX as usize - 1;
@@ -23,7 +23,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(args: Args<'_>) -> Result<Options, Fail> {
+    fn parse(args: Args<'_>) -> Result<Options, CommandError> {
         let mut options = Options::default();
         let mut cursor = Cursor::from(args, 3);
         while !cursor.is_empty() {
@@ -36,18 +36,18 @@ impl Options {
             } else if cursor.keyword("MINMATCHLEN") {
                 options.match_len_min = cursor.int()?;
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         if options.len && options.idx {
-            return Err(Fail::LCS_LEN_AND_IDX);
+            return Err(CommandError::LCS_LEN_AND_IDX);
         }
         Ok(options)
     }
 }
 
 /// LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]
-pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let keys = [args[1], args[2]];
     // Both are looked at before either is judged.
     let strings = keys.map(|key| {
@@ -55,7 +55,7 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
         entry.is_none_or(|e| e.value.as_str().is_some())
     });
     if strings.contains(&false) {
-        return Err(Fail::LCS_NOT_STRINGS);
+        return Err(CommandError::LCS_NOT_STRINGS);
     }
     let options = Options::parse(args)?;
     let [a, b] = keys.map(|key| {
@@ -80,7 +80,7 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
     Ok(())
 }
 
-fn reply_matches(table: &Table<'_>, options: &Options, out: &mut Out) {
+fn reply_matches(table: &Table<'_>, options: &Options, out: &mut ReplyBuffer) {
     out.map(2);
     out.bulk(b"matches");
     let begun = out.deferred();
@@ -113,22 +113,22 @@ struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    fn new(a: &'a [u8], b: &'a [u8], bytes_max: u64) -> Result<Self, Fail> {
+    fn new(a: &'a [u8], b: &'a [u8], bytes_max: u64) -> Result<Self, CommandError> {
         if a.len().max(b.len()) >= LEN_LIMIT {
-            return Err(Fail::LCS_TOO_LONG);
+            return Err(CommandError::LCS_TOO_LONG);
         }
         let width = b.len() + 1;
         let count = (a.len() + 1) as u128 * width as u128;
         if count * size_of::<u32>() as u128 > u128::from(bytes_max) {
-            return Err(Fail::LCS_TABLE_TOO_LARGE);
+            return Err(CommandError::LCS_TABLE_TOO_LARGE);
         }
         if !pontoon_common::memory::fits_scratch(count as usize * size_of::<u32>()) {
-            return Err(Fail::LCS_NO_MEMORY);
+            return Err(CommandError::LCS_NO_MEMORY);
         }
         let mut cells = Vec::new();
         cells
             .try_reserve_exact(count as usize)
-            .map_err(|_| Fail::LCS_NO_MEMORY)?;
+            .map_err(|_| CommandError::LCS_NO_MEMORY)?;
         cells.resize(count as usize, 0u32);
         for (i, &byte) in a.iter().enumerate() {
             let (above, row) = cells[i * width..(i + 2) * width].split_at_mut(width);

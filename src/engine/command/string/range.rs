@@ -3,11 +3,11 @@
 use std::ops::Range;
 
 use pontoon_keyspace::types::Str;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::super::args::int;
 use super::super::settings::notify;
-use super::super::{Args, Ctx, Fail};
+use super::super::{Args, CommandError, Ctx};
 
 /// The part of `len` bytes (or bits) from `start` to `end`, both included and, where negative,
 /// counted from the back; `None` where it is empty.
@@ -21,7 +21,11 @@ pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
 }
 
 /// GETRANGE key start end, SUBSTR key start end
-pub fn getrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn getrange(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (start, end) = (int(args[2])?, int(args[3])?);
     let Some(string) = ctx.string(args[1])? else {
         out.bulk(b"");
@@ -37,9 +41,13 @@ pub fn getrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), 
 }
 
 /// SETRANGE key offset value
-pub fn setrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn setrange(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, value) = (args[1], args[3]);
-    let offset = usize::try_from(int(args[2])?).map_err(|_| Fail::OFFSET_OUT_OF_RANGE)?;
+    let offset = usize::try_from(int(args[2])?).map_err(|_| CommandError::OFFSET_OUT_OF_RANGE)?;
     let len = ctx.string_write(key)?.map_or(0, Str::len);
     if value.is_empty() {
         out.len_int(len);
@@ -53,7 +61,11 @@ pub fn setrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), 
 }
 
 /// APPEND key value
-pub fn append(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn append(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (key, value) = (args[1], args[2]);
     let len = match ctx.string_write(key)?.map(Str::len) {
         // A new key is as SET makes it, so that a number is stored as one.
@@ -73,16 +85,20 @@ pub fn append(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 }
 
 /// STRLEN key
-pub fn strlen(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn strlen(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let len = ctx.string(args[1])?.map_or(0, Str::len);
     out.len_int(len);
     Ok(())
 }
 
 /// The length of a string that is written to up to there, if strings may be that long.
-fn checked_len(ctx: &Ctx<'_>, offset: usize, more: usize) -> Result<usize, Fail> {
+fn checked_len(ctx: &Ctx<'_>, offset: usize, more: usize) -> Result<usize, CommandError> {
     offset
         .checked_add(more)
         .filter(|&len| len as u64 <= ctx.settings.bulk_len_max)
-        .ok_or(Fail::STRING_TOO_LONG)
+        .ok_or(CommandError::STRING_TOO_LONG)
 }

@@ -2,10 +2,10 @@
 //!
 //! An expiry in the past is stored as it is, as in Redis: the key is gone at the next look.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::super::settings::notify;
-use super::super::{Args, Ctx, Cursor, Fail};
+use super::super::{Args, CommandError, Ctx, Cursor};
 use super::expiry::{Lifetime, Unit};
 use super::get::reply_value;
 
@@ -43,7 +43,7 @@ impl<'a> Set<'a> {
         }
     }
 
-    fn parse(args: Args<'a>) -> Result<Self, Fail> {
+    fn parse(args: Args<'a>) -> Result<Self, CommandError> {
         let mut set = Set::new("set", args[1], args[2]);
         let mut cursor = Cursor::from(args, 3);
         while !cursor.is_empty() {
@@ -54,22 +54,22 @@ impl<'a> Set<'a> {
             } else if cursor.keyword("GET") {
                 set.get = true;
             } else if !set.lifetime.take_for_set(&mut cursor)? {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(set)
     }
 
-    fn require(&mut self, when: When) -> Result<(), Fail> {
+    fn require(&mut self, when: When) -> Result<(), CommandError> {
         if self.when != When::Always && self.when != when {
-            return Err(Fail::SYNTAX);
+            return Err(CommandError::SYNTAX);
         }
         self.when = when;
         Ok(())
     }
 
     /// Sets the value where the condition holds; says whether it did. Replies only what GET asks for.
-    fn run(&self, ctx: &mut Ctx<'_>, out: &mut Out) -> Result<bool, Fail> {
+    fn run(&self, ctx: &mut Ctx<'_>, out: &mut ReplyBuffer) -> Result<bool, CommandError> {
         let until = self.lifetime.resolve(ctx.now, self.command)?;
         if self.get {
             reply_value(ctx, self.key, out)?;
@@ -94,7 +94,7 @@ impl<'a> Set<'a> {
 }
 
 /// SET key value [NX | XX] [GET] [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]
-pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let set = Set::parse(args)?;
     let done = set.run(ctx, out)?;
     match (set.get, done) {
@@ -106,7 +106,7 @@ pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail>
 }
 
 /// SETNX key value
-pub fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut set = Set::new("setnx", args[1], args[2]);
     set.when = When::Absent;
     let done = set.run(ctx, out)?;
@@ -115,12 +115,16 @@ pub fn setnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fai
 }
 
 /// SETEX key seconds value
-pub fn setex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn setex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     set_for(ctx, args, "setex", Unit::Ex, out)
 }
 
 /// PSETEX key milliseconds value
-pub fn psetex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn psetex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     set_for(ctx, args, "psetex", Unit::Px, out)
 }
 
@@ -129,8 +133,8 @@ fn set_for(
     args: Args<'_>,
     command: &'static str,
     unit: Unit,
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut set = Set::new(command, args[1], args[3]);
     set.lifetime = Lifetime::Until(unit, args[2]);
     set.run(ctx, out)?;
@@ -139,7 +143,11 @@ fn set_for(
 }
 
 /// GETSET key value
-pub fn getset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn getset(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut set = Set::new("getset", args[1], args[2]);
     set.get = true;
     set.run(ctx, out)?;
@@ -147,7 +155,7 @@ pub fn getset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 }
 
 /// MSET key value [key value ...]
-pub fn mset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn mset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let pairs = pairs("mset", args)?;
     set_all(ctx, pairs)?;
     out.ok();
@@ -155,7 +163,11 @@ pub fn mset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
 }
 
 /// MSETNX key value [key value ...]: all of them, or none where one key is present.
-pub fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn msetnx(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let pairs = pairs("msetnx", args)?;
     for pair in pairs.chunks_exact(2) {
         if ctx.lookup_write(pair[0]).is_some() {
@@ -168,14 +180,14 @@ pub fn msetnx(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
     Ok(())
 }
 
-fn pairs<'a>(command: &str, args: Args<'a>) -> Result<Args<'a>, Fail> {
+fn pairs<'a>(command: &str, args: Args<'a>) -> Result<Args<'a>, CommandError> {
     if args.len().is_multiple_of(2) {
-        return Err(Fail::arity(command));
+        return Err(CommandError::arity(command));
     }
     Ok(&args[1..])
 }
 
-fn set_all(ctx: &mut Ctx<'_>, pairs: Args<'_>) -> Result<(), Fail> {
+fn set_all(ctx: &mut Ctx<'_>, pairs: Args<'_>) -> Result<(), CommandError> {
     for pair in pairs.chunks_exact(2) {
         ctx.lookup_write(pair[0]);
         ctx.set_string(pair[0], pair[1], 0)?;

@@ -2,12 +2,12 @@
 
 use smallvec::SmallVec;
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::put;
 use crate::command::args::float;
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// What ZADD's options allow and count.
 #[derive(Debug, Clone, Copy, Default)]
@@ -27,12 +27,16 @@ pub struct Options {
 }
 
 /// ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]
-pub fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     parse(ctx, args, Options::default(), out)
 }
 
 /// ZINCRBY key increment member
-pub fn zincrby(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zincrby(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     // Redis looks for ZADD's options here too, so an increment "nx" is a syntax error, no bad float.
     let options = Options {
         incr: true,
@@ -45,8 +49,8 @@ fn parse(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
     mut options: Options,
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let mut cursor = Cursor::from(args, 2);
     loop {
         if options.take(&mut cursor) {
@@ -64,13 +68,13 @@ fn parse(
     }
     let rest = cursor.rest();
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     options.check(rest.len() / 2)?;
     let pairs = rest
         .chunks_exact(2)
         .map(|pair| Ok((float(pair[0])?, pair[1])))
-        .collect::<Result<SmallVec<[(f64, &[u8]); 4]>, Fail>>()?;
+        .collect::<Result<SmallVec<[(f64, &[u8]); 4]>, CommandError>>()?;
     add(ctx, args[1], options, &pairs, out)
 }
 
@@ -91,19 +95,19 @@ impl Options {
     }
 
     /// Fails where options contradict each other, or the count of members.
-    fn check(&self, members: usize) -> Result<(), Fail> {
+    fn check(&self, members: usize) -> Result<(), CommandError> {
         if self.nx && self.xx {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR XX and NX options at the same time are not compatible",
             ));
         }
         if (self.nx && (self.gt || self.lt)) || (self.gt && self.lt) {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR GT, LT, and/or NX options at the same time are not compatible",
             ));
         }
         if self.incr && members > 1 {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR INCR option supports a single increment-element pair",
             ));
         }
@@ -111,7 +115,7 @@ impl Options {
     }
 
     /// The score that a member is to have; `None` where the options leave it alone.
-    fn outcome(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, Fail> {
+    fn outcome(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
         let Some(old) = old else {
             return Ok((!self.xx).then_some(score));
         };
@@ -120,7 +124,7 @@ impl Options {
         }
         let new = if self.incr { old + score } else { score };
         if new.is_nan() {
-            return Err(Fail::SCORE_NAN);
+            return Err(CommandError::SCORE_NAN);
         }
         let refused = (self.lt && new >= old) || (self.gt && new <= old);
         Ok((!refused).then_some(new))
@@ -133,8 +137,8 @@ pub fn add(
     key: &[u8],
     options: Options,
     pairs: &[(f64, &[u8])],
-    out: &mut Out,
-) -> Result<(), Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (mut added, mut updated, mut result) = (0, 0, None);
     // Most commands have one member: it is found by the look at the key.
     let zset = ctx.zset_write(key)?;

@@ -11,12 +11,12 @@ use hashbrown::HashMap;
 use pontoon_keyspace::Value;
 use pontoon_keyspace::types::zset::order;
 use pontoon_keyspace::types::{Set, View, ZSet};
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{Member, Shape, emit, replace};
 use crate::command::args::int;
 use crate::command::ctx::{as_set, as_zset};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// What is made of the sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,12 @@ enum Use {
 }
 
 /// ZUNION, ZINTER, ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
-pub fn reply(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, op: Op) -> Result<(), Fail> {
+pub fn reply(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    op: Op,
+) -> Result<(), CommandError> {
     let query = Query::parse(ctx, args, 1, op, Use::Reply)?;
     let result = query.result(ctx, op);
     let shape = Shape::scores(query.with_scores, out);
@@ -65,7 +70,12 @@ pub fn reply(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, op: Op) -> Result
 }
 
 /// ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE destination numkeys key [key ...] [options]
-pub fn store(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, op: Op) -> Result<(), Fail> {
+pub fn store(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    op: Op,
+) -> Result<(), CommandError> {
     let query = Query::parse(ctx, args, 2, op, Use::Store)?;
     let result: Vec<Member> = query
         .result(ctx, op)
@@ -83,7 +93,11 @@ pub fn store(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, op: Op) -> Result
 }
 
 /// ZINTERCARD numkeys key [key ...] [LIMIT limit]
-pub fn zintercard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zintercard(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let query = Query::parse(ctx, args, 1, Op::Inter, Use::Count)?;
     let limit = match query.limit {
         0 => usize::MAX,
@@ -103,11 +117,11 @@ impl<'a> Query<'a> {
         at: usize,
         op: Op,
         purpose: Use,
-    ) -> Result<Self, Fail> {
+    ) -> Result<Self, CommandError> {
         let count = int(args[at])?;
         if count < 1 {
             let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR at least 1 input key is needed for '{name}' command"
             )));
         }
@@ -115,12 +129,12 @@ impl<'a> Query<'a> {
         let count = usize::try_from(count)
             .ok()
             .filter(|count| *count <= args.len() - first)
-            .ok_or(Fail::SYNTAX)?;
+            .ok_or(CommandError::SYNTAX)?;
         let keys = &args[first..first + count];
         for key in keys {
             let entry = ctx.lookup(key);
             if entry.is_some_and(|entry| Source::of(&entry.value).is_none()) {
-                return Err(Fail::WRONG_TYPE);
+                return Err(CommandError::WRONG_TYPE);
             }
         }
         let mut query = Query {
@@ -136,7 +150,8 @@ impl<'a> Query<'a> {
             if weighted && cursor.left() > count && cursor.keyword("weights") {
                 for weight in &mut query.weights {
                     let float = cursor.float();
-                    *weight = float.map_err(|_| Fail::new("ERR weight value is not a float"))?;
+                    *weight =
+                        float.map_err(|_| CommandError::new("ERR weight value is not a float"))?;
                 }
             } else if weighted && cursor.left() >= 2 && cursor.keyword("aggregate") {
                 query.aggregate = if cursor.keyword("sum") {
@@ -146,15 +161,16 @@ impl<'a> Query<'a> {
                 } else if cursor.keyword("max") {
                     Aggregate::Max
                 } else {
-                    return Err(Fail::SYNTAX);
+                    return Err(CommandError::SYNTAX);
                 };
             } else if purpose == Use::Reply && cursor.keyword("withscores") {
                 query.with_scores = true;
             } else if purpose == Use::Count && cursor.left() >= 2 && cursor.keyword("limit") {
                 let limit = usize::try_from(int(cursor.next()?).unwrap_or(-1));
-                query.limit = limit.map_err(|_| Fail::new("ERR LIMIT can't be negative"))?;
+                query.limit =
+                    limit.map_err(|_| CommandError::new("ERR LIMIT can't be negative"))?;
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         Ok(query)

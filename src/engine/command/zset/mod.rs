@@ -18,10 +18,10 @@ mod tests;
 mod waiting;
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
-use super::{Ctx, Fail, Handler};
+use super::{CommandError, Ctx, Handler};
 use algebra::Op;
 use query::By;
 use remove::End;
@@ -95,7 +95,7 @@ pub enum Shape {
 
 impl Shape {
     /// With scores or without, as ZRANGE and most others: pairs are for RESP3 alone.
-    pub fn scores(with: bool, out: &Out) -> Shape {
+    pub fn scores(with: bool, out: &ReplyBuffer) -> Shape {
         match (with, out.is_resp3()) {
             (false, _) => Shape::Members,
             (true, false) => Shape::Flat,
@@ -104,12 +104,12 @@ impl Shape {
     }
 
     /// Begins the array of that many members; each is to follow.
-    fn begin(self, out: &mut Out, len: usize) {
+    fn begin(self, out: &mut ReplyBuffer, len: usize) {
         out.array(if self == Shape::Flat { 2 * len } else { len });
     }
 
     /// Writes one of them.
-    fn member(self, out: &mut Out, member: &[u8], score: f64) {
+    fn member(self, out: &mut ReplyBuffer, member: &[u8], score: f64) {
         if self == Shape::Pairs {
             out.array(2);
         }
@@ -122,7 +122,7 @@ impl Shape {
 
 /// Writes exactly `len` members as one array.
 pub fn emit<M: AsRef<[u8]>>(
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     len: usize,
     members: impl IntoIterator<Item = (M, f64)>,
     shape: Shape,
@@ -137,7 +137,7 @@ pub fn emit<M: AsRef<[u8]>>(
 ///
 /// Redis loses the sign of a zero in a listpack and keeps it in a skiplist, and clients see it
 /// ("-0"). So it is decided here, before the mutation is made, and never again.
-pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(), Fail> {
+pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(), CommandError> {
     let negative_zero = score == 0.0 && score.is_sign_negative();
     let score = if negative_zero && !large_with(ctx, key, member)? {
         0.0
@@ -153,7 +153,7 @@ pub fn put(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8], score: f64) -> Result<(
 }
 
 /// Whether the sorted set is no listpack once it has this member.
-fn large_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, Fail> {
+fn large_with(ctx: &Ctx<'_>, key: &[u8], member: &[u8]) -> Result<bool, CommandError> {
     let zset = ctx.peek_zset(key)?;
     let len = zset.map_or(0, |z| z.len());
     let small = zset.is_none_or(|z| z.encoding() == "listpack");
@@ -170,7 +170,7 @@ pub fn replace(
     key: &[u8],
     members: &[Member],
     event: &'static str,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let deleted = ctx.delete(key)?;
     if members.is_empty() {
         if deleted {

@@ -1,10 +1,10 @@
 //! ZRANGE, its older forms, ZRANGESTORE, and the counts of a range.
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::range::{self, Range};
 use super::{Member, Shape, emit, replace};
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// What a range goes by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum By {
 
 impl By {
     /// The range between two arguments, the lower one first.
-    pub fn range<'a>(self, min: &'a [u8], max: &'a [u8]) -> Result<Range<'a>, Fail> {
+    pub fn range<'a>(self, min: &'a [u8], max: &'a [u8]) -> Result<Range<'a>, CommandError> {
         match self {
             By::Rank => Range::rank(min, max),
             By::Score => Range::score(min, max),
@@ -44,7 +44,7 @@ impl<'a> Query<'a> {
         mut by: Option<By>,
         mut rev: Option<bool>,
         store: bool,
-    ) -> Result<Self, Fail> {
+    ) -> Result<Self, CommandError> {
         let (mut with_scores, mut offset, mut count) = (false, 0, -1);
         let mut cursor = Cursor::from(args, at + 3);
         while !cursor.is_empty() {
@@ -60,17 +60,17 @@ impl<'a> Query<'a> {
             } else if by.is_none() && cursor.keyword("byscore") {
                 by = Some(By::Score);
             } else {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
         }
         let (by, rev) = (by.unwrap_or(By::Rank), rev.unwrap_or(false));
         if count != -1 && by == By::Rank {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
         if with_scores && by == By::Lex {
-            return Err(Fail::new(
+            return Err(CommandError::new(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
@@ -92,7 +92,7 @@ impl<'a> Query<'a> {
         })
     }
 
-    fn reply(&self, ctx: &mut Ctx<'_>, out: &mut Out) -> Result<(), Fail> {
+    fn reply(&self, ctx: &mut Ctx<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
         let Some(zset) = ctx.zset(self.key)? else {
             out.array(0);
             return Ok(());
@@ -107,7 +107,11 @@ impl<'a> Query<'a> {
 }
 
 /// ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]
-pub fn zrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zrange(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     Query::parse(args, 1, None, None, false)?.reply(ctx, out)
 }
 
@@ -115,15 +119,19 @@ pub fn zrange(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fa
 pub fn fixed(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     by: By,
     rev: bool,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     Query::parse(args, 1, Some(by), Some(rev), false)?.reply(ctx, out)
 }
 
 /// ZRANGESTORE destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]
-pub fn zrangestore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zrangestore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let query = Query::parse(args, 2, None, None, true)?;
     let members: Vec<Member> = match ctx.zset(query.key)? {
         None => Vec::new(),
@@ -141,16 +149,29 @@ pub fn zrangestore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(
 }
 
 /// ZCOUNT key min max
-pub fn zcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zcount(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     count(ctx, args, out, By::Score)
 }
 
 /// ZLEXCOUNT key min max
-pub fn zlexcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zlexcount(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     count(ctx, args, out, By::Lex)
 }
 
-fn count(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, by: By) -> Result<(), Fail> {
+fn count(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    by: By,
+) -> Result<(), CommandError> {
     let range = by.range(args[2], args[3])?;
     let zset = ctx.zset(args[1])?;
     out.len_int(zset.map_or(0, |zset| range.span(zset, false).len()));

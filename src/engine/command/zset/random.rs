@@ -3,14 +3,18 @@
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::{Shape, emit, range};
 use crate::command::random::{self, Count};
-use crate::command::{Args, Ctx, Fail};
+use crate::command::{Args, CommandError, Ctx};
 
 /// ZRANDMEMBER key [count [WITHSCORES]]
-pub fn zrandmember(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zrandmember(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     // A generator of its own, since the set is borrowed from the context.
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
     if args.len() == 2 {

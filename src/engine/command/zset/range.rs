@@ -9,7 +9,7 @@ use pontoon_keyspace::types::ZSet;
 use pontoon_keyspace::types::zset;
 use pontoon_resp::number;
 
-use crate::command::{Fail, args::int};
+use crate::command::{CommandError, args::int};
 
 /// Members, given by a lower and an upper bound.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ pub type Span = ops::Range<usize>;
 
 impl<'a> Range<'a> {
     /// Two indices, as ZRANGE has them.
-    pub fn rank(start: &[u8], stop: &[u8]) -> Result<Self, Fail> {
+    pub fn rank(start: &[u8], stop: &[u8]) -> Result<Self, CommandError> {
         Ok(Range::Rank {
             start: int(start)?,
             stop: int(stop)?,
@@ -60,7 +60,7 @@ impl<'a> Range<'a> {
     }
 
     /// Two scores, each with `(` before it where it is not part of the range.
-    pub fn score(min: &[u8], max: &[u8]) -> Result<Self, Fail> {
+    pub fn score(min: &[u8], max: &[u8]) -> Result<Self, CommandError> {
         let bound = |text: &[u8]| {
             let (open, text) = match text {
                 [b'(', text @ ..] => (true, text),
@@ -70,12 +70,12 @@ impl<'a> Range<'a> {
             Some(Bound { at, open })
         };
         let both = bound(min).zip(bound(max));
-        let (min, max) = both.ok_or(Fail::MIN_MAX_FLOAT)?;
+        let (min, max) = both.ok_or(CommandError::MIN_MAX_FLOAT)?;
         Ok(Range::Score { min, max })
     }
 
     /// Two members, each after `[` or `(`, or `-` or `+`.
-    pub fn lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, Fail> {
+    pub fn lex(min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
         let bound = |text: &'a [u8]| match *text {
             // To Redis a text ends at a zero byte, here.
             [b'-'] | [b'-', 0, ..] => Some(LexBound::Lowest),
@@ -85,7 +85,7 @@ impl<'a> Range<'a> {
             _ => None,
         };
         let both = bound(min).zip(bound(max));
-        let (min, max) = both.ok_or(Fail::MIN_MAX_LEX)?;
+        let (min, max) = both.ok_or(CommandError::MIN_MAX_LEX)?;
         Ok(Range::Lex { min, max })
     }
 

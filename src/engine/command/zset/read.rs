@@ -1,27 +1,35 @@
 //! Commands that look up single members: ZCARD, ZSCORE, ZMSCORE, ZRANK, ZREVRANK; and ZSCAN.
 
 use pontoon_keyspace::types::ZSet;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::args::is;
-use crate::command::{Args, Ctx, Fail, scan};
+use crate::command::{Args, CommandError, Ctx, scan};
 
 /// ZCARD key
-pub fn zcard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zcard(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.len_int(ctx.zset(args[1])?.map_or(0, ZSet::len));
     Ok(())
 }
 
 /// ZSCORE key member
-pub fn zscore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zscore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let zset = ctx.zset(args[1])?;
     score(zset, args[2], out);
     Ok(())
 }
 
 /// ZMSCORE key member [member ...]
-pub fn zmscore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zmscore(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let zset = ctx.zset(args[1])?;
     let members = &args[2..];
     out.array(members.len());
@@ -29,7 +37,7 @@ pub fn zmscore(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), F
     Ok(())
 }
 
-fn score(zset: Option<&ZSet>, member: &[u8], out: &mut Out) {
+fn score(zset: Option<&ZSet>, member: &[u8], out: &mut ReplyBuffer) {
     match zset.and_then(|zset| zset.score(member)) {
         Some(score) => out.double(score),
         None => out.null(),
@@ -37,12 +45,17 @@ fn score(zset: Option<&ZSet>, member: &[u8], out: &mut Out) {
 }
 
 /// ZRANK and ZREVRANK key member [WITHSCORE]
-pub fn rank(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, rev: bool) -> Result<(), Fail> {
+pub fn rank(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    rev: bool,
+) -> Result<(), CommandError> {
     let with_score = match args {
         [_, _, _] => false,
         [_, _, _, option] if is(option, "withscore") => true,
-        [_, _, _, _] => return Err(Fail::SYNTAX),
-        _ => return Err(Fail::arity(if rev { "zrevrank" } else { "zrank" })),
+        [_, _, _, _] => return Err(CommandError::SYNTAX),
+        _ => return Err(CommandError::arity(if rev { "zrevrank" } else { "zrank" })),
     };
     let zset = ctx.zset(args[1])?;
     let found = zset.and_then(|zset| {
@@ -64,7 +77,7 @@ pub fn rank(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, rev: bool) -> Resu
 }
 
 /// ZSCAN key cursor [MATCH pattern] [COUNT count]
-pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[2])?;
     let Some(zset) = ctx.zset(args[1])? else {
         scan::nothing(out);

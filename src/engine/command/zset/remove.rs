@@ -2,13 +2,13 @@
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::ZSet;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::query::By;
 use super::{Member, Shape, emit, range};
 use crate::command::args::{int, is};
 use crate::command::settings::notify;
-use crate::command::{Args, Ctx, Cursor, Fail};
+use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// An end of a sorted set, from which members are popped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub enum End {
 }
 
 /// ZREM key member [member ...]
-pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     ctx.zset_write(key)?;
     let mut removed = 0;
@@ -40,10 +40,10 @@ pub fn zrem(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail
 pub fn range(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     by: By,
     event: &'static str,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let key = args[1];
     let range = by.range(args[2], args[3])?;
     let members: Vec<Box<[u8]>> = match ctx.zset_write(key)? {
@@ -63,14 +63,19 @@ pub fn range(
 }
 
 /// ZPOPMIN and ZPOPMAX key [count]
-pub fn zpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, end: End) -> Result<(), Fail> {
+pub fn zpop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    end: End,
+) -> Result<(), CommandError> {
     let count = match args {
         [_, _] => None,
         [_, _, count] => {
             let count = int(count).ok().and_then(|count| u64::try_from(count).ok());
-            Some(count.ok_or(Fail::OUT_OF_RANGE_POSITIVE)?)
+            Some(count.ok_or(CommandError::OUT_OF_RANGE_POSITIVE)?)
         }
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     let popped = pop(ctx, args[1], end, count.unwrap_or(1))?;
     let shape = match count {
@@ -82,7 +87,7 @@ pub fn zpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out, end: End) -> Resul
 }
 
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
-pub fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub fn zmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (keys, end, count) = mpop_arguments(args, 1)?;
     if !pop_first(ctx, keys, end, count, out)? {
         out.null_array();
@@ -97,8 +102,8 @@ pub fn pop_first(
     keys: Args<'_>,
     end: End,
     count: u64,
-    out: &mut Out,
-) -> Result<bool, Fail> {
+    out: &mut ReplyBuffer,
+) -> Result<bool, CommandError> {
     for key in keys {
         if ctx.zset_write(key)?.is_some() {
             let popped = pop(ctx, key, end, count)?;
@@ -112,16 +117,18 @@ pub fn pop_first(
 }
 
 /// Reads `numkeys key [key ...] MIN|MAX [COUNT count]` from the argument `at` on: ZMPOP, BZMPOP.
-pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64), Fail> {
+pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64), CommandError> {
     let at_least_one = |arg: &[u8], message| {
         let number = int(arg).ok().filter(|number| *number > 0);
-        number.map(i64::unsigned_abs).ok_or(Fail::new(message))
+        number
+            .map(i64::unsigned_abs)
+            .ok_or(CommandError::new(message))
     };
     let keys = at_least_one(args[at], "ERR numkeys should be greater than 0")?;
     let first = at + 1;
     let left = (args.len() - first) as u64;
     if keys >= left {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let keys = &args[first..first + keys as usize];
     let mut cursor = Cursor::from(args, first + keys.len());
@@ -130,25 +137,30 @@ pub fn mpop_arguments(args: Args<'_>, at: usize) -> Result<(Args<'_>, End, u64),
     } else if cursor.keyword("max") {
         End::Max
     } else {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     };
     let count = match cursor.rest() {
         [] => 1,
         [option, count, rest @ ..] if is(option, "count") => {
             let count = at_least_one(count, "ERR count should be greater than 0")?;
             if !rest.is_empty() {
-                return Err(Fail::SYNTAX);
+                return Err(CommandError::SYNTAX);
             }
             count
         }
-        _ => return Err(Fail::SYNTAX),
+        _ => return Err(CommandError::SYNTAX),
     };
     Ok((keys, end, count))
 }
 
 /// Takes at most `count` members from an end of a sorted set, the outermost first; none where the
 /// key is absent.
-pub fn pop(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: u64) -> Result<Vec<Member>, Fail> {
+pub fn pop(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    end: End,
+    count: u64,
+) -> Result<Vec<Member>, CommandError> {
     let zset = ctx.zset_write(key)?;
     let members = zset.map_or_else(Vec::new, |zset| outermost(zset, end, count));
     for (member, _) in &members {
@@ -170,7 +182,7 @@ fn outermost(zset: &ZSet, end: End, count: u64) -> Vec<Member> {
     members.map(|(member, s)| (member.into(), s)).collect()
 }
 
-fn take_out(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), Fail> {
+fn take_out(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandError> {
     ctx.apply(Mutation::ZSetDel {
         db: ctx.db,
         key,

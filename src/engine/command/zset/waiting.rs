@@ -3,11 +3,11 @@
 //! Each tries what its other form does; where nothing is there it says what it waits for, and is run
 //! anew when that has come (`engine::blocked`).
 
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 
 use super::remove::{End, mpop_arguments, pop, pop_first};
 use crate::command::blocking::{Block, Kind, timeout_seconds};
-use crate::command::{Args, Ctx, Fail};
+use crate::command::{Args, CommandError, Ctx};
 
 /// `timeout_at`: which argument the timeout is.
 fn wait(ctx: &mut Ctx<'_>, keys: Args<'_>, timeout_ms: u64, timeout_at: usize) {
@@ -26,9 +26,9 @@ fn wait(ctx: &mut Ctx<'_>, keys: Args<'_>, timeout_ms: u64, timeout_at: usize) {
 pub(super) fn bzpop(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
-    out: &mut Out,
+    out: &mut ReplyBuffer,
     end: End,
-) -> Result<(), Fail> {
+) -> Result<(), CommandError> {
     let timeout_ms = timeout_seconds(args[args.len() - 1])?;
     let keys = &args[1..args.len() - 1];
     for key in keys {
@@ -47,7 +47,11 @@ pub(super) fn bzpop(
 }
 
 /// BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]
-pub(super) fn bzmpop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+pub(super) fn bzmpop(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
     let (keys, end, count) = mpop_arguments(args, 2)?;
     let timeout_ms = timeout_seconds(args[1])?;
     if !pop_first(ctx, keys, end, count, out)? {

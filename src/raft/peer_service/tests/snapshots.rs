@@ -126,7 +126,7 @@ async fn raft_hears_of_no_snapshot_that_the_store_cannot_read() {
 #[tokio::test]
 async fn a_snapshot_ends_once_the_disk_is_full() {
     let two = Two::start().await;
-    let disk = Arc::<SpaceNow>::default();
+    let disk = Arc::<DiskSpace>::default();
     let service = two.service().refusing_entries_on_a_full(disk.clone());
     let received = service.receiving();
     let (member, _stop) = two.serve("127.0.0.8:0", service).await;

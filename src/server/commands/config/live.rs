@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::limits::REQUEST_LEN_MAX;
 use pontoon_common::telemetry;
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_keyspace::evict::Policy;
 use pontoon_keyspace::types::Limits;
 use pontoon_net::allowlist::Allow;
@@ -27,13 +27,13 @@ pub struct Row {
 
 /// What a parameter is read from.
 pub struct See<'a> {
-    pub core: &'a Core,
+    pub core: &'a EngineState,
     pub server: &'a Server,
 }
 
 /// What a parameter changes.
 pub struct Change<'a> {
-    pub core: &'a mut Core,
+    pub core: &'a mut EngineState,
     pub server: &'a Server,
 }
 

@@ -15,12 +15,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::limits::FILES_RESERVED;
 use pontoon_common::rlimit::open_files_limit;
-use pontoon_engine::Core;
+use pontoon_engine::EngineState;
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, Fail, quoted};
+use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_resp::Out;
+use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
 
 use crate::Server;
@@ -74,7 +74,7 @@ fn put(change: &mut Change<'_>, parameter: &Parameter, value: &str) {
 pub struct Own(BTreeMap<String, String>);
 
 /// Takes the service's settings as they are in the data set now.
-pub fn take(own: &mut Own, core: &mut Core, server: &Server) {
+pub fn take(own: &mut Own, core: &mut EngineState, server: &Server) {
     let set: BTreeMap<String, String> = core
         .ks
         .system
@@ -120,7 +120,7 @@ pub fn shown(x: &Exec<'_>, name: &str) -> String {
     table::by_name(name.as_bytes()).map_or_else(String::new, |p| value(x, p))
 }
 
-fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mut found: Vec<(String, &Parameter)> = Vec::new();
     let mut add = |name: &str, parameter: &'static Parameter| {
         if !found
@@ -154,21 +154,21 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn refused(name: &str, why: &str) -> Fail {
-    Fail::text(format!(
+fn refused(name: &str, why: &str) -> CommandError {
+    CommandError::text(format!(
         "ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"
     ))
 }
 
-fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if !args.len().is_multiple_of(2) {
-        return Err(Fail::SYNTAX);
+        return Err(CommandError::SYNTAX);
     }
     let mut chosen: Vec<(&Parameter, &str, &[u8])> = Vec::new();
     for pair in args[2..].chunks_exact(2) {
         let given = quoted(pair[0]);
         let Some(parameter) = table::by_name(pair[0]) else {
-            return Err(Fail::text(format!(
+            return Err(CommandError::text(format!(
                 "ERR Unknown option or number of arguments for CONFIG SET - '{given}'"
             )));
         };
@@ -210,7 +210,7 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     }
     // What is loading has no settings yet that these could be compared with.
     if !x.leading() {
-        return Err(Fail::LOADING);
+        return Err(CommandError::LOADING);
     }
     for (parameter, value) in parsed {
         x.change_system(Mutation::SystemPut {
@@ -262,7 +262,7 @@ fn files_for(maxclients: &str) -> Result<(), String> {
     ))
 }
 
-fn resetstat(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn resetstat(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.server.counters.reset();
     x.server.stats.reset();
     x.server.follow.refused.store(0, Relaxed);
@@ -272,11 +272,13 @@ fn resetstat(x: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
     Ok(())
 }
 
-fn rewrite(_: &mut Exec<'_>, _: Args<'_>, _: &mut Out) -> Result<(), Fail> {
-    Err(Fail::new("ERR The server is running without a config file"))
+fn rewrite(_: &mut Exec<'_>, _: Args<'_>, _: &mut ReplyBuffer) -> Result<(), CommandError> {
+    Err(CommandError::new(
+        "ERR The server is running without a config file",
+    ))
 }
 
-fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
         "CONFIG",

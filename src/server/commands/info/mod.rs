@@ -7,8 +7,8 @@ mod memory;
 mod modes;
 mod sections;
 
-use pontoon_engine::command::{Args, Fail};
-use pontoon_resp::Out;
+use pontoon_engine::command::{Args, CommandError};
+use pontoon_resp::ReplyBuffer;
 
 use crate::dispatch::{Exec, Handler};
 
@@ -51,7 +51,7 @@ const SECTIONS: &[(&str, &str, bool, Write)] = &[
     ("pontoon", "Pontoon", true, sections::pontoon),
 ];
 
-fn info(x: &mut Exec<'_>, args: Args<'_>, out: &mut Out) -> Result<(), Fail> {
+fn info(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let asked: Vec<String> = args[1..]
         .iter()
         .map(|a| String::from_utf8_lossy(a).to_ascii_lowercase())
