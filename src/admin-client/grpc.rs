@@ -1,7 +1,7 @@
-//! A connection to a node's Admin service, over mutual TLS.
+//! A client of a node's `Admin` gRPC service, over mutual TLS.
 //!
-//! It connects at once, bounded in time, and says which address failed and why. It never reconnects by itself: a
-//! caller that wants to try again does so visibly.
+//! It connects immediately, with a timeout, and its errors name the address and the cause. It never
+//! reconnects on its own: a caller that wants to retry must do so explicitly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub type Client = AdminClient<Channel>;
 
 /// Why a node could not be reached.
 #[derive(Debug, thiserror::Error)]
-#[error("{addr} cannot be reached: {reason}")]
+#[error("cannot connect to {addr}: {reason}")]
 pub struct Error {
     /// The peer address that was tried.
     pub addr: String,
@@ -54,7 +54,7 @@ pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<C
     let connector = tower::service_fn(move |_: tonic::transport::Uri| {
         let taken = stream
             .take()
-            .ok_or_else(|| std::io::Error::other("the connection has ended"));
+            .ok_or_else(|| std::io::Error::other("the connection is closed"));
         async move { taken }
     });
     let channel = Endpoint::from_static("http://node.pontoon")
@@ -94,7 +94,7 @@ pub(super) async fn stream(
         }
     })
     .await
-    .map_err(|_| fail(format!("no answer within {} ms", timeout.as_millis())))?
+    .map_err(|_| fail(format!("timed out after {} ms", timeout.as_millis())))?
     .map_err(|e| fail(e.to_string()))
 }
 

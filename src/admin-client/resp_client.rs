@@ -1,6 +1,7 @@
-//! An operator's session at a node: Redis's protocol over mutual TLS, on the port of peers. Policy refuses it no command.
+//! An admin session on a node: RESP over mutual TLS on the peer port. No command is restricted in
+//! such a session.
 //!
-//! Always: one request at a time, bounded in time; a session that failed is not used again.
+//! Invariants: one request runs at a time, with a timeout. A session that has failed is not reused.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use pontoon_resp::{Value, parse_value, put_request};
 use super::grpc::{self, Error};
 
 /// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A session.
 pub struct AdminSession {
@@ -48,11 +49,11 @@ impl AdminSession {
     /// # Errors
     /// When the session ends or takes too long: whether the command was carried out is not known then.
     pub async fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Value> {
-        let answered = tokio::time::timeout(PATIENCE, self.exchange(words));
+        let answered = tokio::time::timeout(REPLY_TIMEOUT, self.exchange(words));
         answered.await.unwrap_or_else(|_| {
             Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                format!("no answer within {} s", PATIENCE.as_secs()),
+                format!("timed out after {} s", REPLY_TIMEOUT.as_secs()),
             ))
         })
     }
@@ -68,7 +69,7 @@ impl AdminSession {
                 return Ok(value);
             }
             if self.read.len() > OPERATOR_REPLY_LEN_MAX {
-                return Err(io::Error::other("the answer is too long"));
+                return Err(io::Error::other("the reply is too large"));
             }
             if self.stream.read_buf(&mut self.read).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());

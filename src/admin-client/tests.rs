@@ -1,4 +1,4 @@
-//! The watch over toy nodes: real Admin streams over mutual TLS, with what the nodes say decided by the test.
+//! Tests of the watcher against mock nodes, over real `Admin` streams with mutual TLS.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

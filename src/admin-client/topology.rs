@@ -1,8 +1,8 @@
-//! What is known of the nodes, and what follows from it: the primary to connect to, and the nodes whose
-//! connections must end. Pure: no clock, no network.
+//! The observed cluster topology, and the decisions derived from it: which node is the primary, and
+//! which nodes' connections must be closed. This module uses no clock and no network.
 //!
-//! "Unknown" is a value: a node that does not answer keeps its last status, and nothing is concluded from its silence
-//! alone. Connections are cut only where another node serves.
+//! An unreachable node keeps its last status, and its being unreachable causes no action on its
+//! own. Connections are closed only when another node is serving as the primary.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

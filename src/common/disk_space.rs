@@ -1,4 +1,4 @@
-//! How much room the log's disk has, shared with those that must act on it.
+//! The free-space state of the log's disk, shared with the components that must react to it.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 

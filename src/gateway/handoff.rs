@@ -1,7 +1,9 @@
-//! Hands clients' connections to nodes of this machine, which then serve them without the gateway (`server/handed.rs`).
+//! Socket handoff: passes a client's socket to a node on the same machine, which then serves the
+//! client without the gateway (the server's `handoff.rs`).
 //!
-//! Always: a node that is elsewhere, belongs to another user or takes nothing gets what its clients say by `pump`. A connection has
-//! ended when the node says so, or when the node itself is gone.
+//! Invariants: the gateway proxies the connection instead if the node is on another machine, runs
+//! as another user or does not accept the socket. A connection that was handed off counts as closed
+//! when the node reports that, or when the node exits.
 
 use std::collections::HashMap;
 use std::os::fd::AsFd;

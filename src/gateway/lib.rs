@@ -1,14 +1,15 @@
-//! The stable address: a TCP gateway that follows the leader.
+//! The service endpoint: a TCP gateway that routes clients to the primary.
 //!
-//! - TLS passes through: the gateway holds no key of a client listener and sees no command.
-//! - A new connection goes to the primary that serves; while there is none it waits, bounded in time and number.
-//! - After a failover, connections to the old primary are cut where that node does not answer. Where it lives it
-//!   relays (`server/`), and its connections stay.
-//! - It is in the path of no decision: nodes fail over and serve without it.
+//! - TLS passes through. The gateway holds no key of a client listener and sees no commands.
+//! - A new connection goes to the primary. While there is none, a limited number of connections
+//!   wait for a limited time.
+//! - After a failover, connections to the old primary are closed if that node is unreachable. If it
+//!   is running, it forwards their sessions and they stay open.
+//! - The gateway takes part in no decision: nodes fail over and serve clients without it.
 //!
-//! `operator` connects to a node's Admin service, `talk` speaks Redis's protocol there; `watch` follows it at every node; `view`
-//! decides, purely, where connections go and which end; `hand` hands them to nodes of this machine, `pump` moves the bytes of
-//! others; `listen` is the listener and its threads; `stand_in` answers while a service is restored.
+//! `listen` is the listener with its threads. `handoff` passes sockets to nodes on the same
+//! machine, and `proxy` copies the data for other nodes. `loading_responder` answers clients during
+//! a restore. The admin client crate tracks which node is the primary.
 
 mod handoff;
 pub mod limits;

@@ -1,8 +1,8 @@
-//! The listener, its threads, and the fate of each connection.
+//! The gateway's listener, its worker threads and the life cycle of a connection.
 //!
-//! One thread accepts and hands connections to as many as there are cores, each with its own single-threaded runtime:
-//! a connection's bytes never move between threads. Every connection is in one table under the node it goes to,
-//! so that those of a lost node can be ended at once.
+//! One thread accepts connections and distributes them to one worker per core. Each worker has its
+//! own single-threaded runtime, so a connection's data never moves between threads. A table lists
+//! every connection by its node, so that all connections to a lost node can be closed at once.
 
 use std::collections::HashMap;
 use std::io;
@@ -174,7 +174,7 @@ async fn accept(
             Ok((stream, _)) => stream,
             Err(error) => {
                 // Out of files or memory: the connection stays in the backlog. Others pass at once.
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;
             }
@@ -182,7 +182,7 @@ async fn accept(
         if state.count.load(Ordering::Relaxed) >= state.options.connections_max {
             tracing::warn!(
                 max = state.options.connections_max,
-                "the gateway is full: a connection was closed"
+                "connection limit reached; closed a new connection"
             );
             continue;
         }
@@ -213,7 +213,7 @@ fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<std::net:
                         // Counted down also when the task is aborted.
                         let _counted = Counted(state.clone());
                         if let Err(reason) = serve(stream, &state).await {
-                            tracing::debug!(%reason, "a connection ended");
+                            tracing::debug!(%reason, "connection closed");
                         }
                     });
                 }
@@ -244,7 +244,9 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
     tune(&client, limits::PEER_SILENCE_SECONDS)?;
     let waited = tokio::time::timeout(state.options.wait, reach(state, &client));
     let (node, way) = tokio::select! {
-        reached = waited => reached.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no primary in time"))?,
+        reached = waited => reached.map_err(|_| {
+            io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a primary")
+        })?,
         // A client that gave up waiting does not hold a place.
         () = gone(&client) => return Err(io::ErrorKind::ConnectionAborted.into()),
     };
@@ -255,7 +257,7 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
         let view = state.view.borrow();
         !view.lost(std::iter::once(node), Instant::now()).is_empty()
     };
-    let lost = || io::Error::new(io::ErrorKind::ConnectionReset, "its node is lost");
+    let lost = || io::Error::new(io::ErrorKind::ConnectionReset, "the node is unreachable");
     match way {
         Route::Handed(ended) => {
             // This thread is not woken for what the client says.
@@ -307,10 +309,10 @@ async fn reach(state: &State, client: &TcpStream) -> (u64, Route) {
             {
                 Ok(Ok(stream)) => return (id, Route::Through(stream)),
                 Ok(Err(error)) => {
-                    tracing::debug!(node = id, addr, %error, "the primary refuses connections")
+                    tracing::debug!(node = id, addr, %error, "cannot connect to the primary")
                 }
                 Err(_) => {
-                    tracing::debug!(node = id, addr, "the primary does not accept connections")
+                    tracing::debug!(node = id, addr, "connection to the primary timed out")
                 }
             }
         }
@@ -385,7 +387,7 @@ async fn cut(state: Arc<State>) {
                     tracing::warn!(
                         node,
                         connections = of_node.len(),
-                        "connections to a lost node are cut"
+                        "closing connections to a lost node"
                     );
                     of_node.values().for_each(AbortHandle::abort);
                 }

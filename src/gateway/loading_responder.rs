@@ -1,6 +1,7 @@
-//! Answers at a service's address while the service is restored: every request gets LOADING, which drivers take for "try again".
+//! Listens at a service's endpoint during a restore and answers every request with `LOADING`, which
+//! drivers treat as a reason to retry.
 //!
-//! Always: no password is looked at and nothing is kept. Dropping it frees the address.
+//! Invariants: it checks no password and stores nothing. Dropping it frees the address.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use pontoon_resp::Parser;
 use crate::limits::STAND_IN_CONNECTIONS_MAX;
 
 /// How long a client may be silent.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The file in a service's folder that says how far its restore has come, for people.
 pub const PROGRESS: &str = "restoring";
 
@@ -97,7 +98,7 @@ async fn answer(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
                 Ok(!empty)
             }
             Ok(None) => {
-                let read = tokio::time::timeout(IDLE, stream.read_buf(&mut input)).await;
+                let read = tokio::time::timeout(IDLE_TIMEOUT, stream.read_buf(&mut input)).await;
                 match read {
                     Ok(Ok(len)) if len > 0 => Ok(false),
                     _ => return,
@@ -113,7 +114,9 @@ async fn answer(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
                 stream.write_all(said.as_bytes()).await?;
                 stream.flush().await
             };
-            if !matches!(tokio::time::timeout(IDLE, told).await, Ok(Ok(()))) || asked.is_err() {
+            if !matches!(tokio::time::timeout(IDLE_TIMEOUT, told).await, Ok(Ok(())))
+                || asked.is_err()
+            {
                 return;
             }
         }

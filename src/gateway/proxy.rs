@@ -1,8 +1,8 @@
-//! Moves bytes between two sockets, both ways, in one task.
+//! Copies data between two sockets, in both directions, in one task.
 //!
-//! A connection that has nothing in flight holds no buffer: bytes are read into one buffer of the thread and written on
-//! at once. Only what the other side would not take is kept, never more than `limits::GATEWAY_CHUNK`, and nothing
-//! more is read until it is gone.
+//! An idle connection holds no buffer: data is read into a per-thread buffer and written
+//! immediately. Only data that the destination does not accept is kept, at most `GATEWAY_CHUNK`
+//! bytes, and nothing more is read until it has been written.
 
 use std::cell::RefCell;
 use std::future::poll_fn;

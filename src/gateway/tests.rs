@@ -1,4 +1,4 @@
-//! The gateway between toy clients and toy upstreams that say their name and then echo.
+//! Tests of the gateway between mock clients and mock nodes that send their name and then echo.
 
 use std::time::{Duration, Instant};
 

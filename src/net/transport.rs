@@ -1,6 +1,6 @@
-//! How nodes reach each other: mutual TLS over TCP, or what a simulation has in its place.
+//! The transport between nodes: mutual TLS over TCP, or a simulation's replacement for it.
 //!
-//! Always: whoever is at the other end of a connection was told by its certificate, before a byte of it is read.
+//! Invariant: the remote end is identified by its certificate before any data is read from it.
 
 use std::future::Future;
 use std::io;
@@ -132,7 +132,7 @@ impl Dial for TlsDial {
                 )),
                 Err(_) => {
                     let text = format!(
-                        "node {target} at {addr}: no connection within {} ms",
+                        "node {target} at {addr}: connection timed out after {} ms",
                         time.as_millis()
                     );
                     Err(io::Error::new(io::ErrorKind::TimedOut, text))
@@ -159,7 +159,7 @@ impl Listen for TlsListen {
                 tune(&tcp, PEER_SILENCE_SECONDS)?;
                 let accepted = credentials.accept(tcp).await?;
                 if accepted.identity == credentials.own() {
-                    let why = "it bears this node's own certificate";
+                    let why = "the peer presented this node's own certificate";
                     return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
                 }
                 Ok(Accepted {

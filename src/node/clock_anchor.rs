@@ -1,7 +1,9 @@
-//! Service time's course, kept across restarts of a node: a node that was just begun and leads at once has seen no leader at
-//! work in this life; where all were, wall clocks would be all there is.
+//! Saves the anchor of the cluster time across restarts. A node that becomes the leader right after
+//! it starts has not heard the time from another leader. If all nodes restarted, they would
+//! otherwise have only their wall clocks.
 //!
-//! Always: what is kept counts on the same boot of the same machine alone, whose clock goes on; so it needs no sync.
+//! Invariant: a saved anchor is valid only during the same boot of the same machine, whose boot
+//! clock keeps running. The file therefore needs no sync.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -16,7 +18,7 @@ use pontoon_engine::clock::ClockAnchor;
 /// The file in a node's data folder.
 const FILE: &str = "course.json";
 /// How often it is written.
-const EVERY: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Kept {
@@ -39,7 +41,7 @@ fn write(dir: &Path, boot: String, course: ClockAnchor) -> std::io::Result<()> {
 pub async fn keep(engine: Weak<Engine>, dir: PathBuf, boot: String) {
     let mut said = false;
     loop {
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(SAVE_INTERVAL).await;
         let Some(engine): Option<Arc<Engine>> = engine.upgrade() else {
             return;
         };
@@ -51,7 +53,7 @@ pub async fn keep(engine: Weak<Engine>, dir: PathBuf, boot: String) {
             && !said
         {
             said = true;
-            tracing::warn!(%error, "service time's course is not kept: a restarted node that leads asks the others");
+            tracing::warn!(%error, "cannot save the clock anchor");
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Bit rot: how it is looked for while a node runs, and what keeps a node from starting on a disk that lost something.
+//! Detects disk corruption while a node runs (the scrub), and keeps a node from starting on a
+//! corrupt disk.
 //!
-//! Always: a disk that was found damaged once is never started on again, whatever a later look at it says; the file that says
-//! so is removed by a person alone. A log that forgot a vote or an acknowledged write must not vote.
+//! Invariant: once corruption has been found, the node never starts on that disk again, whatever a
+//! later check finds. Only an operator removes the marker file. A node whose log has lost a vote or
+//! an acknowledged write must not vote.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -47,7 +49,7 @@ pub fn note(data_dir: &Path, error: &anyhow::Error) {
         && !path.exists()
         && let Err(e) = write(what)
     {
-        tracing::error!("{}: {e}", path.display());
+        tracing::error!(path = %path.display(), error = %e, "cannot write the corruption marker");
     }
 }
 
@@ -60,11 +62,11 @@ pub fn refuse(data_dir: &Path) -> anyhow::Result<()> {
     let what = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
         // The disk is a damaged one: that the file is there says enough.
-        read => read.unwrap_or_else(|e| format!("what was found cannot be read ({e})")),
+        read => read.unwrap_or_else(|e| format!("cannot read the details ({e})")),
     };
     bail!(
-        "this node's disk was found damaged: {}. Replace it under a new id; {} says so, and removing that file starts the node \
-         on what is left",
+        "this node's disk is marked as corrupt: {}. Replace the node with one that has a new id. \
+         To start it on the remaining data anyway, delete {}",
         what.trim(),
         path.display()
     );
@@ -85,25 +87,25 @@ pub async fn scrub(
         let looked = background::blocking(move || look(&log, &store, &dir)).await;
         let looked = looked.map_err(anyhow::Error::from).and_then(|l| l);
         match looked {
-            Ok(bytes) => tracing::info!(bytes, "the disk was read: nothing is damaged"),
+            Ok(bytes) => tracing::info!(bytes, "scrub found no corruption"),
             Err(error) if damage_in(&error).is_some() => return error,
             // It may be full, or the node is about to stop: the next look says more.
-            Err(error) => tracing::warn!("the disk could not be read as a whole: {error:#}"),
+            Err(error) => tracing::warn!("scrub did not complete: {error:#}"),
         }
     }
 }
 
 /// One look at log and store. How many bytes of log were read.
 fn look(log: &Log, store: &Store, data_dir: &Path) -> anyhow::Result<u64> {
-    let bytes = log.scrub().context("a look at the log")?;
+    let bytes = log.scrub().context("scrub of the log failed")?;
     let copy = data_dir.join(COPY);
     let _ = std::fs::remove_dir_all(&copy);
     let seen = store
         .checkpoint_blocking(&copy)
         .and_then(|_| store.base().verify(&copy).map(drop));
     let removed = std::fs::remove_dir_all(&copy);
-    seen.context("a look at the store")?;
-    removed.context("the copy that was read")?;
+    seen.context("scrub of the store failed")?;
+    removed.context("cannot delete the scrub's checkpoint")?;
     Ok(bytes)
 }
 
@@ -124,10 +126,10 @@ mod tests {
         };
         note(dir.path(), &anyhow::Error::from(damage).context("the log"));
         let why = refuse(dir.path()).unwrap_err().to_string();
-        assert!(why.contains("7.log is damaged at byte 9"), "{why}");
-        assert!(why.contains("removing that file"), "{why}");
+        assert!(why.contains("7.log is corrupt at byte 9"), "{why}");
+        assert!(why.contains("anyway, delete"), "{why}");
         std::fs::write(dir.path().join(CORRUPT_MARKER), b"\xff").unwrap();
         let why = refuse(dir.path()).unwrap_err().to_string();
-        assert!(why.contains("cannot be read"), "{why}");
+        assert!(why.contains("cannot read the details"), "{why}");
     }
 }

@@ -1,5 +1,5 @@
-//! What a node stands on: clocks, disk, the files of its store, the network. A machine; or a simulation, which runs
-//! everything above this line as it is.
+//! A node's environment: clocks, disk, store backend and network. It is either the real machine or
+//! a simulation, which runs all other code of the node unchanged.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -116,7 +116,7 @@ impl Env for SystemEnv {
             let credentials = self.credentials(config)?;
             let tcp = TcpListener::bind(config.peer_addr)
                 .await
-                .with_context(|| format!("listening for peers at {}", config.peer_addr))?;
+                .with_context(|| format!("cannot listen for peers on {}", config.peer_addr))?;
             Ok(Box::new(TlsListen { tcp, credentials }) as Box<dyn Listen>)
         })
     }
@@ -142,7 +142,7 @@ impl Env for SystemEnv {
             match fd_passing::listen(&config.cluster_id, config.node_id) {
                 Ok(gateways) => drop(tokio::spawn(handoff::accept(pool.clone(), gateways))),
                 Err(e) => {
-                    tracing::warn!("gateways of this machine forward what clients say: {e}")
+                    tracing::warn!("socket handoff is unavailable; local gateways will proxy: {e}")
                 }
             }
             if let Some(addr) = config.insecure_plaintext {
@@ -165,5 +165,5 @@ fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
         socket.bind(addr)?;
         socket.listen(4096)
     };
-    bind().with_context(|| format!("listening for clients at {addr}"))
+    bind().with_context(|| format!("cannot listen for clients on {addr}"))
 }

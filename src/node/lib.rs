@@ -1,4 +1,5 @@
-//! One node, wired as a list that reads in order.
+//! Assembles and runs one node. Startup opens the log and the store, loads the data, starts Raft
+//! and then serves peers and clients. The code follows that order.
 
 mod clock_anchor;
 pub mod corruption;
@@ -58,7 +59,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 pub fn check(config: &config::Node) -> anyhow::Result<()> {
     let mut names = config.restricted_commands.iter();
     match names.find(|name| by_full_name(name.as_bytes()).is_none()) {
-        Some(name) => anyhow::bail!("restricted_commands: there is no command {name:?}"),
+        Some(name) => anyhow::bail!("restricted_commands: unknown command {name:?}"),
         None => Ok(()),
     }
 }
@@ -82,7 +83,7 @@ pub async fn run_on(
 ) -> anyhow::Result<()> {
     let data_dir = config.data_dir.clone();
     data_dir::make_folder(&data_dir)
-        .with_context(|| format!("making the data folder {}", data_dir.display()))?;
+        .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     corruption::refuse(&data_dir)?;
     let ended = serve_on(ground, config, shutdown).await;
     if let Err(error) = &ended {
@@ -134,7 +135,7 @@ async fn serve_on(
     if !config.metrics_addr.is_empty() {
         let addr = config.metrics_addr.parse()?;
         let listening = server::metrics::listen(addr, server.clone()).await;
-        listening.with_context(|| format!("metrics_addr: {addr} cannot be listened on"))?;
+        listening.with_context(|| format!("metrics_addr: cannot listen on {addr}"))?;
     }
     let witness = config.role == config::Role::Witness;
 
@@ -198,7 +199,7 @@ async fn serve_on(
         tracing::info!(
             keys = server.engine.lock().ks.len(),
             ms = started.elapsed().as_millis() as u64,
-            "the data is loaded"
+            "data loaded"
         );
         Ok::<_, anyhow::Error>((store, sm, pool))
     };
@@ -209,7 +210,7 @@ async fn serve_on(
     {
         tracing::warn!(
             index = applied.index,
-            "the log ended otherwise than what was committed and applied: that end was dropped"
+            "truncated a log tail that conflicts with committed entries"
         );
     }
     // A node that was killed while it loaded another's snapshot has its own from before, and a log that begins after it.
@@ -290,7 +291,12 @@ async fn serve_on(
         }
     };
     ground.serving(&group, &server);
-    tracing::info!(id = config.node_id, clients = %config.client_addr, peers = %config.peer_addr, "the node serves");
+    tracing::info!(
+        id = config.node_id,
+        clients = %config.client_addr,
+        peers = %config.peer_addr,
+        "node ready"
+    );
 
     let scrub = async {
         match config.scrub_interval_s {
@@ -314,7 +320,9 @@ async fn serve_on(
             group.step_down(HAND_OVER_MAX).await;
             Ok(())
         }
-        why = stopped.recv() => Err(why.unwrap_or_else(|| anyhow::anyhow!("log and store are closed"))),
+        why = stopped.recv() => {
+            Err(why.unwrap_or_else(|| anyhow::anyhow!("the log and the store are closed")))
+        }
         why = group.ended() => Err(anyhow::anyhow!("Raft stopped: {why}")),
     };
     let _ = stop.send(true);
@@ -577,7 +585,7 @@ impl Dial for Relay {
                     .map(|n| n.peer_addr.clone())
             };
             let addr =
-                addr.ok_or_else(|| std::io::Error::other(format!("node {node} is no member")))?;
+                addr.ok_or_else(|| std::io::Error::other(format!("node {node} is not a member")))?;
             group.peers.open_relay(node, &addr).await
         })
     }

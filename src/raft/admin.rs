@@ -1,4 +1,5 @@
-//! What an operator can ask of a member. Refusals say what is in the way.
+//! The `Admin` gRPC service: node status, membership changes, switchover and backup streams. A
+//! refusal names the condition that prevents the operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -30,7 +31,7 @@ use super::witness;
 /// How far a learner may lag and still be promoted, log entries, unless the operator says otherwise.
 const LAG_MAX: u64 = 1000;
 /// How long a voter may take to lead after it was told to.
-const HAND_OVER: Duration = Duration::from_secs(5);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a replacement may take to catch up, unless the operator says otherwise.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -65,7 +66,8 @@ pub(super) fn needed(
         .count();
     (ready <= others.len() / 2).then(|| {
         format!(
-            "without node {id} only {ready} of {} voters answer and have caught up, which is no majority",
+            "cannot remove node {id}: only {ready} of the other {} voters are reachable and \
+             caught up, which is not a majority",
             others.len()
         )
     })
@@ -207,11 +209,11 @@ impl Service {
         match leader {
             Some(id) if id == self.0.id => Ok(()),
             Some(id) => Err(refused(format!(
-                "node {} does not lead; ask node {id}",
+                "node {} is not the primary; send the request to node {id}",
                 self.0.id
             ))),
             None => Err(refused(
-                "no node leads at this moment: membership cannot change",
+                "the cluster has no primary; retry after the election",
             )),
         }
     }
@@ -245,12 +247,12 @@ impl Service {
     async fn add(&self, r: &AddRequest) -> Result<u64, Status> {
         if r.id == 0 || r.peer_addr.is_empty() {
             return Err(Status::invalid_argument(
-                "a node has an id of 1 or more and a peer address host:port",
+                "a node needs an id of 1 or more and a peer address (host:port)",
             ));
         }
         if self.member(r.id).is_some() {
             return Err(refused(format!(
-                "node {} is a member already; ids are never used twice",
+                "node {} is already a member; a new node needs a new id",
                 r.id
             )));
         }
@@ -264,7 +266,8 @@ impl Service {
         let held = witness::extent(&self.0.peers, r.id, &r.peer_addr).await;
         if held.is_some_and(|held| held.witness != r.witness) {
             return Err(refused(format!(
-                "node {} is configured for the other role: a witness is added with --role witness, a data node without",
+                "node {} is configured for the other role; use --role witness for a witness and \
+                 omit it for a data node",
                 r.id
             )));
         }
@@ -369,12 +372,12 @@ impl Admin for Service {
         let r = request.into_inner();
         let Some((_, voter)) = self.member(r.id) else {
             return Err(refused(format!(
-                "node {} is no member: add it as a learner first",
+                "node {} is not a member; add it as a learner first",
                 r.id
             )));
         };
         if voter {
-            return Err(refused(format!("node {} is a voter already", r.id)));
+            return Err(refused(format!("node {} is already a voter", r.id)));
         }
         let (lag, max) = (
             self.lag(r.id),
@@ -383,12 +386,12 @@ impl Admin for Service {
         if lag.is_none_or(|lag| lag > max) {
             let lacks = lag.map_or("all".into(), |lag| lag.to_string());
             return Err(refused(format!(
-                "node {} has not caught up: it lacks {lacks} entries and at most {max} are allowed",
+                "node {} has not caught up: it is missing {lacks} entries, and the limit is {max}",
                 r.id
             )));
         }
         if !self.answers(r.id).await {
-            return Err(refused(format!("node {} does not answer", r.id)));
+            return Err(refused(format!("node {} is unreachable", r.id)));
         }
         self.0.covered(0, r.id).await.map_err(refused)?;
         let index = self
@@ -401,11 +404,11 @@ impl Admin for Service {
         self.leading()?;
         let id = request.into_inner().id;
         let Some((_, voter)) = self.member(id) else {
-            return Err(refused(format!("node {id} is no member")));
+            return Err(refused(format!("node {id} is not a member")));
         };
         if id == self.0.id {
             return Err(refused(format!(
-                "node {id} leads: transfer leadership first, then remove it"
+                "node {id} is the primary; switch over to another node before removing it"
             )));
         }
         if voter {
@@ -431,10 +434,7 @@ impl Admin for Service {
             None => 0,
         };
         self.0.peers.forget(id);
-        done(
-            index,
-            format!("node {id} is removed; its id is never to be used again"),
-        )
+        done(index, format!("node {id} was removed; never reuse its id"))
     }
 
     async fn transfer(
@@ -444,32 +444,34 @@ impl Admin for Service {
         self.leading()?;
         let id = request.into_inner().id;
         match self.member(id) {
-            None => return Err(refused(format!("node {id} is no member"))),
+            None => return Err(refused(format!("node {id} is not a member"))),
             Some((_, false)) => {
                 return Err(refused(format!(
-                    "node {id} is a learner and cannot lead: promote it first"
+                    "node {id} is a learner; promote it to a voter first"
                 )));
             }
             Some((node, true)) if !node.data => {
                 return Err(refused(format!(
-                    "node {id} is a witness and serves no client"
+                    "node {id} is a witness and cannot become the primary"
                 )));
             }
-            Some(_) if id == self.0.id => return Err(refused(format!("node {id} leads already"))),
+            Some(_) if id == self.0.id => {
+                return Err(refused(format!("node {id} is already the primary")));
+            }
             Some(_) if !self.0.reachable(id) => {
-                return Err(refused(format!("node {id} does not answer")));
+                return Err(refused(format!("node {id} is unreachable")));
             }
             Some(_) => {}
         }
         // A task of its own: were it dropped with the caller's connection, sessions would go on before another node leads.
         let group = self.0.clone();
-        let handed = tokio::spawn(async move { group.hand_over(id, HAND_OVER).await });
+        let handed = tokio::spawn(async move { group.hand_over(id, SWITCHOVER_TIMEOUT).await });
         let leader = handed
             .await
             .map_err(|e| Status::internal(e.to_string()))?
-            .map_err(|e| Status::deadline_exceeded(format!("{e}; see the status")))?;
+            .map_err(|e| Status::deadline_exceeded(format!("{e}; check the cluster status")))?;
         Ok(Response::new(ChangeReply {
-            text: format!("node {leader} leads"),
+            text: format!("node {leader} is now the primary"),
             leader,
             ..ChangeReply::default()
         }))
@@ -482,19 +484,22 @@ impl Admin for Service {
         self.leading()?;
         let r = request.into_inner();
         let Some(new) = r.node else {
-            return Err(Status::invalid_argument("the new node is missing"));
+            return Err(Status::invalid_argument(
+                "the request does not name the new node",
+            ));
         };
         let Some((old, voter)) = self.member(r.old_id) else {
-            return Err(refused(format!("node {} is no member", r.old_id)));
+            return Err(refused(format!("node {} is not a member", r.old_id)));
         };
         if old.data == new.witness {
             return Err(refused(
-                "a witness is replaced by a witness (--role witness), a data node by a data node",
+                "the roles differ: replace a witness with a witness (--role witness), and a data \
+                 node with a data node",
             ));
         }
         if r.old_id == self.0.id {
             return Err(refused(format!(
-                "node {} leads: transfer leadership first",
+                "node {} is the primary; switch over to another node before replacing it",
                 r.old_id
             )));
         }
@@ -512,7 +517,8 @@ impl Admin for Service {
         while self.lag(new.id).is_none_or(|lag| lag > LAG_MAX) || !self.answers(new.id).await {
             if Instant::now() >= deadline {
                 return Err(Status::deadline_exceeded(format!(
-                    "node {} is a learner but has not caught up in {} s; the old node is untouched",
+                    "node {} was added as a learner but did not catch up within {} s; the old \
+                     node is unchanged",
                     new.id,
                     limit.as_secs()
                 )));
@@ -524,7 +530,7 @@ impl Admin for Service {
         while voter && let Err(why) = self.0.covered(r.old_id, new.id).await {
             if Instant::now() >= deadline {
                 return Err(Status::deadline_exceeded(format!(
-                    "{why}; the old node is untouched"
+                    "{why}; the old node is unchanged"
                 )));
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -548,10 +554,7 @@ impl Admin for Service {
                 .await?;
         }
         self.0.peers.forget(r.old_id);
-        done(
-            index,
-            format!("node {} has taken the place of node {}", new.id, r.old_id),
-        )
+        done(index, format!("node {} replaced node {}", new.id, r.old_id))
     }
 
     async fn digest(
@@ -588,7 +591,7 @@ impl Admin for Service {
             }
             if Instant::now() >= deadline {
                 return Err(Status::deadline_exceeded(format!(
-                    "index {} was not applied here in time",
+                    "timed out waiting for this node to apply index {}",
                     r.at
                 )));
             }
@@ -600,7 +603,7 @@ impl Admin for Service {
         let raft = &self.0.raft;
         let held = self.0.store.flush().await;
         if held.map_err(|e| Status::internal(e.to_string()))?.is_none() {
-            return Err(refused("this node holds nothing yet"));
+            return Err(refused("this node has no data yet"));
         }
         let before = raft
             .metrics()

@@ -1,6 +1,6 @@
-//! A runtime for what moves much and is not urgent: a snapshot on its way to another node.
+//! A runtime for large transfers that are not urgent, such as sending a snapshot to another node.
 //!
-//! Always: it has threads of its own, of a lower rank, so that neither entries nor clients wait for it.
+//! Invariant: it has its own low-priority threads, so neither replication nor clients wait for it.
 
 use std::io;
 

@@ -1,7 +1,7 @@
-//! What a node gives for a backup: a checkpoint of its store, and committed entries of its log.
+//! Streams the data for a backup: a checkpoint of the store, and committed log entries.
 //!
-//! Always: entries are committed ones; a checkpoint is of this node alone and holds up no request; both are read and sent
-//! by threads of a lower rank, at a bounded rate.
+//! Invariants: only committed entries are sent. A checkpoint involves only this node and blocks no
+//! request. Both are read and sent by low-priority threads at a limited rate.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,7 +30,7 @@ impl Busy {
     fn begin() -> Result<Busy, Status> {
         match BUSY.swap(true, Ordering::AcqRel) {
             true => Err(Status::resource_exhausted(
-                "a checkpoint is being sent already: one at a time",
+                "this node is already sending a full backup; retry when it has finished",
             )),
             false => Ok(Busy),
         }
@@ -50,7 +50,7 @@ pub type Parts<T> = ReceiverStream<Result<T, Status>>;
 pub async fn base(group: &Arc<Group>) -> Result<Parts<SnapshotChunk>, Status> {
     if group.is_witness() {
         return Err(Status::failed_precondition(
-            "a witness holds no data: ask a data node",
+            "a witness has no data; back up from a data node",
         ));
     }
     let busy = Busy::begin()?;
@@ -136,7 +136,7 @@ pub async fn entries(group: &Arc<Group>, from: u64) -> Result<Parts<LogEntries>,
                         entries: read.into_iter().map(told).collect(),
                     })
                 }
-                Ok(Ok(_)) => Err(Status::internal(format!("entry {next} is missing"))),
+                Ok(Ok(_)) => Err(Status::internal(format!("log entry {next} is missing"))),
                 Ok(Err(e)) => Err(Status::internal(e.to_string())),
                 Err(e) => Err(Status::internal(e.to_string())),
             };

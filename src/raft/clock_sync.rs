@@ -1,7 +1,7 @@
-//! Where service time is, for a node that is to lead and saw no leader at work lately: the other voters are asked before it opens
-//! its epoch.
+//! Fetches the cluster time for a new leader that has not recently heard it from another leader.
+//! The node queries the other voters before it opens its epoch.
 //!
-//! Always: the wall clock of one node alone is believed only where no other votes.
+//! Invariant: a single node's wall clock is trusted only if that node is the only voter.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::types::StoredMembership;
 use super::witness::extent;
 
 /// How long the other voters may take once one of them has answered and does not know either.
-const OTHERS_MAX: Duration = Duration::from_millis(200);
+const REMAINING_VOTERS_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Group {
     /// Whether this node knows where service time is.
@@ -36,7 +36,7 @@ impl Group {
             .collect();
         let alone = asked.is_empty();
         let (mut walls, mut known) = (vec![own_ms], None);
-        let late = tokio::time::sleep(OTHERS_MAX);
+        let late = tokio::time::sleep(REMAINING_VOTERS_TIMEOUT);
         tokio::pin!(late);
         while known.is_none() {
             let answer = tokio::select! {
@@ -62,10 +62,6 @@ impl Group {
             course.resume_ms(0, middle(walls) * 1000, boot_us)
         });
         *course = ClockAnchor::told(time_ms, boot_us);
-        tracing::info!(
-            time_ms,
-            asked = known.is_some(),
-            "service time was asked for"
-        );
+        tracing::info!(time_ms, asked = known.is_some(), "cluster time initialized");
     }
 }

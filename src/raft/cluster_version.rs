@@ -1,7 +1,9 @@
-//! The version of the mutations in force: the leader raises it once every member says that it knows a newer one.
+//! The cluster version, which is the log format version in use. The leader raises it once every
+//! member reports that it supports a newer one.
 //!
-//! Always: a member that does not answer counts as one that knows none, and nobody joins between the question and the
-//! answer's effect. Version 1 needs no entry: builds from before there were versions never meet one.
+//! Invariants: an unreachable member counts as supporting no version, and no node joins between the
+//! poll and the change. Version 1 has no log entry, so releases that predate versioning never see
+//! one.
 
 use std::sync::Arc;
 
@@ -66,14 +68,8 @@ impl Group {
             value: version::entry(all).as_bytes(),
         });
         match raised {
-            Ok(()) => tracing::info!(
-                version = all,
-                "every member knows this version of the mutations: it is in force"
-            ),
-            Err(why) => tracing::warn!(
-                "the version of the mutations was not raised: {}",
-                why.as_str()
-            ),
+            Ok(()) => tracing::info!(version = all, "cluster version raised"),
+            Err(why) => tracing::warn!("cannot raise the cluster version: {}", why.as_str()),
         }
     }
 
@@ -88,7 +84,7 @@ impl Group {
     ) -> Result<(), String> {
         if self.engine.loading() && !self.is_witness() {
             return Err(format!(
-                "node {} is loading its data, which says what a new node must know: ask again",
+                "node {} is loading its data and does not know the cluster version yet; try again",
                 self.id
             ));
         }
@@ -97,11 +93,12 @@ impl Group {
         match knows(held) {
             _ if needed <= 1 => Ok(()),
             0 => Err(format!(
-                "node {id} does not answer, and must say that it knows version {needed} of the mutations: start it first"
+                "node {id} is unreachable and must confirm that it supports cluster version \
+                 {needed}; start it first"
             )),
             old if old < needed => Err(format!(
-                "node {id} knows version {old} of the mutations and version {needed} is in force: start it with the build that \
-                 the other nodes have"
+                "node {id} supports cluster version {old}, but the cluster uses version {needed}; \
+                 start it with the same release as the other nodes"
             )),
             _ => Ok(()),
         }

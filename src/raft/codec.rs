@@ -1,8 +1,9 @@
-//! Bytes for what Raft stores and sends: log ids, votes, entries.
+//! Binary encoding of what Raft stores and sends: log ids, votes and entries.
 //!
-//! Everything is little-endian and of fixed width, except an entry's body, which runs to the end
-//! of its buffer: whoever stores or sends an entry frames it. A body is sliced from the buffer it
-//! arrived in, never copied. Bytes that this version cannot read are an error, never a guess.
+//! Every field is little-endian and has a fixed width, except an entry's body, which extends to the
+//! end of its buffer: the code that stores or sends an entry must frame it. A body is a slice of
+//! the buffer that it arrived in and is never copied. Input that this version cannot read is an
+//! error.
 
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
@@ -23,7 +24,7 @@ pub const ENTRY_HEAD_LEN: usize = LOG_ID_LEN + 1;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The buffer ends before the value does.
-    #[error("{what} takes {want} bytes, {have} are left")]
+    #[error("{what} needs {want} bytes, but only {have} remain")]
     Short {
         /// What was being decoded.
         what: &'static str,
@@ -33,7 +34,7 @@ pub enum Error {
         have: usize,
     },
     /// A tag that this version does not know.
-    #[error("{what} has the unknown tag {tag}; this version knows 0 to {max}")]
+    #[error("{what} has the unknown tag {tag}; this version supports 0 to {max}")]
     Tag {
         /// What was being decoded.
         what: &'static str,
@@ -46,7 +47,7 @@ pub enum Error {
     #[error("a blank entry has a body of {0} bytes; it must have none")]
     BlankBody(usize),
     /// A membership that is not the JSON of one.
-    #[error("a membership entry cannot be read: {0}")]
+    #[error("invalid membership entry: {0}")]
     Membership(#[from] serde_json::Error),
 }
 

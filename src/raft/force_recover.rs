@@ -1,9 +1,13 @@
-//! Forced recovery: one survivor of a cluster that lost its majority becomes a cluster of its own.
+//! Forced recovery: turns one survivor of a cluster that lost its majority into a new single-node
+//! cluster.
 //!
-//! It is done on the stopped node's disk: one more entry is added to its log, a membership of this node alone, in a
-//! term of its own. All that the node has is kept, committed or not. What it has not is lost, and nobody can say
-//! how much that was. The new cluster has another id, which is part of every certificate, so that no node of the old one
-//! can ever reach it; the data folder names the cluster that it belongs to, and a node of another does not start on it.
+//! Recovery works on the disk of the stopped node. It appends one log entry in a new term: a
+//! membership that contains only this node. Everything that the node has is kept, whether committed
+//! or not. Writes that it does not have are lost, and their number cannot be known.
+//!
+//! The new cluster has a new id, which is part of every certificate, so no node of the old cluster
+//! can reach it. The data directory records its cluster, and a node of another cluster refuses to
+//! start on it.
 
 mod replay;
 pub mod rules;
@@ -55,7 +59,7 @@ impl Survivor {
     pub fn open(data_dir: &Path, id: NodeId, segment_len: u32) -> anyhow::Result<Survivor> {
         ensure!(
             data_dir.join("log").is_dir(),
-            "{} holds no log: there is nothing to recover",
+            "{} contains no log; there is nothing to recover",
             data_dir.display()
         );
         let options = wal::Options {
@@ -63,9 +67,9 @@ impl Survivor {
             ..wal::Options::default()
         };
         let log = Log::open(data_dir.join("log"), options)
-            .context("the node must be stopped and its log sound")?;
-        let (store, position) =
-            open_store(data_dir).context("the node must be stopped and its store sound")?;
+            .context("cannot open the log; the node must be stopped and its log intact")?;
+        let (store, position) = open_store(data_dir)
+            .context("cannot open the store; the node must be stopped and its store intact")?;
         drop(store);
         let stored: StoredMembership = match &position {
             Some(at) if !at.membership.is_empty() => serde_json::from_slice(&at.membership)?,
@@ -173,7 +177,7 @@ impl Survivor {
     fn claim(&self, data_dir: &Path, cluster: &str) -> anyhow::Result<Member> {
         let Some(own) = self.own.clone().filter(|m| m.data) else {
             bail!(
-                "node {} is no member with data, by its own log: it cannot be a cluster",
+                "cannot recover from node {}: its log does not list it as a data node",
                 self.id
             );
         };
@@ -200,7 +204,10 @@ pub fn rules_on_disk(
     id: NodeId,
     cluster: &str,
 ) -> anyhow::Result<(wal::Id, Rules)> {
-    ensure!(data_dir.join(CLUSTER).exists(), "it holds no data");
+    ensure!(
+        data_dir.join(CLUSTER).exists(),
+        "the directory contains no data"
+    );
     claim(data_dir, cluster)?;
     let node = Survivor::open(data_dir, id, wal::Options::default().segment_len)?;
     let (store, position) = open_store(data_dir)?;
@@ -319,21 +326,21 @@ pub fn bootstrap_with_rules(
     }
     ensure!(
         !data_dir.join(CLUSTER).exists(),
-        "{} holds a node already",
+        "{} already contains a node's data",
         data_dir.display()
     );
     let (store, _) = open_store(data_dir)?;
     let position = store.install_blocking(base)?;
     ensure!(
         (position.term, position.index) == (at.term, at.index),
-        "the checkpoint ends at {}-{}, and {}-{} was expected",
+        "the checkpoint ends at {}-{}, but {}-{} was expected",
         position.term,
         position.index,
         at.term,
         at.index
     );
     let Extra { databases } = serde_json::from_slice(&position.extra)
-        .context("the checkpoint is not of a node with data")?;
+        .context("the checkpoint is not from a data node")?;
     let mut last = at;
     let entries = entries.map(|entry| {
         let entry = entry?;

@@ -1,18 +1,24 @@
-//! Whether a node with an empty log may take part: ids are never used twice.
+//! Decides whether a node with an empty log may join the cluster. Node ids are never reused.
 //!
-//! An empty log is that of a new node, or of one that lost its disk. The latter has forgotten whom it voted for and which
-//! writes it acknowledged: it would elect a node that lacks them. So who has an empty log takes no entries, grants no vote
-//! and does not stand ([`VoteGate`](super::peer_service::VoteGate) is shut) until one of these is known:
-//! - The cluster is being made, and the disks of all its members are empty: where nothing was, nothing is lost. The node that
-//!   makes it asks them all, and tells them all before the first vote is asked for.
-//! - A leader does not count it among the voters, nor ever had a word of its log: it is new.
+//! An empty log belongs either to a new node or to one that lost its disk. The latter has forgotten
+//! its votes and the writes that it acknowledged, and could elect a node that lacks those writes. A
+//! node with an empty log therefore accepts no entries, grants no votes and starts no election (its
+//! `VoteGate` is shut) until it knows one of the following:
 //!
-//! Members that its configuration does not name cannot be asked. They say that it was one with what they send: votes are asked of
-//! voters alone, and a heartbeat has [`REMEMBERED`](super::peer_service::REMEMBERED) beside it. So a node that makes a cluster of
-//! itself alone listens for a while before it does.
+//! - The cluster is being bootstrapped and every member's disk is empty, so nothing can have been
+//!   lost. The bootstrapping node checks all members, and admits them all before it requests the
+//!   first vote.
+//! - A leader does not count the node as a voter and has never replicated to it, so the node is
+//!   new.
 //!
-//! Always: who is admitted has a vote on its disk, at first that of term 0, which Raft begins with anyway. So every voter has
-//! something on its disk from before it was one, and who is a voter and has nothing there lost it.
+//! The node cannot query members that its configuration does not list. Their messages reveal that
+//! it was a member: only voters are asked for votes, and heartbeats carry the `REMEMBERED`
+//! metadata. A node that bootstraps a single-node cluster therefore first listens for such
+//! messages.
+//!
+//! Invariant: an admitted node has a vote on disk, initially that of term 0, which is Raft's
+//! initial state anyway. Every voter thus wrote to its disk before it became one, and a voter with
+//! an empty disk has lost it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,12 +39,12 @@ use super::types::{Member, NodeId, Vote};
 use super::witness::{EXTENT_TIME, ask};
 
 /// The pause between two rounds of questions.
-const PAUSE: Duration = Duration::from_millis(50);
+const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// For how many election timeouts who makes a cluster of itself alone listens for others. Those that lost their leader stand after
 /// two. Of those that were begun when it was, who led before and the witness stand after three, and a machine may be slower.
-const LISTENS: u32 = 6;
+const LISTEN_ELECTION_TIMEOUTS: u32 = 6;
 /// Rounds with the same answers before an operator is told to empty folders: a node that was begun just now knows of no member yet.
-const SURE: u32 = 100;
+const FAILED_ROUNDS_TO_WARN: u32 = 100;
 
 /// Whether a cluster was begun and came to nothing: all others answer, some of them voted, and none holds anything.
 fn came_to_nothing(replies: &[Option<ExtentReply>]) -> bool {
@@ -83,7 +89,8 @@ impl Group {
             // Others may have been added since.
             let listens = !is_new
                 && others.is_empty()
-                && self.started.elapsed() < self.options.election_timeout_max * LISTENS;
+                && self.started.elapsed()
+                    < self.options.election_timeout_max * LISTEN_ELECTION_TIMEOUTS;
             if makes && !listens && all(|r| r.blank && r.admitted) {
                 self.bootstrap(members).await?;
                 // openraft before 0.10.2 returns before the first entry is on disk.
@@ -95,7 +102,8 @@ impl Group {
             if !admits && said.as_ref() != Some(&silent) {
                 tracing::info!(
                     ?silent,
-                    "the log is empty: this node takes no part until all members of a new cluster are there, or a leader says that it is new"
+                    "log is empty; waiting for cluster bootstrap or for a primary to admit this \
+                     node"
                 );
                 said = Some(silent);
             }
@@ -103,16 +111,17 @@ impl Group {
                 true => in_vain + 1,
                 false => 0,
             };
-            if in_vain == SURE {
+            if in_vain == FAILED_ROUNDS_TO_WARN {
                 tracing::warn!(
-                    "the cluster cannot be made: other members have voted already, and none knows of an entry. So it is where this node \
-                     made it and lost its disk before anything was written. If `pontoon admin status` shows 0 as the last entry of each, \
-                     stop the others, empty their data folders and start them again"
+                    "cannot bootstrap the cluster: other members have already voted, but none has \
+                     a log entry. This happens if this node lost its disk during an earlier \
+                     bootstrap. If `pontoon admin status` shows 0 as the last entry of every \
+                     node, stop the other nodes, empty their data directories and start them again"
                 );
             }
             tokio::select! {
                 () = self.admitted.notified() => return self.admit().await,
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(PEER_POLL_INTERVAL) => {}
             }
         }
         Ok(())
@@ -128,10 +137,11 @@ impl Group {
     /// Why this node ends: node `by` knows that its log was not empty.
     fn lost(&self, by: NodeId) -> anyhow::Error {
         anyhow!(
-            "node {own} is a member of this cluster, says node {by}, and nothing of its log is on its disk. If that was lost, it has \
-             forgotten writes that it acknowledged, and its id must not come back: start a node with a new id on an empty \
-             folder, then pontoon admin replace --old {own} --id NEW --peer-addr HOST:PORT --client-addr HOST:PORT. \
-             If it is only not mounted, mount it",
+            "node {own} has an empty log, but node {by} knows it as a member of this cluster. If \
+             the disk is not mounted, mount it. If the disk was lost, so were writes that this \
+             node acknowledged, and its id must not be reused: start a node with a new id and an \
+             empty directory, then run pontoon admin replace --old {own} --id NEW --peer-addr \
+             HOST:PORT --client-addr HOST:PORT",
             own = self.id
         )
     }
@@ -141,7 +151,7 @@ impl Group {
         let mut storage = LogStorage::new(self.log.clone());
         storage.save_vote(&Vote::new(0, self.id)).await?;
         self.gate.open_now();
-        tracing::info!("this node is new, and takes part from now on");
+        tracing::info!("admitted as a new node");
         Ok(())
     }
 

@@ -1,7 +1,8 @@
-//! Handing leadership over, on an operator's word or before this node stops.
+//! Leadership transfer, for a switchover or before this node stops.
 //!
-//! Sessions are held up meanwhile: what was executed commits first, the successor has all of it before it is told, and
-//! no client sees an outcome that is unknown. They go on, here or relayed, when the successor leads.
+//! Sessions are paused during the transfer. Everything that was executed commits first, and the
+//! successor has the whole log before it is asked to take over, so no client sees an unknown
+//! outcome. Once the successor is the leader, sessions resume, either here or forwarded to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,13 +60,17 @@ impl Group {
         within: Duration,
     ) -> Result<NodeId, String> {
         if !self.engine.pause.begin() {
-            return Err("the data of this node is being loaded again".into());
+            return Err("this node is reloading its data or already switching over".into());
         }
         let _held = Held(self);
         if !self.settle().await {
             return Err(match self.engine.long.active() {
-                true => "a script has the data: wait for its end, or end it with SCRIPT KILL or FUNCTION KILL",
-                false => "what was written does not commit: is there a majority",
+                true => {
+                    "a script is running; wait for it, or stop it with SCRIPT KILL or FUNCTION KILL"
+                }
+                false => {
+                    "pending writes did not commit; check that a majority of the nodes is reachable"
+                }
             }
             .into());
         }
@@ -76,7 +81,7 @@ impl Group {
             let behind = {
                 let m = metrics.borrow_watched();
                 if m.current_leader != Some(self.id) {
-                    return Err(format!("node {} does not lead any more", self.id));
+                    return Err(format!("node {} is no longer the primary", self.id));
                 }
                 let matched = m.replication.as_ref().and_then(|r| *r.get(&to)?);
                 m.last_log_index > matched.map(|l| l.index)
@@ -86,7 +91,7 @@ impl Group {
             }
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
-                _ => return Err(format!("node {to} lacks entries and does not catch up")),
+                _ => return Err(format!("node {to} is behind and did not catch up in time")),
             }
         }
         self.lease.revoke();
@@ -120,8 +125,8 @@ impl Group {
             return;
         };
         match self.hand_over(to, within).await {
-            Ok(to) => tracing::info!(to, "leadership was handed over before stopping"),
-            Err(why) => tracing::warn!(to, "leadership was not handed over: {why}"),
+            Ok(to) => tracing::info!(to, "switched over before shutdown"),
+            Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
         }
     }
 }

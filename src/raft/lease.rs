@@ -1,40 +1,46 @@
-//! The leader's lease: until when no other node can have become leader, as this process can prove.
+//! The leader's lease: the period during which this process can prove that no other node has become
+//! the leader.
 //!
-//! **Why it is sound.** A read at the leader is linearizable if no other leader could have committed
-//! anything by then. The argument, against openraft 0.10.0-alpha.37:
+//! **Why it is sound.** A read at the leader is linearizable if no other leader can have committed
+//! anything by then. The argument refers to openraft 0.10.0-alpha.37:
 //!
-//! 1. A follower that processes an AppendEntries of the leader's committed vote calls
+//! 1. A follower that processes an AppendEntries with the leader's committed vote calls
 //!    `Leased::touch(now)` on its vote (`VoteHandler::update_vote`, called first by
-//!    `Engine::append_entries`, heartbeats included). `now` is the follower's own monotonic clock *at
-//!    processing*, which is after the leader sent it. The lease is the follower's `election_timeout_max` long.
-//! 2. Until it has run out, `Engine::handle_vote_req` and `handle_pre_vote_req` refuse every request,
-//!    unless it carries `leadership_transfer`; and the follower does not stand itself
-//!    (`Engine::pre_elect` returns, and the tick waits for lease plus election timeout).
+//!    `Engine::append_entries`, also for heartbeats). `now` is the follower's monotonic clock *at
+//!    processing*, which is after the leader sent the message. The follower's lease lasts for its
+//!    `election_timeout_max`.
+//! 2. Until that lease expires, `Engine::handle_vote_req` and `handle_pre_vote_req` reject every
+//!    request that does not carry `leadership_transfer`, and the follower starts no election
+//!    (`Engine::pre_elect` returns, and the tick waits for the lease plus an election timeout).
 //! 3. Hence, if every member of a quorum acknowledged a message that was sent at `s` or later, no
 //!    other node can collect a quorum before `s + election_timeout_max`, measured on any of their
-//!    clocks. We claim only `0.9 * election_timeout_min` from `s`, so clocks may differ in rate by a tenth.
-//!    The timeouts should be the same at all members, and are not while they are being changed: each follower
-//!    tells its own with its answers, and we claim no more than 0.9 of the shortest that a voter told.
-//! 4. `s` is read from our clock *before* the message leaves (`network.rs` stamps a request when it
-//!    takes it), and an acknowledgement counts for the request that it answers. If the process is
-//!    stopped anywhere (SIGSTOP, a paused machine), CLOCK_BOOTTIME goes on: the check compares `s` with
-//!    the time *now*, so a lease that ran out meanwhile is seen as such. The reader must check after
-//!    it has read, not before.
-//! 5. The leader is itself a member of every quorum that it counts, and its own vote is granted by
-//!    openraft by a different measure (its own send times). So while a vote request is answered
-//!    here, the lease is suspended, and once we granted it is revoked: see [`Lease::suspend`].
-//! 6. A leadership transfer lifts rule 2 at every node and openraft does not restore it in that term
-//!    (`Leased::disable_lease`). So the lease is revoked before the transfer message leaves
-//!    (`network.rs`) and stays revoked for the rest of the term.
-//! 7. A restarted voter has forgotten rule 1: `peer_service::VoteGate` makes it refuse for one whole
-//!    `election_timeout_max`, and the node does not stand before that either. Where it was begun with a shorter
-//!    one it may have promised more before. The others still keep theirs, and one that was begun so earlier has
-//!    told the leader, which claims less since: so timeouts are made shorter at one node after the other, while
-//!    all answer.
-//! 8. Which quorum: the newest membership of the leader's log. A member can act on a newer one only
-//!    after the leader sent it, and `network.rs` shows us every membership before it is sent.
+//!    clocks. The leader claims only `0.9 * election_timeout_min` from `s`, so clock rates may
+//!    differ by a tenth. The timeouts should be equal on all members, but differ while they are
+//!    being changed. Each follower therefore reports its own in its replies, and the leader claims
+//!    at most 0.9 of the shortest that a voter reported.
+//! 4. `s` is read from the leader's clock *before* the message is sent (`network.rs` stamps a
+//!    request when it takes it), and an acknowledgement counts for the request that it answers. If
+//!    the process is stopped at any point (SIGSTOP, a paused machine), CLOCK_BOOTTIME keeps
+//!    running. The check compares `s` with the *current* time, so it detects a lease that expired
+//!    meanwhile. A reader must check the lease after the read, not before.
+//! 5. The leader is a member of every quorum that it counts, and openraft decides by a different
+//!    measure (its own send times) whether the leader grants a vote. The lease is therefore
+//!    suspended while a vote request is being answered, and revoked once a vote is granted: see
+//!    [`Lease::suspend`].
+//! 6. A leadership transfer lifts rule 2 on every node, and openraft does not restore it in that
+//!    term (`Leased::disable_lease`). The lease is therefore revoked before the transfer message is
+//!    sent (`network.rs`), and stays revoked for the rest of the term.
+//! 7. A restarted voter has forgotten rule 1. `peer_service::VoteGate` makes it refuse votes for a
+//!    whole `election_timeout_max`, and it starts no election in that time either. If it restarted
+//!    with a shorter timeout, its earlier promise may have been longer. The other voters still keep
+//!    theirs, and any that restarted with the shorter timeout earlier has reported it to the
+//!    leader, which has claimed less since. Timeouts must therefore be shortened one node at a
+//!    time, while all nodes are reachable.
+//! 8. The quorum is that of the newest membership in the leader's log. A member can act on a newer
+//!    membership only after the leader has sent it, and `network.rs` passes every membership to the
+//!    lease before sending it.
 //!
-//! All times are milliseconds of [`Clock::boottime_ms`]; rounding is within the tenth.
+//! All times are milliseconds of [`Clock::boottime_ms`]. The margin of a tenth covers rounding.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,10 @@
-//! Up to where the log is archived, by the word of whoever archives it, and how far a node may purge its log.
+//! Log retention: tracks the archived position that the archiver reports, and decides how far a
+//! node may purge its log.
 //!
-//! Always: what the archive lacks is kept until the log is at its cap. There the archive loses its claim first, and a voter that
-//! lags only where that was not enough. A node that heard of no archive, or not for long, keeps nothing for one, but for what is
-//! behind a base that was just taken from it.
+//! Invariant: entries that are not archived yet are kept until the log reaches its cap. At the cap,
+//! they are released first; entries that a lagging voter needs are released only if that is not
+//! enough. A node that has not heard from an archiver, or not recently, keeps nothing for one,
+//! except the entries after a full backup that was just taken from it.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,7 +126,8 @@ impl Archive {
         );
         let written = background::blocking(move || secret::write(&file, &text)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "{} cannot be written", self.file.display());
+            let path = self.file.display();
+            tracing::warn!(%error, %path, "cannot save the archived position");
         }
     }
 
@@ -155,12 +158,12 @@ impl Archive {
             Some(ReleasedHold::Archive) => tracing::error!(
                 archived = holds.archived,
                 upto,
-                "ALARM: the archive no longer holds back the purge: the log has reached its cap, or the disk is low. Moments after \
-                 what is archived and before the next base cannot be restored"
+                "ALARM: purging unarchived entries because the log reached its cap or the disk is \
+                 low; point-in-time restore has a gap until the next full backup"
             ),
             Some(ReleasedHold::Voter) => tracing::error!(
                 matched = holds.matched,
-                "a member that lags no longer holds back the purge: the log has reached its cap"
+                "log reached its cap; purging entries that a lagging member still needs"
             ),
             None => {}
         }

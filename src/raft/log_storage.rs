@@ -1,8 +1,8 @@
-//! The log as openraft wants it.
+//! Implements openraft's log storage on the write-ahead log.
 //!
-//! RaftCore awaits each of these calls, so none waits for the disk, save two: `save_vote` returns
-//! when the vote is durable, as it must, and `append` waits for room when the writer is far behind.
-//! Old entries are read from disk on a thread for blocking work.
+//! RaftCore awaits each of these calls, so only two of them wait for the disk: `save_vote` must not
+//! return before the vote is durable, and `append` waits for queue space when the writer is far
+//! behind. Old entries are read from disk on a blocking thread.
 
 use std::fmt::Debug;
 use std::io;
@@ -191,7 +191,7 @@ impl RaftLogStorage<Config> for LogStorage {
         self.log
             .save_vote(bytes.into(), Box::new(|result| drop(tx.send(result))))?;
         rx.await
-            .map_err(|_| io::Error::other("the log's writer ended before the vote"))?
+            .map_err(|_| io::Error::other("the log writer stopped before it saved the vote"))?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

@@ -1,9 +1,13 @@
-//! The `Peer` service: what other nodes ask of this one, given to Raft.
+//! The `Peer` gRPC service, which passes requests from other nodes to Raft.
 //!
-//! Always: a message is looked at only if the vote in it names the node whose certificate brought
-//! it. A vote request is answered while the leader's lease here is suspended, and a granted one
-//! revokes it. A node that has just restarted neither grants votes nor promises to, and one whose log is empty takes nothing
-//! before it is admitted: see [`VoteGate`].
+//! Invariants:
+//!
+//! - A message is processed only if its vote names the node whose certificate authenticated the
+//!   connection.
+//! - This node's lease is suspended while it answers a vote request, and revoked if it grants the
+//!   vote.
+//! - A node that has just restarted grants neither votes nor pre-votes, and a node with an empty
+//!   log accepts nothing until it is admitted: see [`VoteGate`].
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -258,7 +262,7 @@ impl VoteGate {
     fn admitted(&self) -> Result<(), Status> {
         match self.is_shut() {
             true => Err(Status::unavailable(
-                "this node's log is empty, and nobody has said yet that it is new: it takes no part",
+                "this node has an empty log and has not been admitted yet",
             )),
             false => Ok(()),
         }
@@ -271,7 +275,7 @@ impl VoteGate {
         match self.remaining() {
             Duration::ZERO => Ok(()),
             left => Err(Status::unavailable(format!(
-                "this node restarted and grants no vote for another {} ms",
+                "this node restarted and cannot vote for another {} ms",
                 left.as_millis()
             ))),
         }
@@ -363,7 +367,7 @@ impl<R: RaftHandle> Service<R> {
         let read = background::lower(move || store.verify(&path)).await;
         let read = read.map_err(|e| Status::internal(e.to_string()))?;
         read.map(drop).map_err(|error| {
-            tracing::warn!(%error, "a snapshot is refused");
+            tracing::warn!(%error, "snapshot rejected");
             Status::data_loss(error.to_string())
         })
     }
@@ -378,9 +382,9 @@ impl<R: RaftHandle> Service<R> {
 fn sender<T>(request: &Request<T>) -> Result<NodeId, Status> {
     match Caller::of(request)?.identity {
         Identity::Node(id) => Ok(id),
-        Identity::Admin | Identity::Gateway => {
-            Err(Status::permission_denied("only a node may call Peer"))
-        }
+        Identity::Admin | Identity::Gateway => Err(Status::permission_denied(
+            "the Peer service requires a node certificate",
+        )),
     }
 }
 
@@ -389,7 +393,7 @@ fn speaks_for(vote: &Vote, sender: NodeId) -> Result<(), Status> {
     match vote.leader_id.voted_for {
         node if node == sender => Ok(()),
         node => Err(Status::permission_denied(format!(
-            "node {sender} sent a message in the name of node {node}"
+            "node {sender} sent a message that claims to be from node {node}"
         ))),
     }
 }
@@ -410,7 +414,7 @@ fn unreadable(error: wire::Error) -> Status {
 }
 
 fn stopped(reason: String) -> Status {
-    Status::unavailable(format!("Raft does not answer: {reason}"))
+    Status::unavailable(format!("Raft is unavailable: {reason}"))
 }
 
 fn reply(body: Bytes) -> Result<Response<Frame>, Status> {
@@ -570,7 +574,7 @@ impl<R: RaftHandle> Peer for Service<R> {
             Some(Part::Header(header)) => header,
             _ => {
                 return Err(Status::invalid_argument(
-                    "a snapshot begins with its header",
+                    "a snapshot must start with its header",
                 ));
             }
         };
@@ -586,9 +590,13 @@ impl<R: RaftHandle> Peer for Service<R> {
         let _shown = Shown::new(&self.progress, progress.clone());
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.incoming.join(format!("from-{sender}-{number}"));
-        tracing::info!(sender, last = ?meta.last_log_id, "a snapshot begins to arrive");
+        tracing::info!(
+            sender,
+            last = meta.last_log_id.map(|id| id.index),
+            "receiving a snapshot"
+        );
         let dir = receive(chunks, path, progress.clone(), &self.disk).await?;
-        tracing::info!(sender, bytes = progress.bytes(), "a snapshot has arrived");
+        tracing::info!(sender, bytes = progress.bytes(), "snapshot received");
         self.check(&dir).await?;
         let meta: SnapshotMeta = meta;
         let snapshot = Snapshot {
@@ -622,8 +630,9 @@ impl<R: RaftHandle> Peer for Service<R> {
         sender(&request)?;
         wire::decode_read_index(request.into_inner().body).map_err(unreadable)?;
         let id = self.raft.read_index().await;
-        let id =
-            id.map_err(|reason| Status::failed_precondition(format!("no read index: {reason}")))?;
+        let id = id.map_err(|reason| {
+            Status::failed_precondition(format!("cannot get a read index: {reason}"))
+        })?;
         reply(wire::encode_read_index_reply(&id))
     }
 }
@@ -666,7 +675,7 @@ async fn receive(
         }
         let part = chunk
             .part
-            .ok_or_else(|| Status::invalid_argument("an empty part"))?;
+            .ok_or_else(|| Status::invalid_argument("empty snapshot chunk"))?;
         let take = background::blocking(move || {
             let mut receiver = written?;
             receiver.take(part).map(|()| receiver)
@@ -676,7 +685,7 @@ async fn receive(
     let finish = background::blocking(move || written.and_then(Receiver::finish));
     let written = finish.await.map_err(lost)?;
     written.map_err(|error| {
-        tracing::warn!(%error, "a snapshot is refused");
+        tracing::warn!(%error, "snapshot rejected");
         match error {
             SnapshotError::Io { .. } => Status::resource_exhausted(error.to_string()),
             _ => Status::data_loss(error.to_string()),

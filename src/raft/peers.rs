@@ -1,9 +1,9 @@
-//! Connections to the other nodes: mutual TLS, made when first needed and again when broken.
+//! Mutual TLS connections to the other nodes, opened on first use and reopened after a failure.
 //!
-//! Nothing here blocks or connects in the caller's turn. What must not wait behind something else
-//! has a connection of its own: heartbeats do not queue behind entries, nor either behind a
-//! snapshot. A connection whose peer is silent is given up within seconds, so that a healed network
-//! is used at once and not when TCP next retransmits.
+//! No function here blocks or connects in the caller's task. Each kind of traffic has its own
+//! connection, so heartbeats do not queue behind entries, and neither queues behind a snapshot. A
+//! connection to an unresponsive peer is closed within seconds, so that traffic resumes as soon as
+//! the network recovers instead of at TCP's next retransmission.
 
 use std::collections::HashMap;
 use std::io;

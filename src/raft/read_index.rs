@@ -1,9 +1,10 @@
-//! Read indexes: how far a node must be for a read at it to be linearizable.
+//! Raft's ReadIndex: the log index that a node must have applied to serve a linearizable read.
 //!
-//! The leader confirms that it still leads and names what is committed by then; a node that has applied it has
-//! everything that was acknowledged before the question. **Invariant**: a question is answered by a round that began
-//! after it. Questions that come while a round runs share the next one, so that any number of readers costs the leader
-//! one round at a time.
+//! The leader confirms that it is still the leader and returns its commit index. A node that has
+//! applied that index has every write that was acknowledged before the request.
+//!
+//! Invariant: a request is answered by a round that started after it. Requests that arrive during a
+//! round share the next one, so any number of readers costs the leader one round at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub struct Reads {
 }
 
 /// How long to wait after a leader did not answer.
-const PAUSE: Duration = Duration::from_millis(20);
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Group {
     /// An index that was committed after this call began, and is applied here when it returns.
@@ -55,7 +56,7 @@ impl Group {
         match tokio::time::timeout(READ_INDEX_WAIT_MAX, wait).await {
             Ok(result) => result,
             Err(_) => Err(format!(
-                "no answer within {} s",
+                "timed out after {} s",
                 READ_INDEX_WAIT_MAX.as_secs()
             )),
         }
@@ -81,10 +82,10 @@ impl Group {
                 Ok(index) => return Ok(index),
                 Err(why) => why,
             };
-            if tokio::time::Instant::now() + PAUSE >= deadline {
+            if tokio::time::Instant::now() + LEADER_RETRY_DELAY >= deadline {
                 return Err(why);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(LEADER_RETRY_DELAY).await;
         }
     }
 
@@ -94,7 +95,7 @@ impl Group {
             let m = metrics.borrow_watched();
             let leader = m.current_leader.ok_or("no primary is known")?;
             let node = m.membership_config.membership().get_node(&leader).cloned();
-            (leader, node.ok_or("the primary is no member")?)
+            (leader, node.ok_or("the primary is not a member")?)
         };
         if leader == self.id {
             return self.raft.read_index().await.map(|id| id.index);

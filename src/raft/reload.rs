@@ -1,8 +1,8 @@
-//! DEBUG RELOAD: the data in memory is dropped and loaded again from store and log.
+//! `DEBUG RELOAD`: drops the data in memory and loads it again from the store and the log.
 //!
-//! Sessions are held up from before the first byte is dropped until the node serves as it did. At a leader what was
-//! executed commits first; then its epoch ends, and it opens another: nothing acknowledged is lost, and no outcome is
-//! unknown but of what could not commit in time.
+//! Sessions are paused from before the data is dropped until the node serves again. A leader first
+//! commits what it has executed, then closes its epoch and opens a new one. No acknowledged write
+//! is lost, and only writes that did not commit in time have an unknown outcome.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ impl Group {
                 match group.reload_now().await {
                     Ok(()) => group.engine.pause.end(),
                     Err(e) => {
-                        tracing::error!("the data could not be loaded again: {e:#}");
+                        tracing::error!("cannot reload the data: {e:#}");
                         let _ = group.raft.shutdown().await;
                     }
                 }

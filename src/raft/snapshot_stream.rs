@@ -1,9 +1,14 @@
-//! Snapshots as directories, streamed file by file.
+//! Streams a snapshot directory file by file.
 //!
-//! The sender reads a checkpoint (a flat directory of regular files that do not change); the receiver
-//! writes a fresh directory. What the receiver hands on is complete: every length and checksum
-//! agreed, each file and the directory itself is synced. Anything less is removed again. Names are
-//! plain: nothing is written outside the directory. Nothing is allocated for a declared length.
+//! The sender reads a checkpoint, which is a flat directory of immutable regular files. The
+//! receiver writes a new directory.
+//!
+//! Invariants:
+//!
+//! - The receiver returns only a complete snapshot: every length and checksum matched, and each
+//!   file and the directory are synced. An incomplete snapshot is deleted.
+//! - File names are validated, so nothing is written outside the directory.
+//! - No memory is allocated on the basis of a declared length.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -38,14 +43,15 @@ pub enum Error {
     },
     /// A name that could lead out of the directory, or is not a plain file's.
     #[error(
-        "{0:?} cannot be in a snapshot: a plain file is needed whose name is 1 to 200 of A-Z a-z 0-9 . _ - and begins with no dot"
+        "invalid snapshot file {0:?}: expected a regular file whose name has 1 to 200 characters \
+         from A-Z a-z 0-9 . _ - and does not start with a dot"
     )]
     Name(String),
     /// A part arrived where it does not belong.
-    #[error("the snapshot's stream is out of order: {0}")]
+    #[error("the snapshot stream is out of order: {0}")]
     Order(&'static str),
     /// A file is not as long as it was said to be.
-    #[error("{name}: {found} bytes, and {declared} were declared")]
+    #[error("{name}: found {found} bytes, expected {declared}")]
     Length {
         /// The file.
         name: String,
@@ -55,7 +61,7 @@ pub enum Error {
         found: u64,
     },
     /// A file's bytes are not those that were sent.
-    #[error("{name}: its checksum is {found:016x}, and {declared:016x} was declared")]
+    #[error("{name}: checksum mismatch: found {found:016x}, expected {declared:016x}")]
     Checksum {
         /// The file.
         name: String,
@@ -65,10 +71,10 @@ pub enum Error {
         found: u64,
     },
     /// Too many files.
-    #[error("more than {} files", limits::SNAPSHOT_FILES_MAX)]
+    #[error("the snapshot has more than {} files", limits::SNAPSHOT_FILES_MAX)]
     TooMany,
     /// The end does not agree with what came.
-    #[error("the end declares {files} files of {bytes} bytes; {got_files} of {got_bytes} came")]
+    #[error("expected {files} files of {bytes} bytes, received {got_files} of {got_bytes}")]
     Total {
         /// As declared.
         files: u32,
@@ -83,7 +89,7 @@ pub enum Error {
     #[error("{0}")]
     Damaged(String),
     /// The stream ended early: the sender gave up or its connection broke.
-    #[error("the snapshot's stream ended before it was complete")]
+    #[error("the snapshot stream ended before it was complete")]
     Ended,
 }
 
@@ -163,7 +169,8 @@ impl Drop for SnapshotDir {
             && let Err(error) = delete_scheduler::remove_dir_all(&self.path)
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path.display(), %error, "a temporary snapshot stays behind");
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "cannot delete a temporary snapshot");
         }
     }
 }
@@ -403,7 +410,7 @@ impl Receiver {
     /// Takes the next part; the header is the caller's and comes before. Blocks on the disk.
     pub fn take(&mut self, part: Part) -> Result<(), Error> {
         if self.ended {
-            return Err(Error::Order("something follows the end"));
+            return Err(Error::Order("a chunk after the end"));
         }
         match part {
             Part::Header(_) => Err(Error::Order("a second header")),
@@ -416,7 +423,7 @@ impl Receiver {
 
     fn start(&mut self, start: FileStart) -> Result<(), Error> {
         if self.current.is_some() {
-            return Err(Error::Order("a file begins within a file"));
+            return Err(Error::Order("a file starts before the previous one ends"));
         }
         if !plain(&start.name) {
             return Err(Error::Name(start.name));
@@ -472,7 +479,7 @@ impl Receiver {
         let file = self
             .current
             .take()
-            .ok_or(Error::Order("a file ends that never began"))?;
+            .ok_or(Error::Order("end of a file that was not started"))?;
         if file.written != file.length {
             let (name, declared, found) = (file.name, file.length, file.written);
             return Err(Error::Length {
@@ -497,7 +504,7 @@ impl Receiver {
 
     fn end(&mut self, end: SnapshotEnd) -> Result<(), Error> {
         if self.current.is_some() {
-            return Err(Error::Order("the snapshot ends within a file"));
+            return Err(Error::Order("the snapshot ends in the middle of a file"));
         }
         if (end.files, end.bytes) != (self.files, self.bytes) {
             let (files, bytes) = (end.files, end.bytes);

@@ -1,7 +1,8 @@
-//! The snapshots of a node: checkpoints of its store.
+//! A node's snapshots, which are checkpoints of its store.
 //!
-//! Always: a snapshot is on disk before Raft hears of it, and the newest alone is kept, besides those that are being sent. Its
-//! files are read and checked by who sends it, since entries are not applied while Raft asks for it.
+//! Invariants: a snapshot is on disk before Raft learns of it. Only the newest snapshot is kept,
+//! and older ones while they are being sent. The sender verifies the files, because no entries are
+//! applied while Raft is fetching the snapshot.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,7 +66,7 @@ impl Drop for Reading {
             && e.kind() != io::ErrorKind::NotFound
         {
             // The next that is built removes it.
-            tracing::warn!("{}: {e}", self.dir.display());
+            tracing::warn!(path = %self.dir.display(), error = %e, "cannot delete an old snapshot");
         }
     }
 }
@@ -160,7 +161,7 @@ impl Snapshots {
         if !self.dir.join(WANTED).exists() {
             return Ok(None);
         }
-        tracing::info!("a snapshot is made in the place of the damaged one");
+        tracing::info!("building a snapshot to replace the corrupt one");
         self.builder().build().await.map(Some)
     }
 
@@ -183,14 +184,14 @@ impl Snapshots {
 /// Removes a snapshot that cannot be used; what is wrong with it.
 fn discard(dir: &Path, why: &Error) -> String {
     if let Err(e) = std::fs::write(dir.with_file_name(WANTED), "") {
-        tracing::error!("{}: {e}", dir.display());
+        tracing::error!(path = %dir.display(), error = %e, "cannot mark the snapshot as corrupt");
     }
     let removed = match delete_scheduler::remove_dir_all(dir) {
         Ok(()) => "was removed".to_owned(),
         Err(e) => format!("could not be removed ({e})"),
     };
     let said = format!(
-        "the snapshot {} is damaged and {removed}: {why}",
+        "the snapshot {} is corrupt and {removed}: {why}",
         dir.display()
     );
     tracing::error!("{said}");

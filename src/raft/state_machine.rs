@@ -1,7 +1,8 @@
-//! The state machine that Raft drives: the engine applies, the store writes behind.
+//! The state machine that Raft drives. The engine applies entries in memory, and the store persists
+//! the changes in the background.
 //!
-//! **Invariant**: what the store is given is what was committed, in order, with the position it
-//! belongs to. No entry is applied before memory has all that the store has.
+//! Invariants: the store receives only committed changes, in order, each with its log position. No
+//! entry is applied before all of the store's data has been loaded into memory.
 
 use std::io;
 use std::path::Path;
@@ -140,13 +141,14 @@ impl StateMachine {
         };
         if at.extra.is_empty() {
             anyhow::bail!(
-                "this folder is a witness's and holds no data: a data node begins with a new id"
+                "the data directory belongs to a witness; start a data node with a new id and an \
+                 empty directory"
             );
         }
         let extra: Extra = serde_json::from_slice(&at.extra)?;
         if extra.databases > self.databases {
             anyhow::bail!(
-                "the data has {} databases and `databases` is {}: raise it",
+                "the data has {} databases, but `databases` is {}; raise the setting",
                 extra.databases,
                 self.databases
             );
@@ -179,7 +181,8 @@ impl StateMachine {
         };
         if !at.extra.is_empty() {
             anyhow::bail!(
-                "this folder holds data: a witness begins with a new id and an empty one"
+                "the data directory belongs to a data node; start a witness with a new id and an \
+                 empty directory"
             );
         }
         if !at.membership.is_empty() {
@@ -252,7 +255,10 @@ impl StateMachine {
                         // A store that was flushed lacks only the parts of a batch whose last is still to come.
                         EntryPayload::Normal(payload) => {
                             let applied = core.apply(e.id.index, e.id.term, &payload.0)?;
-                            anyhow::ensure!(applied.rows.is_empty(), "the store lacks a batch");
+                            anyhow::ensure!(
+                                applied.rows.is_empty(),
+                                "the store is missing an applied batch"
+                            );
                         }
                         _ => drop(core.apply_other(e.id.index, e.id.term)),
                     }
@@ -379,7 +385,10 @@ impl RaftStateMachine<Config> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotDir,
     ) -> Result<(), io::Error> {
-        tracing::info!(?meta.last_log_id, "installing a snapshot");
+        tracing::info!(
+            meta.last_log_id = meta.last_log_id.map(|id| id.index),
+            "installing a snapshot"
+        );
         if self.witness {
             // A marker, whatever came with it. It is on disk before Raft hears of it.
             self.membership = meta.last_membership.clone();
@@ -475,7 +484,10 @@ pub fn prove(dir: &std::path::Path, checkpoint: &std::path::Path) -> anyhow::Res
     let options = pontoon_store::Options::new(dir.join("store"));
     let (store, _) = Store::open(options, Box::new(|_| ()))?;
     let at = store.install_blocking(checkpoint)?;
-    anyhow::ensure!(!at.extra.is_empty(), "it is a witness's and holds no data");
+    anyhow::ensure!(
+        !at.extra.is_empty(),
+        "the checkpoint is from a witness and has no data"
+    );
     let extra: Extra = serde_json::from_slice(&at.extra)?;
     let how = (
         extra.databases,

@@ -1,6 +1,8 @@
-//! How fast what moves much is sent beside the entries of clients: a snapshot, a base for a backup, the log that a follower lacks.
+//! Limits the rate of large transfers that compete with client writes: snapshots, full backups, and
+//! the log that a lagging follower needs.
 //!
-//! Always: nothing is slowed down where no client writes; and each of the three ends, whatever the load.
+//! Invariants: nothing is throttled while no client writes, and every transfer completes under any
+//! load.
 
 use crate::limits;
 use parking_lot::Mutex;
@@ -9,17 +11,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often the rate is set anew.
-const EVERY: Duration = Duration::from_millis(100);
+const RATE_UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 /// What is not sent in this time, since the disk was slow to read, is not made up for.
 const CREDIT: Duration = Duration::from_millis(10);
 /// Followers that take so many times as long as usual are held up.
-const SLOWER: f64 = 1.5;
+const SLOWDOWN_FACTOR: f64 = 1.5;
 /// Nor is a difference of less than this worth waiting for, seconds.
-const LEAST: f64 = 0.000_5;
+const SLOWDOWN_MIN_SECONDS: f64 = 0.000_5;
 /// So many entries between two looks at the log are clients'; an idle leader writes two marks a second.
 const BUSY_ENTRIES: u64 = 2;
 /// A follower that lacks fewer committed entries is merely the slower of two.
-const FAR: u64 = 64;
+const CATCH_UP_LAG_MIN: u64 = 64;
 
 /// Whether clients write, and how long followers take to answer their entries.
 #[derive(Default)]
@@ -104,7 +106,7 @@ impl Throttle {
 
     /// How long to wait at `now`, when so many bytes were sent.
     pub fn pause(&mut self, bytes: usize, now: Instant) -> Duration {
-        if now.duration_since(self.set) >= EVERY {
+        if now.duration_since(self.set) >= RATE_UPDATE_INTERVAL {
             self.set = now;
             self.rate = self.next_rate(now);
         }
@@ -119,9 +121,9 @@ impl Throttle {
         if !seen.is_busy {
             return limits::SNAPSHOT_RATE_MAX;
         }
-        let is_recent = |at| now.duration_since(at) < 2 * EVERY;
-        let are_slow =
-            seen.answered.is_some_and(is_recent) && seen.now > seen.usual * SLOWER + LEAST;
+        let is_recent = |at| now.duration_since(at) < 2 * RATE_UPDATE_INTERVAL;
+        let are_slow = seen.answered.is_some_and(is_recent)
+            && seen.now > seen.usual * SLOWDOWN_FACTOR + SLOWDOWN_MIN_SECONDS;
         let factor = if are_slow { 0.5 } else { 1.25 };
         (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, self.busy_max)
     }
@@ -148,7 +150,7 @@ impl CatchUp {
     /// follower, and it gets two for each of them. Where none is, nobody writes, or the others wait for this one.
     pub fn has_time(&mut self, last: u64, committed: u64) -> bool {
         let before = std::mem::replace(&mut self.committed, committed);
-        if committed < last.saturating_add(FAR) {
+        if committed < last.saturating_add(CATCH_UP_LAG_MIN) {
             self.began = None;
             return false;
         }

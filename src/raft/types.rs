@@ -1,7 +1,7 @@
-//! The types that openraft is instantiated with.
+//! The types with which openraft is instantiated.
 //!
-//! An entry's payload is opaque to Raft: bytes that were encoded once by the proposer and are
-//! shared, not copied, between the log, the network and the state machine.
+//! An entry's payload is opaque to Raft. The proposer encodes it once, and the log, the network and
+//! the state machine share the bytes without copying them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
-//! The bytes of Raft's messages, inside `Frame.body` of the gRPC services.
+//! Binary encoding of Raft's messages, carried in the gRPC `Frame.body`.
 //!
-//! A message is one byte of version, one byte of kind, then fields as `codec.rs` writes them, all
-//! little-endian. Decoding never panics, allocates nothing for a length that is merely declared,
-//! refuses trailing bytes, and leaves an entry's body a slice of what was received.
+//! A message consists of a version byte, a kind byte, and little-endian fields as `codec.rs` writes
+//! them. Decoding never panics, allocates no memory on the basis of a declared length, rejects
+//! trailing bytes, and returns an entry's body as a slice of the received buffer.
 
 use super::codec::{self, ENTRY_HEAD_LEN};
 use super::types::{Config, Entry, LogId, SnapshotMeta, StoredMembership, Vote};
@@ -20,10 +20,10 @@ pub const VERSION: u8 = 1;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Another version, or nothing at all.
-    #[error("a message of version {0:?} arrived; this program reads version {VERSION}")]
+    #[error("unsupported message version {0:?}; this binary reads version {VERSION}")]
     Version(Option<u8>),
     /// Another kind of message than the service takes.
-    #[error("a message of kind {found:?} arrived where {wanted:?} is needed")]
+    #[error("unexpected message kind {found:?}; expected {wanted:?}")]
     Kind {
         /// What arrived, `None` if the message ends before.
         found: Option<u8>,
@@ -34,7 +34,7 @@ pub enum Error {
     #[error(transparent)]
     Field(#[from] codec::Error),
     /// A number says more than there is.
-    #[error("{what} claims {claimed}, and {left} bytes are left")]
+    #[error("{what} is declared as {claimed}, but only {left} bytes remain")]
     Length {
         /// What it counts.
         what: &'static str,
@@ -55,7 +55,7 @@ pub enum Error {
     #[error("{0} bytes follow a complete message")]
     Trailing(usize),
     /// A membership that is not the JSON of one.
-    #[error("a membership cannot be read: {0}")]
+    #[error("invalid membership: {0}")]
     Membership(#[from] serde_json::Error),
 }
 
@@ -220,14 +220,14 @@ pub fn encode_append_reply(reply: &AppendEntriesResponse<Config>) -> Bytes {
 /// Decodes the answer to one AppendEntries.
 pub fn decode_append_reply(body: Bytes) -> Result<AppendEntriesResponse<Config>, Error> {
     let mut buf = open(body, Kind::AppendReply)?;
-    let reply = match tag(&mut buf, "the answer to an append")? {
+    let reply = match tag(&mut buf, "an append reply")? {
         0 => AppendEntriesResponse::Success,
         1 => AppendEntriesResponse::PartialSuccess(codec::decode_log_id_option(&mut buf)?),
         2 => AppendEntriesResponse::Conflict,
         3 => AppendEntriesResponse::HigherVote(codec::decode_vote(&mut buf)?),
         tag => {
             return Err(Error::Tag {
-                what: "the answer to an append",
+                what: "an append reply",
                 tag,
             });
         }
@@ -258,13 +258,13 @@ pub fn encode_stream_reply(reply: &StreamAppendResult<Config>) -> Bytes {
 /// Decodes the answer to one AppendEntries within a stream.
 pub fn decode_stream_reply(body: Bytes) -> Result<StreamAppendResult<Config>, Error> {
     let mut buf = open(body, Kind::StreamReply)?;
-    let reply = match tag(&mut buf, "the answer within a stream")? {
+    let reply = match tag(&mut buf, "a stream reply")? {
         0 => Ok(codec::decode_log_id_option(&mut buf)?),
         1 => Err(StreamAppendError::Conflict(codec::decode_log_id(&mut buf)?)),
         2 => Err(StreamAppendError::HigherVote(codec::decode_vote(&mut buf)?)),
         tag => {
             return Err(Error::Tag {
-                what: "the answer within a stream",
+                what: "a stream reply",
                 tag,
             });
         }
@@ -304,7 +304,7 @@ pub fn decode_vote_reply(body: Bytes) -> Result<VoteResponse<Config>, Error> {
     let mut buf = open(body, Kind::VoteReply)?;
     let vote = codec::decode_vote(&mut buf)?;
     let last_log_id = codec::decode_log_id_option(&mut buf)?;
-    let vote_granted = flag(&mut buf, "the grant")?;
+    let vote_granted = flag(&mut buf, "the vote-granted flag")?;
     close(
         &buf,
         VoteResponse {
@@ -356,7 +356,7 @@ pub fn encode_transfer_reply(reply: &TransferLeaderResponse<Config>) -> Bytes {
 /// Decodes the answer of the named successor.
 pub fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Config>, Error> {
     let mut buf = open(body, Kind::TransferReply)?;
-    let reply = match tag(&mut buf, "the answer to a transfer")? {
+    let reply = match tag(&mut buf, "a transfer reply")? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
             expected: codec::decode_vote(&mut buf)?,
@@ -368,7 +368,7 @@ pub fn decode_transfer_reply(body: Bytes) -> Result<TransferLeaderResponse<Confi
         }),
         tag => {
             return Err(Error::Tag {
-                what: "the answer to a transfer",
+                what: "a transfer reply",
                 tag,
             });
         }

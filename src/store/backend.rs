@@ -1,7 +1,8 @@
-//! The seam below the store: RocksDB, or what a simulation has in its place.
+//! The store's backend interface, implemented by RocksDB and by the simulation.
 //!
-//! Always, whoever implements it: what a directory holds is the effect of whole windows up to one position, and is on
-//! disk when a call returns; after a crash at any moment either all of a window is there or none.
+//! Invariants for every backend: a directory holds the effect of whole write buffers up to one
+//! position, and is on disk when a call returns. After a crash at any point, a write buffer is
+//! either fully present or absent.
 
 use std::path::Path;
 use std::sync::Arc;

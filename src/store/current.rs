@@ -1,12 +1,16 @@
-//! Which directory holds the store: a pointer file names it, and is replaced as a whole.
+//! Tracks the store's current directory through a pointer file that is replaced atomically.
 //!
-//! Under the root stand `live` (the pointer), `data-N` (a RocksDB directory), and for a moment `new` (the
-//! first one being made) or a replacement that is not live yet. Always: the pointer names a complete
-//! directory; after a crash at any point the root opens as it was before or as it was to become.
+//! The root contains `live` (the pointer) and `data-N` (a RocksDB directory). It can also briefly
+//! contain `new` (the first directory, while it is being created) or a replacement that is not
+//! current yet.
 //!
-//! Making the first: make `new` completely, point to `data-1`, rename `new` to it. A pointer without
-//! its directory is finished if `new` is there, and damage if not. Replacing: sync what was received, rename it to
-//! `data-N`, point to it, remove the old.
+//! Invariant: the pointer names a complete directory. After a crash at any point, the root opens in
+//! either its old or its new state.
+//!
+//! To create the first directory: complete `new`, point to `data-1`, and rename `new` to `data-1`.
+//! If the pointer's directory is missing at startup, the rename is completed if `new` exists;
+//! otherwise the store is corrupt. To replace the directory: sync the received files, rename them
+//! to `data-N`, point to it, and delete the old directory.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -39,7 +43,7 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
                 return Err(Error::damage(
                     root,
                     format!(
-                        "the file \"live\" is missing, yet there is {}",
+                        "the file \"live\" is missing, but {} exists",
                         other.display()
                     ),
                 ));
@@ -53,7 +57,7 @@ pub fn find(root: &Path) -> Result<Option<PathBuf>, Error> {
             let Some(name) = name else {
                 return Err(Error::damage(
                     root,
-                    format!("the file \"live\" names no directory: {text:?}"),
+                    format!("the file \"live\" contains an invalid directory name: {text:?}"),
                 ));
             };
             let dir = root.join(name);

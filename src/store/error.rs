@@ -1,4 +1,4 @@
-//! What can go wrong in the store, told apart by what one does about it.
+//! Errors of the store, classified by the action that they require.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ pub(super) const NO_SPACE: &str = "No space left on device";
 pub enum Error {
     /// Files are missing, cut or changed: the store must be fetched anew from a peer or a backup.
     #[error(
-        "the store in {} is damaged: {what}; fetch a new copy from a peer or a backup",
+        "the store in {} is corrupt: {what}; replace the node or restore a backup",
         dir.display()
     )]
     Damage {
@@ -21,7 +21,8 @@ pub enum Error {
     },
     /// Written by another version of the program.
     #[error(
-        "the store in {} has format {found}, this program reads format {expected}: start the version that wrote it",
+        "the store in {} has format {found}, but this binary reads format {expected}; start the \
+         version that wrote it",
         dir.display()
     )]
     Format {
@@ -33,7 +34,10 @@ pub enum Error {
         expected: u8,
     },
     /// Another process, or another `Store` of this one, has the directory open.
-    #[error("the store in {} is open elsewhere: stop the other process first ({what})", dir.display())]
+    #[error(
+        "the store in {} is already in use; stop the other process first ({what})",
+        dir.display()
+    )]
     InUse {
         /// The directory.
         dir: PathBuf,
@@ -41,7 +45,7 @@ pub enum Error {
         what: String,
     },
     /// The disk has no room for it. What was there before is whole, and the same may be tried again.
-    #[error("the store in {} has no room on its disk: {what}", dir.display())]
+    #[error("the store in {} is out of disk space: {what}", dir.display())]
     Full {
         /// The directory.
         dir: PathBuf,

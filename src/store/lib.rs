@@ -1,11 +1,14 @@
-//! The store: RocksDB behind memory.
+//! The store: persists the in-memory data set in RocksDB.
 //!
-//! What committed entries change is queued, coalesced, and written to RocksDB in the background, as sorted
-//! runs that each carry the position after their last entry. RocksDB's own log is off: the Raft log is the
-//! only one. Always: what the store holds is exactly the effect of all entries up to its position, and
-//! what it calls durable is in its files and its manifest.
+//! The changes of committed entries are queued, coalesced and written in the background as sorted
+//! runs. Each run carries the position of its last entry. RocksDB's own write-ahead log is off; the
+//! Raft log is the only one.
 //!
-//! Rows are opaque here. Their keys compare as bytes and must not begin with the byte 0.
+//! Invariant: the store holds exactly the effect of all entries up to its position, and everything
+//! that it reports as durable is in its files and its manifest.
+//!
+//! Rows are opaque to the store. Their keys are compared as bytes and must not start with a zero
+//! byte.
 
 pub mod backend;
 mod current;
@@ -312,7 +315,7 @@ impl Store {
                 free,
                 data,
                 bytes = db.disk_bytes(),
-                "the store is merged to free disk"
+                "compacting the store to free disk space"
             );
             db.merge_all();
         }

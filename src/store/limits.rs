@@ -2,9 +2,9 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// Files that RocksDB may keep open, at most; within `FILES_RESERVED`.
+/// The most files that RocksDB keeps open. They count toward `FILES_RESERVED`.
 pub const STORE_OPEN_FILES_MAX: u64 = 768;
-/// Runs waiting to be merged above which the store waits before it writes another.
+/// Runs that wait for compaction. At the limit, the store waits before it writes another.
 pub const STORE_RUNS_MAX: u64 = 32;
-/// Index and data blocks that RocksDB keeps in memory, bytes.
+/// The size of RocksDB's cache of index and data blocks, in bytes.
 pub const STORE_CACHE_BYTES: usize = 8 * 1024 * 1024;

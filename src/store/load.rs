@@ -1,6 +1,7 @@
-//! Reading all rows back, in parallel: what a node does when it starts, before it replays its log.
+//! Reads all rows in parallel. A node does this at startup, before it replays its log.
 //!
-//! Always: each row is given exactly once, and rows of one part come in ascending order from one thread.
+//! Invariant: each row is delivered exactly once, and the rows of one part are delivered in
+//! ascending order by one thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 

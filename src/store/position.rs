@@ -1,7 +1,8 @@
-//! How far the store is: the last entry whose changes it holds, with what a node needs to go on from there.
+//! The store's position: the last entry whose changes it holds, and the state that a node needs to
+//! continue from there.
 //!
-//! Always: the position stands in the same file as the rows that it speaks of, so that the two
-//! appear on disk together or not at all. Its encoding begins with a version byte.
+//! Invariant: a position is written to the same file as the rows that it describes, so both reach
+//! the disk together or not at all. Its encoding starts with a version byte.
 
 use bytes::Bytes;
 
@@ -60,16 +61,17 @@ impl Position {
             Some(&VERSION) => {}
             Some(other) => {
                 return Err(format!(
-                    "its position has version {other}, this program reads version {VERSION}"
+                    "the position record has version {other}, but this binary reads version \
+                     {VERSION}"
                 ));
             }
-            None => return Err("its position is empty".into()),
+            None => return Err("the position record is empty".into()),
         }
         let mut rest = &bytes[1..];
         let mut take = |count: usize| -> Result<&[u8], String> {
-            let (head, tail) = rest
-                .split_at_checked(count)
-                .ok_or_else(|| format!("its position is cut short at {} bytes", bytes.len()))?;
+            let (head, tail) = rest.split_at_checked(count).ok_or_else(|| {
+                format!("the position record is truncated at {} bytes", bytes.len())
+            })?;
             rest = tail;
             Ok(head)
         };
@@ -85,7 +87,7 @@ impl Position {
         }
         if !rest.is_empty() {
             return Err(format!(
-                "its position has {} bytes too many at its end",
+                "the position record has {} trailing bytes",
                 rest.len()
             ));
         }

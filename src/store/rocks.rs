@@ -1,12 +1,12 @@
-//! RocksDB as the store uses it: how it is tuned, and the few things asked of it.
+//! The RocksDB backend: its tuning, and the few operations that the store needs.
 //!
-//! Rows never pass through a memtable. A window is sorted here, written as one SST file, and ingested, which
-//! puts it into the manifest in one step: what RocksDB holds is always exactly what some `Position` describes,
-//! and is on disk once `write` returns. That costs a third of the processor time of batches and
-//! flushes, and no memory for memtables.
+//! Rows never pass through a memtable. A write buffer is sorted here, written as one SST file and
+//! ingested, which adds it to the manifest atomically. RocksDB therefore always holds exactly the
+//! state that some `Position` describes, and that state is on disk when `write` returns. This takes
+//! a third of the CPU time of write batches and flushes, and no memory for memtables.
 //!
-//! Universal compaction: rows are overwritten at random, are never looked up one by one, and are
-//! read in whole once, so that runs may pile up; each row is rewritten rarely.
+//! Compaction is universal. Rows are overwritten at random, are never looked up individually and
+//! are read in full only once, so runs may accumulate and each row is rarely rewritten.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -52,7 +52,7 @@ const FILE_BYTES: u64 = 32 * 1024 * 1024;
 /// What is read at once, bytes. Rows are only ever scanned.
 const BLOCK_BYTES: usize = 16 * 1024;
 /// How long after it counted an error RocksDB has said which, at the latest.
-const SAID_WITHIN: Duration = Duration::from_millis(200);
+const ERROR_REPORT_DELAY: Duration = Duration::from_millis(200);
 /// What a file that is written leaves unsynced, bytes.
 const SYNC_BYTES: u64 = 1024 * 1024;
 /// Read ahead of each run while merging, bytes.
@@ -131,7 +131,7 @@ impl Db {
                     expected: FORMAT,
                 });
             }
-            _ => return Err(Error::damage(dir, "it has no format row")),
+            _ => return Err(Error::damage(dir, "the format record is missing")),
         }
         let position = match get(POSITION_ROW)? {
             None => None,
@@ -153,7 +153,8 @@ impl Db {
     /// Opens `dir` as [`Self::open_read_only`]; it must hold a position.
     fn open_complete(dir: &Path) -> Result<(Self, Position), Error> {
         let (db, position) = Self::open_read_only(dir)?;
-        let position = position.ok_or_else(|| Error::damage(dir, "it holds no position"))?;
+        let position =
+            position.ok_or_else(|| Error::damage(dir, "the position record is missing"))?;
         Ok((db, position))
     }
 
@@ -368,7 +369,7 @@ impl Directory for Db {
             // It holds at once; what may fail on a full disk is that RocksDB writes it down, for people.
             let options = [("disable_auto_compactions", value.as_str())];
             if let Err(error) = self.db.set_options(&options) {
-                tracing::debug!(%error, "options of the store");
+                tracing::debug!(%error, "cannot save the RocksDB options");
             }
         }
     }
@@ -387,7 +388,7 @@ impl Directory for Db {
         };
         if failed() > 0 {
             // It counts an error a moment before it says which.
-            std::thread::sleep(SAID_WITHIN);
+            std::thread::sleep(ERROR_REPORT_DELAY);
         }
         match (failed(), self.failed.damage.get()) {
             (0, _) => Ok(()),
@@ -396,7 +397,8 @@ impl Directory for Db {
             (count, None) => Err(Error::Io {
                 dir: self.dir.clone(),
                 what: format!(
-                    "{count} background merges failed (a broken disk?); see the log lines of the module rocksdb"
+                    "{count} background compactions failed; check the disk and the log lines with \
+                     the target rocksdb"
                 ),
             }),
         }
@@ -497,11 +499,11 @@ fn damage_in(text: &str) -> Option<&str> {
 }
 
 /// What RocksDB warns of for files that it takes in, which all of ours are: nothing is wrong, and nothing to be done.
-const USUAL: [&str; 2] = ["Tail prefetch size", "opened without unique ID"];
+const HARMLESS_WARNINGS: [&str; 2] = ["Tail prefetch size", "opened without unique ID"];
 
 fn report(level: LogLevel, text: &str) {
     let text = text.trim_end();
-    let usual = USUAL.iter().any(|note| text.contains(note));
+    let usual = HARMLESS_WARNINGS.iter().any(|note| text.contains(note));
     match level {
         LogLevel::Error | LogLevel::Fatal => tracing::error!(target: "rocksdb", "{text}"),
         LogLevel::Warn if !usual => tracing::warn!(target: "rocksdb", "{text}"),
@@ -517,7 +519,8 @@ mod tests {
     fn a_merge_that_met_damage_says_where() {
         let said = |why: &str| {
             format!(
-                "[/db_impl.cc:1] Waiting after background compaction error: {why}, Accumulated background error counts: 1"
+                "[/db_impl.cc:1] Waiting after background compaction error: {why}, Accumulated \
+                 background error counts: 1"
             )
         };
         let bit = "Corruption: block checksum mismatch in /d/000012.sst offset 0 size 9";

@@ -1,7 +1,7 @@
-//! The writer as a task, where there are no threads: in a simulation.
+//! Runs the store's writer as a task, for the simulation, which has no threads.
 //!
-//! It does the same turns, each at one moment of the simulated time. Dropped with its runtime it writes nothing more,
-//! as in a crash.
+//! It performs the same steps as the thread, each at one instant of simulated time. When its
+//! runtime is dropped it writes nothing more, as in a crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use pontoon_common::background::SimulatedLatency;
 use super::writer::Shared;
 
 /// How often is looked whether rows have waited long enough.
-const LOOK: Duration = Duration::from_millis(100);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The writer's task, until it is told to close or has failed.
 pub(super) async fn write(shared: Arc<Shared>, pace: SimulatedLatency) {
     loop {
-        let _ = tokio::time::timeout(LOOK, shared.bell.notified()).await;
+        let _ = tokio::time::timeout(FLUSH_POLL_INTERVAL, shared.bell.notified()).await;
         if !shared.due() {
             continue;
         }

@@ -1,4 +1,4 @@
-//! The store as a whole, on real directories: what is there after a crash, a copy, a replacement, damage.
+//! Tests of the whole store on real directories: crashes, checkpoints, replacement and corruption.
 
 mod full;
 
@@ -583,7 +583,7 @@ fn another_format_and_a_second_owner_are_refused() {
     assert!(
         newer
             .to_string()
-            .contains("has format 9, this program reads format 1")
+            .contains("has format 9, but this binary reads format 1")
     );
 }
 

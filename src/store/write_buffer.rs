@@ -1,8 +1,11 @@
-//! Coalescing: the changes of many entries become one sorted run with at most one change per row.
+//! The write buffer: coalesces the changes of many entries into one sorted run with at most one
+//! change per row.
 //!
-//! A window is what has been submitted since the last run was written. Always: the run has the effect of the
-//! changes in their order. A removed range in a run acts on older runs alone, never on points of its own
-//! run; points that a later removal covers are therefore dropped here.
+//! The buffer holds everything that was submitted since the last run was written.
+//!
+//! Invariant: the run has the same effect as the changes applied in order. A range deletion in a
+//! run affects only older runs, never rows of its own run, so rows that a later range deletion
+//! covers are dropped here.
 
 use std::collections::BinaryHeap;
 
@@ -30,7 +33,7 @@ pub struct WriteBuffer {
 }
 
 /// How often rows whose keys begin alike are told apart by what follows in them. Then their whole keys are compared.
-const LOOKS: u32 = 4;
+const PREFIX_PASSES: u32 = 4;
 
 /// Where a change stands. Ordered by a part of its key, then by when it happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,7 +130,7 @@ impl WriteBuffer {
     /// and in ascending order.
     pub fn drain<E>(&self, mut each: impl FnMut(RowOp<'_>) -> Result<(), E>) -> Result<(), E> {
         let (mut points, mut ranges) = self.slots();
-        self.sort(&mut points, LOOKS);
+        self.sort(&mut points, PREFIX_PASSES);
         ranges.sort_unstable_by(|a, b| self.key(a).cmp(self.key(b)));
         for slot in &ranges {
             each(self.at(slot))?;

@@ -1,8 +1,8 @@
-//! The one thread that writes to RocksDB, and the queue before it.
+//! The single thread that writes to RocksDB, and its queue.
 //!
-//! Always: what is submitted is written in the order of submission, a whole number of entries at a time,
-//! with the position after the last of them; after an error nothing more is written, and whoever
-//! waits is told so. The lock of the queue is never held while the disk is used.
+//! Invariants: changes are written in submission order, in whole entries, together with the
+//! position of the last one. After an error nothing more is written, and every waiter receives the
+//! error. The queue's lock is never held during disk I/O.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -29,10 +29,10 @@ const RUNS_INTERVAL: Duration = Duration::from_millis(10);
 const FULL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the disk is left to others after each MiB of a run: one of 16 MiB takes 0.8 s more. Without it, syncs of the log would
 /// meet one of the run's each time, until it is written.
-const REST: Duration = Duration::from_millis(50);
+const WRITE_DELAY: Duration = Duration::from_millis(50);
 /// A run rests while no more than a window and this part of one waits, itself included. Without pipelining hardly more comes at
 /// peak. Beyond, the writer would fall behind, and those who write wait for it.
-const REST_PART: usize = 8;
+const DELAY_BACKLOG_DIVISOR: usize = 8;
 /// Positions without rows (marks of the service time) are written this many times less often than rows.
 const IDLE_FACTOR: u32 = 6;
 /// How much lower than clients' threads the writer's and RocksDB's rank: they yield where both want a core.
@@ -338,16 +338,16 @@ impl Shared {
     /// Whether the run that is being written may take its time: nobody waits for it, and little came behind it. Not on a disk that is
     /// nearly full: until the run is complete it frees nothing there, and takes room itself.
     fn may_rest(&self, queue: &Queue) -> bool {
-        let more = self.window_bytes / REST_PART;
+        let more = self.window_bytes / DELAY_BACKLOG_DIVISOR;
         queue.requests.is_empty()
             && self.backlog() <= self.window_bytes.saturating_add(more)
             && !self.is_crowded()
     }
 
-    /// Leaves the disk to others for [`REST`], or for as long as that may be.
+    /// Leaves the disk to others for [`WRITE_DELAY`], or for as long as that may be.
     fn rest(&self) {
         let mut queue = self.queue.lock();
-        let until = Instant::now() + REST;
+        let until = Instant::now() + WRITE_DELAY;
         while self.may_rest(&queue) {
             if self.wake.wait_until(&mut queue, until).timed_out() {
                 return;
@@ -379,7 +379,7 @@ impl Shared {
             // A merge may have taken it: that one ends for want of room, and another would begin at once.
             db.hold_merges(true);
             if !said {
-                tracing::error!("{error}; it is tried until there is room");
+                tracing::error!("{error}; retrying until space is available");
                 said = true;
             }
             std::thread::sleep(FULL_INTERVAL);
@@ -424,7 +424,7 @@ impl Shared {
         let position = self.durable.borrow().clone();
         let position = position.ok_or_else(|| Error::Io {
             dir: to.to_path_buf(),
-            what: "could not make a checkpoint: nothing was ever submitted".into(),
+            what: "could not create a checkpoint: the store is empty".into(),
         })?;
         self.db()?.checkpoint(to)?;
         Ok(position)
@@ -434,7 +434,8 @@ impl Shared {
         let old = self.db()?;
         let dir = current::adopt(&self.root, from, old.dir())?;
         let (db, position) = self.base.open(&dir)?;
-        let position = position.ok_or_else(|| Error::damage(&dir, "it holds no position"))?;
+        let position =
+            position.ok_or_else(|| Error::damage(&dir, "the position record is missing"))?;
         current::point(&self.root, &dir)?;
         *self.db.write() = Some(db);
         self.durable.send_replace(Some(position.clone()));

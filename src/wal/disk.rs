@@ -1,4 +1,4 @@
-//! The seam between the log and the disk: where a simulation or a test puts its faults.
+//! The interface between the log and the disk, where simulations and tests inject faults.
 
 use std::collections::HashSet;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! What can go wrong with the log, told so that an operator knows what to do.
+//! Errors of the write-ahead log. Their messages tell an operator what to do.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,9 @@ pub enum Error {
     /// What was once on disk is not what was written. The node must not start on it: it could have
     /// forgotten a vote or an acknowledged write.
     #[error(
-        "{} is damaged at byte {offset}: {what}. Replace this node under a new id; \
-         a log that lost part of itself must not vote", file.display()
+        "{} is corrupt at byte {offset}: {what}. Replace this node with one that has a new id; \
+         a node with an incomplete log must not vote",
+        file.display()
     )]
     Damage {
         /// The segment.
@@ -31,10 +32,10 @@ pub enum Error {
         known: u32,
     },
     /// Another process has the log open.
-    #[error("the log in {} is open in another process; end that one first", .0.display())]
+    #[error("the log in {} is open in another process; stop that process first", .0.display())]
     Locked(PathBuf),
     /// The options contradict themselves.
-    #[error("log options: {0}")]
+    #[error("invalid log options: {0}")]
     Options(String),
     /// The operating system refused.
     #[error("cannot {verb} {}: {source}", file.display())]
@@ -47,7 +48,7 @@ pub enum Error {
         source: io::Error,
     },
     /// An entry or vote that cannot be stored.
-    #[error("{what} of {len} bytes does not fit the log; at most {max} do")]
+    #[error("{what} of {len} bytes exceeds the log's limit of {max} bytes")]
     TooLarge {
         /// Entry or vote.
         what: &'static str,
@@ -57,7 +58,7 @@ pub enum Error {
         max: usize,
     },
     /// An append that leaves a hole or overlaps.
-    #[error("entry {index} does not follow the log's last; the next must be {want}")]
+    #[error("cannot append entry {index}: the next index must be {want}")]
     NotNext {
         /// The index given.
         index: u64,

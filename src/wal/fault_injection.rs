@@ -1,5 +1,5 @@
-//! Bugs put in on purpose, so that the chaos tests can prove that they would find them. Compiled in
-//! only with the feature `planted-bugs`, and chosen by PONTOON_PLANTED_BUG.
+//! Injected bugs, which prove that the chaos tests can detect them. They are compiled only with the
+//! `planted-bugs` feature and selected by `PONTOON_PLANTED_BUG`.
 
 #[cfg(feature = "planted-bugs")]
 fn chosen(name: &str) -> bool {

@@ -1,7 +1,8 @@
-//! What is known of each entry without reading the disk: its term, its place, and the last bodies.
+//! The in-memory index of the log: each entry's term and location, and the bodies of recent
+//! entries.
 //!
-//! Entries are contiguous. `slots` has one for each, from `first`; the bodies in `recent` are those
-//! of the last entries, and every entry that is not yet on disk is among them.
+//! Entries are contiguous. `slots` has one element per entry, starting at `first`. `recent` holds
+//! the bodies of the last entries, including every entry that is not on disk yet.
 
 use super::state::State;
 use super::{Entry, Id};

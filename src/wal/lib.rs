@@ -1,16 +1,20 @@
-//! The write-ahead log: segments of checksummed records, one writer, one fdatasync for all that
-//! waits. It knows nothing of consensus: entries are bytes with a term and an index.
+//! The write-ahead log: segments of checksummed records, with one writer and one fdatasync for all
+//! pending operations. It knows nothing about consensus: an entry is bytes with a term and an
+//! index.
 //!
-//! What always holds:
-//! - Everything goes through one queue to one thread, in the order in which it was given: entries,
-//!   votes, truncations, purges, hints. What is reported done is on disk, and all before it too.
-//! - A failed write or sync stops the log for good. It is never retried: after a failed fdatasync
-//!   nobody knows what the disk holds.
-//! - What is read back was checked. A part that was once durable and is not what was written is
-//!   [`Error::Damage`]; only a tail whose missing sectors are still zeros is cut ([`record`]).
-//! - Nothing but the writer thread writes, and only to the last segment.
+//! Invariants:
 //!
-//! Read [`record`] for the format, `recover` for what is decided on opening, `writer` for the turn.
+//! - Entries, votes, truncations, purges and hints pass through one queue to one thread, in
+//!   submission order. When an operation is reported as done, it and all earlier ones are on disk.
+//! - A failed write or sync stops the log permanently. It is never retried, because the contents of
+//!   the disk are unknown after a failed fdatasync.
+//! - Everything that is read is verified. Data that was once durable and has changed is reported as
+//!   [`Error::Damage`]. A tail is truncated only if its missing sectors are still zeros
+//!   ([`record`]).
+//! - Only the writer thread writes, and only to the last segment.
+//!
+//! See [`record`] for the format, `recover` for recovery at startup, and `writer` for the write
+//! loop.
 
 pub mod disk;
 mod error;
@@ -232,7 +236,7 @@ impl Log {
         if !(segment::LEN_MIN..=segment::LEN_MAX).contains(&len) || !len.is_multiple_of(4096) {
             let (min, max) = (segment::LEN_MIN, segment::LEN_MAX);
             return Err(Error::Options(format!(
-                "segments of {len} bytes; they must have {min} to {max}, a multiple of 4096"
+                "the segment size is {len} bytes; it must be a multiple of 4096 from {min} to {max}"
             )));
         }
         std::fs::create_dir_all(&dir).map_err(|e| Error::io("create", &dir, e))?;
@@ -255,7 +259,7 @@ impl Log {
         if found.cut > 0 {
             tracing::warn!(
                 bytes = found.cut,
-                "the log ended in a write that the last stop interrupted; it was cut off"
+                "truncated an incomplete write at the end of the log"
             );
         }
         let active = found
@@ -425,7 +429,7 @@ impl Log {
     /// `Damage`, where the log has nothing at all: whoever applied something had voted, or followed a leader.
     pub fn supersede(&self, committed: Id) -> Result<bool, Error> {
         if self.last().is_none() && self.vote().is_none() {
-            let what = "the log is empty, and the store beside it was made from one";
+            let what = "the log is empty, but the store contains applied entries";
             return Err(Error::damage(&self.shared.dir, 0u64, what));
         }
         let index = committed.index;

@@ -1,4 +1,4 @@
-//! Reading entries: from memory, or from the segments, checked.
+//! Reads log entries from memory, or from the segment files with checksum verification.
 
 use super::error::Error;
 use super::index::{Slot, Source};
@@ -53,7 +53,11 @@ pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec
                     && first.is_some_and(|f| f <= id.index)
                 {
                     let path = segment::path(&shared.dir, sources_segment(&sources));
-                    return Err(Error::damage(&path, 0u64, "the segment was deleted or cut"));
+                    return Err(Error::damage(
+                        &path,
+                        0u64,
+                        "the segment was deleted or truncated",
+                    ));
                 }
             }
             other => return other,
@@ -129,7 +133,7 @@ fn end_of(slot: &Slot) -> u32 {
 fn check(id: Id, slot: &Slot, bytes: Bytes, salt: u64) -> Result<Entry, String> {
     let Found::Head(head) = record::head(&bytes, salt, slot.offset) else {
         return Err(format!(
-            "the head of entry {} was written here and is not",
+            "the header of entry {} is missing or invalid",
             id.index
         ));
     };
@@ -137,7 +141,7 @@ fn check(id: Id, slot: &Slot, bytes: Bytes, salt: u64) -> Result<Entry, String> 
         != (record::Kind::Entry, id.term, id.index, slot.len)
     {
         return Err(format!(
-            "entry {} of term {} was written here, another is",
+            "expected entry {} of term {}, but found another record",
             id.index, id.term
         ));
     }

@@ -1,16 +1,17 @@
-//! One record: how it lies on disk, and how a missing part of it is told from a damaged one.
+//! The on-disk format of a record, and how a torn write is distinguished from corruption.
 //!
-//! A disk writes sectors of [`SECTOR`] bytes whole or not at all, and a segment was zeros before.
-//! So after a power cut each sector of the last write is either as written or still zeros. From
-//! that follow the rules that make the state of a tail decidable:
+//! A disk writes a sector of [`SECTOR`] bytes atomically, and a new segment contains only zeros.
+//! After a power failure, each sector of the last write is therefore either complete or still
+//! zeros. These rules make the state of the log's tail decidable:
 //!
-//! - A head never crosses a sector: it is there, or it is zeros. Anything else is damage.
-//! - No part of a record that fills a sector, or begins or ends in one, is all zeros: such a record
-//!   is stored masked. So a sector of zeros inside a record was never written.
-//! - A head tells where its batch began. Batches are synced one by one, so what lies before that
-//!   point was on disk once; a hole there is damage, not a torn write.
-//! - Head checksums are salted with the segment's random number and the head's place, so that no
-//!   bytes that a client wrote, a copy of a log included, are taken for a head.
+//! - A record header never crosses a sector boundary, so it is either complete or zeros. Anything
+//!   else is corruption.
+//! - No part of a record that fills a sector, or starts or ends in one, is all zeros: such a record
+//!   is stored masked. A sector of zeros inside a record was therefore never written.
+//! - A header records where its batch started. Batches are synced one at a time, so everything
+//!   before that offset was once on disk, and a hole there is corruption rather than a torn write.
+//! - Header checksums are salted with the segment's random number and the header's offset, so
+//!   client data, even a copy of a log, is never mistaken for a header.
 
 use crate::limits;
 

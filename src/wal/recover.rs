@@ -1,7 +1,8 @@
-//! Opening: reads every segment and decides what its end is: the end, torn, or damaged.
+//! Recovery at startup: reads every segment and decides whether its end is clean, torn or corrupt.
 //!
-//! Only the last segment that holds records may be torn: to write to the next, the one before was
-//! synced. A torn tail is zeroed again, so that the rule holds for the next power cut as well.
+//! Only the last segment with records can be torn, because a segment is synced before the next one
+//! is written. A torn tail is overwritten with zeros, so the same rules apply after the next power
+//! failure.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -67,7 +68,7 @@ pub(super) fn recover(
     }
     for pair in seqs.windows(2) {
         if pair[1] != pair[0] + 1 {
-            let what = "the segment is missing, and later ones are there";
+            let what = "the segment is missing, but later segments exist";
             return Err(Error::damage(&segment::path(dir, pair[0] + 1), 0u64, what));
         }
     }
@@ -107,7 +108,7 @@ pub(super) fn recover(
         return Err(Error::damage(
             &path,
             FIRST,
-            "the only segment has lost the state it began with",
+            "the only segment has lost its initial state record",
         ));
     }
     if has_head_after(&data, &header, end.pos, |h| h.batch > end.pos) {
@@ -276,7 +277,7 @@ impl Replay {
                     return Err(Error::damage(
                         path,
                         pos,
-                        "a record's head has a wrong checksum",
+                        "a record header has a wrong checksum",
                     ));
                 }
                 Found::Head(head) => head,
@@ -314,7 +315,7 @@ impl Replay {
 
     fn record(&mut self, seq: u32, pos: u32, head: &Head, body: &[u8]) -> Result<(), String> {
         if (head.kind == Kind::State) != (pos == FIRST) {
-            return Err("a segment must begin with its state, and has it there alone".into());
+            return Err("a segment must have exactly one state record, at its start".into());
         }
         let id = Id {
             term: head.term,
@@ -322,7 +323,7 @@ impl Replay {
         };
         match head.kind {
             Kind::State => {
-                let state = State::decode(body).ok_or("the segment's state cannot be read")?;
+                let state = State::decode(body).ok_or("the segment's state record is invalid")?;
                 self.state(state)?;
             }
             Kind::Entry => self.entry(
@@ -372,7 +373,7 @@ impl Replay {
         match here == state {
             true => Ok(()),
             false => Err(format!(
-                "the segment was begun after {state:?}, and those before it end with {here:?}"
+                "the segment starts from {state:?}, but the previous segments end with {here:?}"
             )),
         }
     }
@@ -384,7 +385,7 @@ impl Replay {
         };
         if next.is_some_and(|n| n != id.index) {
             return Err(format!(
-                "entry {} stands where {} was to follow",
+                "found entry {} where entry {} was expected",
                 id.index,
                 next.unwrap()
             ));
@@ -406,7 +407,7 @@ impl Replay {
         match self.missing {
             None => Ok(()),
             Some((lo, hi)) => {
-                let what = format!("entries {lo} to {hi} were in segments that are gone");
+                let what = format!("entries {lo} to {hi} were in segments that are missing");
                 Err(Error::damage(first, FIRST, what))
             }
         }

@@ -1,7 +1,8 @@
-//! Looking for damage on the disk while the log is written: every record of every segment, as a start reads them.
+//! Checks the log for corruption while it is in use, by reading every record of every segment as
+//! recovery does.
 //!
-//! Always: what is being written at this moment is not taken for damage: the last segment is damaged only where two looks,
-//! apart by more than a write takes, find the same at the same place.
+//! Invariant: a write in progress is never mistaken for corruption. The last segment counts as
+//! corrupt only if two reads, further apart than a write takes, fail at the same offset.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,9 +14,9 @@ use super::recover::{Replay, has_head_after};
 use super::{Shared, record, segment};
 
 /// Between two segments: others use the disk too.
-const PAUSE: Duration = Duration::from_millis(100);
+const SEGMENT_DELAY: Duration = Duration::from_millis(100);
 /// Between two looks at what is being written.
-const AGAIN: Duration = Duration::from_secs(1);
+const REREAD_DELAY: Duration = Duration::from_secs(1);
 
 /// See [`super::Log::scrub`].
 pub(super) fn scrub(shared: &Shared) -> Result<u64, Error> {
@@ -38,7 +39,7 @@ pub(super) fn scrub(shared: &Shared) -> Result<u64, Error> {
             Err(_) if is_gone(shared, seq) => {}
             Err(e) => return Err(e),
         }
-        sleep(PAUSE);
+        sleep(SEGMENT_DELAY);
     }
     Ok(bytes)
 }
@@ -65,7 +66,7 @@ fn twice(shared: &Shared, seq: u32) -> Result<u64, Error> {
         if !seen.insert(place) {
             return looked;
         }
-        sleep(AGAIN);
+        sleep(REREAD_DELAY);
     }
 }
 

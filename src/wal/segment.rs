@@ -1,7 +1,7 @@
-//! A segment file: its name, its header, its making.
+//! A segment file: its name, its header and its creation.
 //!
-//! A segment appears under its name complete: header and zeros are on disk before it is renamed.
-//! It is never written twice and never used again for another purpose.
+//! A segment gets its final name only when it is complete: the header and the zeros are on disk
+//! before the rename. A segment is never rewritten or recycled.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
@@ -57,7 +57,7 @@ impl Header {
         }
         let u32_at = |at: usize| u32::from_le_bytes(page[at..at + 4].try_into().expect("4 bytes"));
         if &page[..8] != MAGIC {
-            return damage(0u64, "the file does not begin as a log segment does");
+            return damage(0u64, "the file does not start with a log segment header");
         }
         let mut zeroed = page[..FIRST as usize].to_vec();
         zeroed[12..16].fill(0);
@@ -175,12 +175,12 @@ pub(super) fn load(dir: &Path, seq: u32) -> Result<(File, Header, Vec<u8>), Erro
     file.read_to_end(&mut data).map_err(io)?;
     let header = Header::decode(&data, &path)?;
     if header.seq != seq {
-        let what = format!("the header is that of segment {}", header.seq);
+        let what = format!("the header belongs to segment {}", header.seq);
         return Err(Error::damage(&path, 16u64, what));
     }
     if data.len() != header.len as usize {
         let what = format!(
-            "the file has {} bytes and was made with {}",
+            "the file has {} bytes but was created with {}",
             data.len(),
             header.len
         );

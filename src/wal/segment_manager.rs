@@ -1,5 +1,5 @@
-//! The keeper: makes the next segment before it is needed, deletes those that are not needed any
-//! more, and watches the space. A thread of its own, so that no reply waits for it.
+//! The segment manager: preallocates the next segment, deletes obsolete segments and monitors free
+//! disk space. It has its own thread, so no reply waits for it.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -16,18 +16,18 @@ use super::segment::{self, Header};
 use super::{Options, Shared, recover};
 
 /// How often what failed is tried again.
-const TICK: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the space is looked at, besides the looks of the writer (`limits::LOG_LOOK_LEN`) and after each segment.
-pub(super) const LOOK: Duration = Duration::from_millis(100);
+pub(super) const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the writer waits for a segment on a full disk before it gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SEGMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The longest pause between two steps of making a segment: one of 64 MiB takes 6 s. Without pauses a segment's zeros took the disk
 /// for a tenth of a second, and the replies waited, of all nodes on it at the same log index; with 25 ms at most, three nodes
 /// wrote 80 MB/s for two and a half seconds, in which each made half as many syncs.
-const PAUSE_MAX: Duration = LOOK;
+const STEP_DELAY_MAX: Duration = SPACE_POLL_INTERVAL;
 /// A segment is made in this part of the time that the one before it lasted.
-const HASTE: u32 = 4;
+const PREALLOCATION_SPEEDUP: u32 = 4;
 
 /// What the keeper and the writer share.
 pub(super) struct SegmentManager {
@@ -70,7 +70,7 @@ impl State {
     fn pause(&self, steps: u32, hurry: bool) -> Duration {
         match hurry {
             true => Duration::ZERO,
-            false => (self.lasted / HASTE / steps.max(1)).min(PAUSE_MAX),
+            false => (self.lasted / PREALLOCATION_SPEEDUP / steps.max(1)).min(STEP_DELAY_MAX),
         }
     }
 }
@@ -110,7 +110,7 @@ impl SegmentManager {
                 desk = self.desk.lock();
             }
         }
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + SEGMENT_TIMEOUT;
         loop {
             if desk.spare.is_some() && desk.found {
                 // What is acknowledged in it would go with its name. Not at the start, which that would hold up.
@@ -131,8 +131,8 @@ impl SegmentManager {
                 let (kind, why) = desk
                     .error
                     .clone()
-                    .unwrap_or((io::ErrorKind::TimedOut, "it took too long".into()));
-                let why = format!("no next segment could be made: {why}");
+                    .unwrap_or((io::ErrorKind::TimedOut, "timed out".into()));
+                let why = format!("cannot create the next log segment: {why}");
                 return Err(io::Error::new(kind, why));
             }
         }
@@ -213,17 +213,17 @@ pub(super) fn run(shared: &Shared) {
         let task = {
             let mut desk = keeper.desk.lock();
             loop {
-                let may_try = failed_at.is_none_or(|at| at.elapsed() >= TICK);
+                let may_try = failed_at.is_none_or(|at| at.elapsed() >= RETRY_DELAY);
                 if desk.closing {
                     break Task::End;
                 } else if desk.spare.is_none() && may_try && !desk.frees() {
                     break Task::Make(desk.next, desk.awaited);
                 } else if let Some(seq) = desk.doomed.front().filter(|_| may_try) {
                     break Task::Delete(*seq);
-                } else if looked.elapsed() >= LOOK {
+                } else if looked.elapsed() >= SPACE_POLL_INTERVAL {
                     break Task::Look;
                 }
-                keeper.wake.wait_for(&mut desk, LOOK);
+                keeper.wake.wait_for(&mut desk, SPACE_POLL_INTERVAL);
             }
         };
         let done = match task {
@@ -241,7 +241,7 @@ pub(super) fn run(shared: &Shared) {
             Ok(()) => None,
             Err(error) => {
                 if failed_at.is_none() {
-                    tracing::error!(%error, "the log's keeper failed, and tries again");
+                    tracing::error!(%error, "cannot create or delete a log segment; retrying");
                 }
                 Some(Instant::now())
             }
@@ -266,7 +266,7 @@ fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
             let hurry = shared.counters.half_used.load(Ordering::Relaxed)
                 || shared.options.space.get() != Space::Ok;
             shared.keeper.pause(len / segment::STEP, hurry);
-            if looked.elapsed() >= LOOK {
+            if looked.elapsed() >= SPACE_POLL_INTERVAL {
                 looked = Instant::now();
                 check_space(shared);
             }
@@ -342,7 +342,7 @@ pub(super) fn check_space(shared: &Shared) {
     let free = match free {
         Ok(free) => free,
         Err(error) => {
-            tracing::warn!(%error, "the free space of the log's disk is not known");
+            tracing::warn!(%error, "cannot read the free space of the log's disk");
             return;
         }
     };
@@ -363,9 +363,13 @@ pub(super) fn check_space(shared: &Shared) {
     if now != was {
         shared.options.space.set(now);
         match now {
-            Space::Full => tracing::error!(free, mark, "the disk is full; nothing is written"),
-            Space::Low => tracing::error!(free, mark, "the disk is nearly full; data may not grow"),
-            Space::Ok => tracing::info!(free, mark, "the disk has room again"),
+            Space::Full => tracing::error!(free, mark, "disk full; rejecting all writes"),
+            Space::Low => tracing::error!(
+                free,
+                mark,
+                "disk nearly full; rejecting writes that add data"
+            ),
+            Space::Ok => tracing::info!(free, mark, "disk space recovered"),
         }
     }
 }
@@ -384,7 +388,7 @@ fn take_ballast(shared: &Shared) {
             file.set_len(len)
         });
         if let Err(error) = taken {
-            tracing::warn!(%error, "no ballast could be set aside on the log's disk");
+            tracing::warn!(%error, "cannot create the ballast file");
             let _ = fs::remove_file(&path);
         }
     }
@@ -394,7 +398,7 @@ fn take_ballast(shared: &Shared) {
 fn release_ballast(shared: &Shared) -> bool {
     let released = fs::remove_file(shared.dir.join("ballast")).is_ok();
     if released {
-        tracing::error!("the disk is full; the log gave up its ballast to go on");
+        tracing::error!("disk full; deleted the ballast file to free space");
     }
     released
 }
@@ -413,7 +417,7 @@ mod tests {
         };
         assert_eq!(making(4, false), Duration::from_secs(1));
         assert_eq!(making(20, false), Duration::from_secs(5));
-        assert_eq!(making(3600, false), PAUSE_MAX * 64);
+        assert_eq!(making(3600, false), STEP_DELAY_MAX * 64);
         assert_eq!(making(3600, true), Duration::ZERO);
     }
 }

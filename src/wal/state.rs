@@ -1,4 +1,5 @@
-//! What the log holds besides entries; each segment begins with it, so that older ones can go.
+//! The log's state other than entries. Each segment starts with a copy, so that older segments can
+//! be deleted.
 
 use super::Id;
 use crate::limits;

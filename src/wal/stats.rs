@@ -1,4 +1,4 @@
-//! What the log did and has, for metrics and the operator.
+//! Statistics of the log, for metrics and the `Admin` service.
 
 use super::{Id, Shared};
 use hdrhistogram::Histogram;

@@ -1,7 +1,8 @@
-//! The writer and the keeper as tasks, where there are no threads: in a simulation.
+//! Runs the writer and the segment manager as tasks, for the simulation, which has no threads.
 //!
-//! They do the same turns, each at one moment of the simulated time; what was given while the disk was busy
-//! forms the next. Dropped with their runtime they write nothing more, as in a crash.
+//! They perform the same steps as the threads, each at one instant of simulated time. Operations
+//! that are submitted while the disk is busy form the next batch. When their runtime is dropped
+//! they write nothing more, as in a crash.
 
 use std::sync::Arc;
 
@@ -35,9 +36,9 @@ pub(super) async fn write(mut writer: Writer, shared: Arc<Shared>, pace: Simulat
 pub(super) async fn keep(shared: Arc<Shared>) {
     loop {
         if let Err(error) = segment_manager::once(&shared) {
-            tracing::error!(%error, "the log's keeper failed, and tries again");
+            tracing::error!(%error, "cannot create or delete a log segment; retrying");
         }
-        tokio::time::sleep(segment_manager::LOOK).await;
+        tokio::time::sleep(segment_manager::SPACE_POLL_INTERVAL).await;
         if shared.inner.lock().closing {
             return;
         }

@@ -1,4 +1,5 @@
-//! The writer's turn: take all that waits, write it, sync once, publish, report.
+//! The log's write loop: takes all pending operations, writes them, syncs once, publishes the
+//! result to readers and calls the callbacks.
 
 use super::error::Error;
 use super::index::Slot;
@@ -353,7 +354,7 @@ fn again(kind: io::ErrorKind, why: &str) -> io::Error {
 
 /// Stops the log for good: refuses all that waits and all that comes.
 pub(super) fn stop(shared: &Shared, error: io::Error) {
-    tracing::error!(%error, dir = %shared.dir.display(), "the log cannot be written; it stops");
+    tracing::error!(%error, dir = %shared.dir.display(), "cannot write the log; stopping");
     let mut ops = {
         let mut inner = shared.inner.lock();
         inner.stopped = Some((error.kind(), error.to_string()));

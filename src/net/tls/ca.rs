@@ -1,10 +1,13 @@
-//! The cluster's own certificate authority, for clusters that `pontoon dev` or an operator sets up.
+//! The cluster's own certificate authority (CA), for clusters that the supervisor or an operator
+//! sets up.
 //!
-//! One CA signs for nodes, operators, gateways and client listeners. They cannot stand in for each
-//! other: a listener's certificate is for serving only and never has a name under `.pontoon`, an
-//! operator's and a gateway's are for connecting only, and what each is comes from its one identity
-//! name. Keys are ECDSA P-256, which every TLS library in use verifies; key files have mode 0600 and
-//! are replaced whole.
+//! One CA signs the certificates of nodes, operators, gateways and client listeners. They are not
+//! interchangeable: a listener's certificate is valid only for servers and never has a name under
+//! `.pontoon`, admin and gateway certificates are valid only for clients, and a certificate's role
+//! comes from its single identity name.
+//!
+//! Keys are ECDSA P-256, which all common TLS libraries support. Key files have mode 0600 and are
+//! replaced atomically.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -71,7 +74,7 @@ impl Authority {
         if cert_path.exists() {
             let source = std::io::Error::new(
                 std::io::ErrorKind::AlreadyExists,
-                "there is a CA already; open it instead",
+                "a CA already exists; use it instead of creating another",
             );
             return Err(at(&cert_path)(source));
         }
@@ -125,7 +128,7 @@ impl Authority {
         let mut all: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(String::from).to_vec();
         for name in names {
             if is_reserved(name) {
-                let reason = "names under .pontoon are kept for nodes and operators".into();
+                let reason = "names under .pontoon are reserved for nodes and operators".into();
                 return Err(Error::Name {
                     name: name.clone(),
                     reason,
@@ -182,7 +185,7 @@ impl Authority {
         if identity == Identity::Node(0) {
             return Err(Error::Name {
                 name: identity.dns_name(cluster),
-                reason: "node ids begin at 1".into(),
+                reason: "node ids start at 1".into(),
             });
         }
         self.issue(&[identity.dns_name(cluster)], &identity.to_string(), usage)

@@ -1,7 +1,7 @@
-//! The TLS that clients meet: 1.2 and 1.3, one certificate, session tickets.
+//! TLS for the client listener: versions 1.2 and 1.3, one certificate, and session tickets.
 //!
-//! A renewed certificate is used for the next handshake; connections that exist keep theirs. There is
-//! no early data: a replayed write would be executed twice.
+//! A renewed certificate is used from the next handshake; existing connections are not affected.
+//! Early data is disabled, because a replayed write would be executed twice.
 
 use super::Error;
 use super::files::{Pair, Reload, Stamps};

@@ -1,9 +1,11 @@
-//! Certificates and keys as files, and noticing that they changed.
+//! Reads certificate and key files, and detects changes to them.
 //!
-//! A change is seen by the time of the inode's change, which nobody can set back, by length and by
-//! inode: a rewrite in place, a rename over, and a copy that kept the time of modification (tar,
-//! rsync, `cp -p`) are all noticed. Reading never gives half a pair: certificate and key are checked against each other, and
-//! a mismatch (one of the two not yet replaced) is an error that the next look retries.
+//! A change is detected by the file's ctime (which cannot be set back), length and inode. This
+//! covers a rewrite in place, a rename, and a copy that preserves the modification time (tar,
+//! rsync, `cp -p`).
+//!
+//! Invariant: a certificate is loaded only together with its matching key. A mismatch, as when only
+//! one of the two has been replaced yet, is an error, and the next poll tries again.
 
 use super::Error;
 use base64::Engine;
@@ -60,7 +62,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
         .collect::<Result<_, _>>()
         .map_err(|e| wrong(e.to_string()))?;
     if found.is_empty() {
-        return Err(wrong("no certificate in it".into()));
+        return Err(wrong("no certificate found".into()));
     }
     Ok(found)
 }
@@ -219,7 +221,7 @@ pub fn watch<R: Reload>(value: &Arc<R>, every: Duration) -> tokio::task::JoinHan
             let what = value.what();
             match tokio::task::spawn_blocking(move || value.reload()).await {
                 Ok(Ok(true)) => {
-                    tracing::info!(what, "certificate renewed from disk");
+                    tracing::info!(what, "certificate reloaded");
                     last_error.clear();
                 }
                 Ok(Ok(false)) => last_error.clear(),
@@ -229,7 +231,7 @@ pub fn watch<R: Reload>(value: &Arc<R>, every: Duration) -> tokio::task::JoinHan
                         tracing::error!(
                             what,
                             error = text,
-                            "the new certificate cannot be used; the one before stays"
+                            "cannot load the new certificate; keeping the previous one"
                         );
                         last_error = text;
                     }

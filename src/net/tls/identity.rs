@@ -1,8 +1,8 @@
-//! Who holds a certificate: a node of this cluster, an operator, or a gateway.
+//! The identity in a certificate: a node of this cluster, an operator or a gateway.
 //!
-//! The identity is one DNS name of the certificate, `node-<id>.<cluster id>.pontoon`,
-//! `admin.<cluster id>.pontoon` or `gateway.<cluster id>.pontoon`. A certificate with none, with two,
-//! or with one of another cluster has no identity here.
+//! The identity is one of the certificate's DNS names: `node-<id>.<cluster id>.pontoon`,
+//! `admin.<cluster id>.pontoon` or `gateway.<cluster id>.pontoon`. A certificate is rejected if it
+//! has no such name, more than one, or one of another cluster.
 
 use super::Error;
 use rustls::pki_types::CertificateDer;
@@ -53,7 +53,7 @@ impl Identity {
         for name in parsed.valid_dns_names().filter(|n| n.ends_with(SUFFIX)) {
             let identity = Self::from_dns_name(name, cluster).ok_or_else(|| {
                 wrong(format!(
-                    "it names {name}; node-<id>.{cluster}{SUFFIX} is needed"
+                    "it was issued for {name}; expected node-<id>.{cluster}{SUFFIX}"
                 ))
             })?;
             if found.replace(identity).is_some() {

@@ -1,7 +1,8 @@
-//! TLS: what clients meet, what nodes say to each other, and the authority that signs for both.
+//! TLS for clients and between nodes, and the certificate authority that signs for both.
 //!
-//! Always: *ring* is the only provider; a certificate is read from disk again when its file changes
-//! and no connection is closed for that; a file that cannot be used leaves the one before in place.
+//! Invariants: *ring* is the only cryptography provider. A certificate is reloaded when its file
+//! changes, without closing any connection. If the new file is unusable, the previous certificate
+//! stays in use.
 
 pub mod ca;
 pub mod client;
@@ -27,7 +28,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A file is not the PEM that it should be.
-    #[error("{path}: {reason}; a PEM file with {wanted} is needed")]
+    #[error("{path}: {reason}; expected a PEM file with {wanted}")]
     Pem {
         /// The file.
         path: PathBuf,
@@ -45,7 +46,7 @@ pub enum Error {
         source: rustls::Error,
     },
     /// A certificate does not say which node or operator it belongs to.
-    #[error("the certificate is not of cluster {cluster}: {reason}")]
+    #[error("the certificate is not valid for cluster {cluster}: {reason}")]
     Identity {
         /// The cluster that was expected.
         cluster: String,
@@ -54,11 +55,12 @@ pub enum Error {
     },
     /// A cluster id that cannot stand in a DNS name.
     #[error(
-        "cluster id {0:?}: 1 to 63 of a-z, 0-9 and '-' are needed, not beginning or ending with '-'"
+        "invalid cluster id {0:?}: use 1 to 63 characters from a-z, 0-9 and '-', with no '-' at \
+         the start or end"
     )]
     ClusterId(String),
     /// A name that cannot be put into a certificate.
-    #[error("name {name:?} cannot be certified: {reason}")]
+    #[error("cannot issue a certificate for {name:?}: {reason}")]
     Name {
         /// The name.
         name: String,
@@ -72,7 +74,7 @@ pub enum Error {
     #[error(transparent)]
     Tls(#[from] rustls::Error),
     /// The list of trusted roots cannot be used.
-    #[error("the cluster's CA cannot be used: {0}")]
+    #[error("cannot use the cluster's CA: {0}")]
     Roots(String),
 }
 

@@ -1,9 +1,10 @@
-//! TLS between nodes, and from an operator or a gateway to a node: mutual, 1.3 only, signed by the cluster's CA.
+//! TLS between nodes, and from an operator or a gateway to a node. It is mutual TLS 1.3 with
+//! certificates that the cluster's CA signed.
 //!
-//! Always: a handshake ends without error only if the other side holds a certificate of this cluster,
-//! and, when connecting, of the very node that was meant. So nothing of another cluster is ever
-//! parsed. There is no resumption: each connection proves its identity anew, and a renewed CA takes
-//! effect with the next one.
+//! Invariant: a handshake succeeds only if the remote end has a certificate of this cluster and,
+//! for an outgoing connection, is the intended node. No data from another cluster is ever parsed.
+//! Session resumption is disabled, so every connection is authenticated in full and a renewed CA
+//! applies from the next connection.
 
 use super::files::{Pair, Reload, Stamps, roots};
 use super::identity::{Identity, check_cluster_id};
@@ -97,7 +98,11 @@ impl Credentials {
         let relay = match session.alpn_protocol() {
             Some(p) if p == ALPN_GRPC => false,
             Some(p) if p == ALPN_RELAY => true,
-            _ => return Err(refused("ALPN h2 or pontoon-relay/1 is needed".into())),
+            _ => {
+                return Err(refused(
+                    "the peer must use ALPN h2 or pontoon-relay/1".into(),
+                ));
+            }
         };
         let identity = self.identity_of(session.peer_certificates())?;
         Ok(Accepted {
@@ -129,9 +134,9 @@ impl Credentials {
         let stream = self.connect_as(&any_node(&self.cluster), tcp, alpn).await?;
         match self.identity_of(stream.get_ref().1.peer_certificates())? {
             Identity::Node(id) => Ok((stream, id)),
-            Identity::Admin | Identity::Gateway => {
-                Err(refused("only a node's certificate can listen".into()))
-            }
+            Identity::Admin | Identity::Gateway => Err(refused(
+                "the server did not present a node certificate".into(),
+            )),
         }
     }
 
@@ -149,7 +154,7 @@ impl Credentials {
             .await?;
         if stream.get_ref().1.alpn_protocol() != Some(alpn) {
             return Err(refused(format!(
-                "the peer does not speak {}",
+                "the peer does not support {}",
                 String::from_utf8_lossy(alpn)
             )));
         }
@@ -221,7 +226,10 @@ impl Reload for Credentials {
         if loaded.own != own {
             return Err(Error::Identity {
                 cluster: self.cluster.to_string(),
-                reason: format!("it is of {}, and this process is {own}", loaded.own),
+                reason: format!(
+                    "it was issued for {}, but this process is {own}",
+                    loaded.own
+                ),
             });
         }
         self.loaded.store(Arc::new(loaded));
@@ -343,6 +351,6 @@ impl ClientCertVerifier for FromCluster {
 }
 
 fn application<E: std::fmt::Display>(error: E) -> rustls::Error {
-    tracing::warn!(%error, "a peer's certificate is refused");
+    tracing::warn!(%error, "peer certificate rejected");
     rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)
 }

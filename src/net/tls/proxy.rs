@@ -1,8 +1,10 @@
-//! The PROXY protocol, version 2, as a gateway speaks it to nodes: who the client is, before the client's own bytes.
-//! <https://www.haproxy.org/download/1.8/doc/proxy-protocol.txt>, section 2.2.
+//! Version 2 of the PROXY protocol, with which a gateway sends the client's address to a node ahead
+//! of the client's data. See section 2.2 of
+//! <https://www.haproxy.org/download/1.8/doc/proxy-protocol.txt>.
 //!
-//! Always: a header is believed only with a proof (HMAC-SHA256 under a key that gateways and nodes share, over the header and
-//! the time), in a TLV of the type that the protocol leaves to applications. One without it, or with another, ends the connection.
+//! Invariant: a header is trusted only if it has a valid signature, in a TLV of an
+//! application-defined type. The signature is an HMAC-SHA256 of the header and a timestamp, under a
+//! key that gateways and nodes share. A missing or invalid signature closes the connection.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -21,9 +23,9 @@ const PROXIED: u8 = 0x21;
 const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 /// The type of the proof, in the range for applications.
-const PROOF: u8 = 0xE1;
+const HMAC_TLV_TYPE: u8 = 0xE1;
 /// The time, Unix milliseconds, and the HMAC.
-const PROOF_LEN: usize = 8 + 32;
+const HMAC_TLV_LEN: usize = 8 + 32;
 /// How far a header's time may be from this host's.
 const SKEW: Duration = Duration::from_secs(60);
 /// A header beyond that is none of ours.
@@ -54,7 +56,7 @@ impl Key {
         let text = std::fs::read_to_string(path).with_context(at)?;
         let mut bytes = [0; 32];
         hex::decode_to_slice(text.trim(), &mut bytes)
-            .context("64 hexadecimal digits are expected (openssl rand -hex 32)")
+            .context("expected 64 hexadecimal digits (openssl rand -hex 32)")
             .with_context(at)?;
         Ok(Key::of(&bytes))
     }
@@ -85,8 +87,8 @@ impl Key {
         }
         body.extend(from.port().to_be_bytes());
         body.extend(to.port().to_be_bytes());
-        body.push(PROOF);
-        body.extend((PROOF_LEN as u16).to_be_bytes());
+        body.push(HMAC_TLV_TYPE);
+        body.extend((HMAC_TLV_LEN as u16).to_be_bytes());
         body.extend(now_ms.to_be_bytes());
         let mut header = SIGNATURE.to_vec();
         header.extend([PROXIED, if from_ip.is_ipv4() { TCP4 } else { TCP6 }]);
@@ -101,28 +103,29 @@ impl Key {
     fn client(&self, header: &[u8], now_ms: u64) -> Result<SocketAddr, &'static str> {
         let (signed, proof) = header
             .split_at_checked(header.len() - 32)
-            .ok_or("it is too short")?;
+            .ok_or("too short")?;
         // The proof before anything of it is looked at.
-        hmac::verify(&self.0, signed, proof).map_err(|_| "it has no valid proof")?;
-        let (head, body) = signed.split_at_checked(16).ok_or("it is too short")?;
+        hmac::verify(&self.0, signed, proof).map_err(|_| "invalid signature")?;
+        let (head, body) = signed.split_at_checked(16).ok_or("too short")?;
         let width = match head[13] {
             TCP4 => 4,
             TCP6 => 16,
-            _ => return Err("it is of no address family that is known"),
+            _ => return Err("unknown address family"),
         };
         if head[12] != PROXIED || body.len() != 2 * width + 4 + 3 + 8 {
-            return Err("it is not as a gateway writes it");
+            return Err("unexpected format");
         }
         let ip: IpAddr = match width {
             4 => <[u8; 4]>::try_from(&body[..4]).map(IpAddr::from),
             _ => <[u8; 16]>::try_from(&body[..16]).map(IpAddr::from),
         }
-        .map_err(|_| "it is too short")?;
+        .map_err(|_| "too short")?;
         let port = u16::from_be_bytes([body[2 * width], body[2 * width + 1]]);
-        let time = <[u8; 8]>::try_from(&body[body.len() - 8..]).map_err(|_| "it is too short")?;
+        let time = <[u8; 8]>::try_from(&body[body.len() - 8..]).map_err(|_| "too short")?;
         if u64::from_be_bytes(time).abs_diff(now_ms) > SKEW.as_millis() as u64 {
             return Err(
-                "its time is more than a minute from this host's: the clocks differ, or it is an old one",
+                "the timestamp is off by more than a minute; the clocks differ or the header was \
+                 replayed",
             );
         }
         Ok(SocketAddr::new(ip.to_canonical(), port))
@@ -134,7 +137,7 @@ impl Key {
     /// When a header is not one of a gateway with this key, or the connection ends.
     pub async fn take(&self, tcp: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
         let wrong = |why: &str| {
-            let text = format!("a PROXY header is refused: {why}");
+            let text = format!("PROXY header rejected: {why}");
             io::Error::new(io::ErrorKind::InvalidData, text)
         };
         let mut head = [0; 16];
@@ -153,7 +156,7 @@ impl Key {
         tcp.read_exact(&mut head).await?;
         let len = usize::from(u16::from_be_bytes([head[14], head[15]]));
         if !(32..=LEN_MAX).contains(&len) {
-            return Err(wrong("its length is none of a gateway's"));
+            return Err(wrong("invalid length"));
         }
         let mut header = head.to_vec();
         header.resize(16 + len, 0);
@@ -204,7 +207,11 @@ mod tests {
         let (from, to) = (addr("192.0.2.1:4711"), addr("10.0.0.9:6379"));
         let header = key.header_at(from, to, 1_000_000);
         let other = Key::of(&[8; 32]).header_at(from, to, 1_000_000);
-        assert!(key.client(&other, 1_000_000).unwrap_err().contains("proof"));
+        assert!(
+            key.client(&other, 1_000_000)
+                .unwrap_err()
+                .contains("signature")
+        );
         for at in 0..header.len() {
             let mut changed = header.clone();
             changed[at] ^= 1;

@@ -1,4 +1,4 @@
-//! Handshakes as they happen: versions, renewal, and who is refused.
+//! Tests with real handshakes: protocol versions, certificate renewal and rejected peers.
 
 use super::ca::{Authority, Issued};
 use super::client::Certificate;

@@ -1,4 +1,4 @@
-//! One real member: log, store and Raft on a disk, without clients.
+//! Tests of one real member, with its log, store and Raft on disk, and no clients.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -186,7 +186,7 @@ fn a_node_that_names_only_itself_listens_for_who_remembers_it_before_it_makes_a_
             .await
             .unwrap_err()
             .to_string();
-        assert!(why.contains("says node 2"), "{why}");
+        assert!(why.contains("node 2 knows it as a member"), "{why}");
         assert!(why.contains("pontoon admin replace --old 1"), "{why}");
         assert!(group.gate.is_shut() && group.log.last().is_none());
         group.stop().await;
@@ -671,7 +671,7 @@ fn raft_ends_with_the_reason_where_an_entry_cannot_be_applied() {
         let _ = group.raft.client_write(Payload("no entry".into())).await;
         let why = tokio::time::timeout(Duration::from_secs(10), ended).await;
         let why = why.expect("the end of Raft is noticed");
-        assert!(why.contains("the entry has version"), "{why}");
+        assert!(why.contains("unknown log entry version"), "{why}");
     });
 }
 
@@ -799,5 +799,5 @@ fn a_version_is_in_force_once_every_member_knows_it_and_an_older_build_does_not_
     let (store, snapshots) = (Arc::new(store), dir.path().join("snapshots"));
     let opened = StateMachine::open(engine, store, position, &snapshots, 16, 1, false);
     let why = opened.err().expect("it is too old").to_string();
-    assert!(why.contains("by build 2.0.0"), "{why}");
+    assert!(why.contains("set by Pontoon 2.0.0"), "{why}");
 }

@@ -1,4 +1,4 @@
-//! openraft's own tests of a log store, on ours, with the smallest state machine that they accept.
+//! Runs openraft's storage test suite against this log, with a minimal state machine.
 
 use futures_util::TryStreamExt;
 use openraft::alias::SnapshotOf;

@@ -1,4 +1,4 @@
-//! Two nodes and an operator over real sockets and TLS; Raft itself is played.
+//! Tests with two nodes and an operator over real sockets and TLS, with a mock Raft.
 
 use std::collections::BTreeSet;
 use std::time::Instant;

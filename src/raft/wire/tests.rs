@@ -1,4 +1,5 @@
-//! Every message comes back as it was; no bytes make decoding panic or believe a length.
+//! Tests that every message survives a round trip, and that no input makes decoding panic or trust
+//! a declared length.
 
 use super::*;
 use crate::types::{Member, Membership, Payload};

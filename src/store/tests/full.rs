@@ -1,5 +1,5 @@
-//! What the store does on a disk with little room, or none. One without any is real: a tmpfs that only a child of the test sees. Mounting
-//! it needs root.
+//! Tests of the store on a nearly full or full disk. The full disk is a real tmpfs that only a
+//! child process of the test can see. Mounting it requires root.
 
 use super::*;
 use std::sync::atomic::AtomicU64;

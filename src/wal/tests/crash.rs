@@ -1,5 +1,5 @@
-//! Random histories with power cuts: what was reported done is there, and nothing that was not
-//! given. PONTOON_SEED repeats one.
+//! Random histories with power failures: the log keeps everything that it reported as durable, and
+//! contains nothing that was not submitted. Set `PONTOON_SEED` to repeat a history.
 
 use super::*;
 use rand::rngs::StdRng;

@@ -1,4 +1,4 @@
-//! Every way in which a segment may not be what was written, and what is made of it.
+//! Tests of how each kind of segment corruption is detected and reported.
 
 use super::*;
 use std::os::unix::fs::FileExt;
@@ -225,7 +225,7 @@ fn a_file_of_another_length_is_damage() {
     };
     assert!(
         e.to_string()
-            .contains("has 5000 bytes and was made with 65536"),
+            .contains("has 5000 bytes but was created with 65536"),
         "{e}"
     );
 }

@@ -1,4 +1,4 @@
-//! What happens at a bound: a broken disk, a full one, memory, the queue.
+//! Tests of the log at its limits: a failing disk, a full disk, the cache and the queue.
 
 use super::*;
 

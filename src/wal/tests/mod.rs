@@ -1,4 +1,4 @@
-//! Tests of the log as a whole, on a disk that fails, fills up or loses power when told to.
+//! Tests of the whole log, on a disk that can fail, fill up or lose power on demand.
 
 mod crash;
 mod damage;

@@ -1,4 +1,4 @@
-//! Snapshots between two peers: streamed, damaged, cancelled.
+//! Tests of complete, corrupt and cancelled snapshot transfers between two peers.
 
 use pontoon_store::Rocks;
 
