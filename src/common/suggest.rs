@@ -1,26 +1,12 @@
-//! The word that somebody probably meant, for a message about one that is not there.
+//! "Did you mean" suggestions for error messages about an unknown name.
 
-/// The one of `all` that `word` was probably meant to be; none where none is near.
+/// The name in `all` that is closest to `word`, if any is close enough to be a likely typo.
 pub fn nearest<'a>(word: &str, all: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let known = all.into_iter().map(|known| (distance(word, known), known));
+    let known = all
+        .into_iter()
+        .map(|known| (strsim::levenshtein(word, known), known));
     let (steps, known) = known.min()?;
     (steps <= 3.max(word.len() / 3)).then_some(known)
-}
-
-/// The number of characters to insert, delete or replace to get from `a` to `b` (Levenshtein).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, cb) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(ca != *cb);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

@@ -1,119 +1,69 @@
-//! An allow-list: addresses and blocks of them.
+//! An allow-list of IP addresses and CIDR blocks.
 //!
-//! Always: an empty list lets everybody in; an IPv4 address that comes mapped into IPv6 is the IPv4 address.
+//! Invariants: an empty list allows everyone. An IPv4-mapped IPv6 address counts as its IPv4
+//! address.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
+
 use super::limits::ALLOWED_MAX;
 
-/// A block of addresses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Block {
-    base: IpAddr,
-    /// How many of its first bits an address shares with it.
-    bits: u8,
+/// Parses an IP address or a CIDR block.
+fn parse_block(text: &str) -> Result<IpNet, String> {
+    let parse = || match text.split_once('/') {
+        None => Some(IpNet::from(text.parse::<IpAddr>().ok()?.to_canonical())),
+        Some((addr, bits)) => IpNet::new(
+            addr.parse::<IpAddr>().ok()?.to_canonical(),
+            bits.parse().ok()?,
+        )
+        .ok(),
+    };
+    let block = parse().ok_or_else(|| {
+        format!(
+            "'{text}' is neither an IP address nor a CIDR block such as 10.0.0.0/8 or 2001:db8::/32"
+        )
+    })?;
+    if block != block.trunc() {
+        return Err(format!("'{text}' has host bits set; use {}", block.trunc()));
+    }
+    Ok(block)
 }
 
-impl Block {
-    fn parse(text: &str) -> Result<Block, String> {
-        let wrong = || {
-            format!(
-                "'{text}' is neither an IP address nor a block such as 10.0.0.0/8 or 2001:db8::/32"
-            )
-        };
-        let (base, bits) = match text.split_once('/') {
-            Some((base, bits)) => (base, Some(bits)),
-            None => (text, None),
-        };
-        let base: IpAddr = base.parse().map_err(|_| wrong())?;
-        let base = base.to_canonical();
-        let most = if base.is_ipv4() { 32 } else { 128 };
-        let bits = match bits {
-            None => most,
-            Some(bits) => bits.parse().ok().filter(|b| *b <= most).ok_or_else(wrong)?,
-        };
-        let block = Block { base, bits };
-        if number(base) & !block.mask() != 0 {
-            let fits = Block {
-                base: address(number(base) & block.mask(), base.is_ipv4()),
-                bits,
-            };
-            return Err(format!(
-                "'{text}' has bits beyond its length: {fits} is the block"
-            ));
-        }
-        Ok(block)
-    }
-
-    fn mask(&self) -> u128 {
-        let most = if self.base.is_ipv4() { 32 } else { 128 };
-        let below = most - u32::from(self.bits);
-        u128::MAX.checked_shl(below).unwrap_or(0)
-    }
-
-    fn holds(&self, addr: IpAddr) -> bool {
-        addr.is_ipv4() == self.base.is_ipv4() && number(addr) & self.mask() == number(self.base)
-    }
-}
-
-fn number(addr: IpAddr) -> u128 {
-    match addr {
-        IpAddr::V4(v4) => u128::from(v4.to_bits()),
-        IpAddr::V6(v6) => v6.to_bits(),
-    }
-}
-
-fn address(number: u128, v4: bool) -> IpAddr {
-    match v4 {
-        true => IpAddr::V4((number as u32).into()),
-        false => IpAddr::V6(number.into()),
-    }
-}
-
-impl fmt::Display for Block {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let most = if self.base.is_ipv4() { 32 } else { 128 };
-        match self.bits == most {
-            true => write!(f, "{}", self.base),
-            false => write!(f, "{}/{}", self.base, self.bits),
-        }
-    }
-}
-
-/// The list.
+/// A parsed allow-list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Allow(Vec<Block>);
+pub struct Allow(Vec<IpNet>);
 
 impl Allow {
-    /// Addresses and blocks between spaces, commas or lines.
+    /// Parses addresses and CIDR blocks separated by whitespace or commas.
     ///
     /// # Errors
-    /// For people: which of them is none, and what would be right.
+    /// A message for users that names the invalid entry and the fix.
     pub fn parse(text: &str) -> Result<Allow, String> {
         let parts = text.split(|c: char| c.is_whitespace() || c == ',');
-        let mut blocks: Vec<Block> = Vec::new();
+        let mut blocks: Vec<IpNet> = Vec::new();
         for part in parts.filter(|p| !p.is_empty()) {
-            let block = Block::parse(part)?;
+            let block = parse_block(part)?;
             if !blocks.contains(&block) {
                 blocks.push(block);
             }
         }
         if blocks.len() > ALLOWED_MAX {
             return Err(format!(
-                "there are {} addresses and blocks, and at most {ALLOWED_MAX} are taken",
+                "the allow-list has {} entries; at most {ALLOWED_MAX} are allowed",
                 blocks.len()
             ));
         }
         Ok(Allow(blocks))
     }
 
-    /// Whether someone from there may connect.
+    /// Whether a client at `addr` may connect.
     pub fn holds(&self, addr: IpAddr) -> bool {
-        self.0.is_empty() || self.0.iter().any(|b| b.holds(addr.to_canonical()))
+        self.0.is_empty() || self.0.iter().any(|b| b.contains(&addr.to_canonical()))
     }
 
-    /// The same of a client's `address:port`; what is no address is let in by nobody but an empty list.
+    /// Like [`Allow::holds`], for `address:port`. Only an empty list allows an unparsable address.
     pub fn holds_client(&self, addr: &str) -> bool {
         self.0.is_empty() || addr.parse().is_ok_and(|a: SocketAddr| self.holds(a.ip()))
     }
@@ -123,7 +73,11 @@ impl fmt::Display for Allow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, block) in self.0.iter().enumerate() {
             let space = if i > 0 { " " } else { "" };
-            write!(f, "{space}{block}")?;
+            if block.prefix_len() == block.max_prefix_len() {
+                write!(f, "{space}{}", block.addr())?;
+            } else {
+                write!(f, "{space}{block}")?;
+            }
         }
         Ok(())
     }
@@ -180,8 +134,8 @@ mod tests {
         let why = |text: &str| Allow::parse(text).unwrap_err();
         assert!(why("10.0.0.0/33").contains("10.0.0.0/8"));
         assert!(why("localhost").contains("neither an IP address"));
-        assert!(why("10.0.0.5/8").contains("10.0.0.0/8 is the block"));
-        assert!(why("2001:db8::1/32").contains("2001:db8::/32 is the block"));
+        assert!(why("10.0.0.5/8").contains("host bits set; use 10.0.0.0/8"));
+        assert!(why("2001:db8::1/32").contains("host bits set; use 2001:db8::/32"));
         let many: Vec<String> = (0..=ALLOWED_MAX)
             .map(|n| format!("10.0.{}.{}", n / 256, n % 256))
             .collect();
