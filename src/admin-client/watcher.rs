@@ -1,8 +1,12 @@
-//! Follows the Admin Watch stream of every node, so that a change is known as soon as a node says it.
+//! Follows every node's `Admin.Watch` stream, so that a change is known as soon as a node reports
+//! it.
 //!
-//! One task a node; each reconnects for as long as the watch lives, at a bounded rate, and only changes of state are
-//! logged. The nodes are those given, and once a primary is known, the members that it names.
-//! A gateway has a certificate of its own, and an operator's for nodes of earlier releases, which know no gateways.
+//! Each node has one task, which reconnects at a limited rate for as long as the watcher exists.
+//! Only state changes are logged. The watcher starts with the given nodes and, once it knows a
+//! primary, follows the members that the primary lists.
+//!
+//! A gateway uses its own certificate. It falls back to an admin certificate for nodes of earlier
+//! releases, which do not accept gateway certificates.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -21,13 +25,16 @@ use super::topology::{Address, ObservedNode, SILENCE, Topology};
 use crate::limits;
 
 /// How long a node may take to accept a connection.
-const CONNECT: Duration = Duration::from_millis(1000);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The pause between two attempts at a node that does not answer.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long a node that was never heard may take before it is mentioned.
 const SLOW_START: Duration = Duration::from_secs(5);
+/// How long there may be no primary, after the last one stepped down, before a warning is logged. A
+/// switchover takes much less.
+const SWITCHOVER_GRACE: Duration = Duration::from_secs(1);
 /// How often silence is looked for.
-const TICK: Duration = Duration::from_millis(250);
+const TIMEOUT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What a node's task reports.
 enum Report {
@@ -142,8 +149,10 @@ async fn follow(
     let spawn = |id, address| tokio::spawn(node(keys.clone(), id, address, reports.clone()));
     let mut tasks = Tasks::default();
     tasks.set(&seeds, spawn);
-    let mut tick = tokio::time::interval(TICK);
+    let mut tick = tokio::time::interval(TIMEOUT_POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // When to warn that there is no primary.
+    let mut warn_at = None;
     loop {
         let report = tokio::select! {
             report = inbox.recv() => report,
@@ -169,12 +178,24 @@ async fn follow(
                 // Silence changes what follows from a view without anyone saying anything.
                 None => changed = view.nodes.values().any(|o| o.connected && !o.answers(now)),
             }
+            let previous = view.primary;
             if view.settle(now) {
                 changed = true;
-                match view.target() {
-                    Some((id, addr)) => tracing::info!(node = id, addr, "the primary serves"),
-                    None => tracing::warn!("no primary serves"),
+                warn_at = None;
+                if let Some((id, addr)) = view.target() {
+                    tracing::info!(node = id, addr, "primary available");
+                } else {
+                    let previous = previous.and_then(|(id, _)| view.nodes.get(&id));
+                    let stepped_down = previous.is_some_and(|node| node.answers(now));
+                    warn_at = Some(if stepped_down {
+                        now + SWITCHOVER_GRACE
+                    } else {
+                        now
+                    });
                 }
+            }
+            if warn_at.take_if(|at| *at <= now).is_some() {
+                tracing::warn!("no primary available");
             }
             if !fixed && let Some(known) = view.members() {
                 let differs = known.len() != view.nodes.len()
@@ -196,7 +217,7 @@ async fn follow(
             changed
         });
         if let Some(members) = members {
-            tracing::info!(nodes = ?members.keys().collect::<Vec<_>>(), "the members changed");
+            tracing::info!(nodes = ?members.keys().collect::<Vec<_>>(), "membership changed");
             tasks.set(&members, spawn);
         }
         if sender.is_closed() {
@@ -210,7 +231,8 @@ async fn node(keys: Keys, id: u64, address: Address, reports: mpsc::Sender<Repor
     let mut silent_since = Some(Instant::now());
     loop {
         let mut heard = false;
-        let reason = stream(&keys, id, &address, &reports, &mut heard).await;
+        let was_unreachable = silent_since.is_none();
+        let reason = stream(&keys, id, &address, &reports, was_unreachable, &mut heard).await;
         if reports
             .send(Report::Ended(id, address.clone()))
             .await
@@ -223,15 +245,10 @@ async fn node(keys: Keys, id: u64, address: Address, reports: mpsc::Sender<Repor
         }
         // One line for each time that it goes away, not for each attempt, and none for one that is being started.
         if heard || silent_since.is_some_and(|s| s.elapsed() >= SLOW_START) {
-            tracing::warn!(
-                node = id,
-                addr = address.peer,
-                reason,
-                "a node does not answer"
-            );
+            tracing::warn!(node = id, addr = address.peer, reason, "node unreachable");
             silent_since = None;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -241,6 +258,7 @@ async fn stream(
     id: u64,
     address: &Address,
     reports: &mpsc::Sender<Report>,
+    was_unreachable: bool,
     heard: &mut bool,
 ) -> String {
     let mut begun = begin(&keys.own, id, address).await;
@@ -250,7 +268,8 @@ async fn stream(
             Ok(operator) => operator,
             Err(e) => {
                 return format!(
-                    "it refuses a gateway's certificate, and the operator's cannot be used: {e}"
+                    "the node rejected the gateway certificate, and the admin certificate is \
+                     unusable: {e}"
                 );
             }
         };
@@ -258,7 +277,8 @@ async fn stream(
         if begun.is_ok() {
             tracing::warn!(
                 node = id,
-                "it refuses a gateway's certificate, as earlier releases do, and is asked with the operator's"
+                "node rejected the gateway certificate, as earlier releases do; using the admin \
+                 certificate"
             );
         }
     }
@@ -271,18 +291,24 @@ async fn stream(
         // Twice the silence after which it counts as not answering: a paused node keeps its stream.
         match tokio::time::timeout(SILENCE * 2, replies.message()).await {
             Ok(Ok(Some(status))) => {
-                *heard = true;
+                if !std::mem::replace(heard, true) && was_unreachable {
+                    tracing::info!(node = id, addr = address.peer, "node reachable again");
+                }
                 if reports
                     .send(Report::Said(id, address.clone(), Box::new(status)))
                     .await
                     .is_err()
                 {
-                    return "the watch ended".to_string();
+                    return "the watcher stopped".to_string();
                 }
             }
-            Ok(Ok(None)) => return "it ended the stream".to_string(),
+            Ok(Ok(None)) => return "the node closed the status stream".to_string(),
+            // A status has a source if the transport failed, and none if the node sent it.
+            Ok(Err(status)) if std::error::Error::source(&status).is_some() => {
+                return "connection lost".to_string();
+            }
             Ok(Err(status)) => return status.message().to_string(),
-            Err(_) => return "it is silent".to_string(),
+            Err(_) => return "status stream timed out".to_string(),
         }
     }
 }
@@ -302,13 +328,13 @@ async fn begin(
 ) -> Result<(grpc::Client, Streaming<StatusReply>), Failed> {
     let failed = |reason: String, refused: bool| Failed { reason, refused };
     let addr = &address.peer;
-    let stream = grpc::stream(credentials, addr, Some(id), ALPN_GRPC, CONNECT).await;
+    let stream = grpc::stream(credentials, addr, Some(id), ALPN_GRPC, CONNECT_TIMEOUT).await;
     let stream = stream.map_err(|e| failed(e.reason, false))?;
     let client = grpc::client(stream, addr).await;
     let mut client = client.map_err(|e| failed(e.reason, true))?;
-    match tokio::time::timeout(CONNECT, client.watch(Empty {})).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, client.watch(Empty {})).await {
         Ok(Ok(reply)) => Ok((client, reply.into_inner())),
         Ok(Err(status)) => Err(failed(status.message().to_string(), true)),
-        Err(_) => Err(failed("it does not answer Watch".to_string(), false)),
+        Err(_) => Err(failed("status request timed out".to_string(), false)),
     }
 }

@@ -1,5 +1,5 @@
-//! One member of a Raft group: the log, the network and the state machine, joined, with the tasks
-//! that give the engine its role, propose what it executed, and keep the log short.
+//! One member of a Raft group. It connects the log, the network and the state machine, and runs the
+//! tasks that set the engine's role, propose executed batches and purge the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -129,17 +129,17 @@ impl Roles {
 }
 
 /// How often certificates are looked at for when they end.
-const LOOK_AT_CERTIFICATES: Duration = Duration::from_secs(60);
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// How often is looked whether the data is there.
-const LOOK_AT_DATA: Duration = Duration::from_millis(100);
+const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often expired keys are looked for.
 const EXPIRE_EVERY: Duration = Duration::from_millis(100);
 /// An idle leader writes a mark of the service time this often, so that standbys know how current they are.
-const MARK_EVERY: Duration = Duration::from_millis(500);
+const TIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a change of voters that is half done is tried again.
-const FINISH_EVERY: Duration = Duration::from_millis(200);
+const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often a late lease is looked at.
-const LATE_EVERY: Duration = Duration::from_millis(5);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a batch lets requests that are ready go first, at most. Few: where they trickle in each turn brings some, and to wait for
 /// all of them costs every client its time.
 const READY_TURNS_MAX: u32 = 2;
@@ -304,7 +304,7 @@ impl Group {
             let _ = self.raft.trigger().elect(false).await;
         }
         loop {
-            tokio::time::sleep(LOOK_AT_DATA).await;
+            tokio::time::sleep(LOADING_POLL_INTERVAL).await;
             self.stand_if_loaded();
         }
     }
@@ -323,7 +323,7 @@ impl Group {
             let first = ends.min();
             let first = first.and_then(|end| u64::try_from(end).ok()).unwrap_or(0);
             self.certificate_ends_s.store(first, Ordering::Relaxed);
-            tokio::time::sleep(LOOK_AT_CERTIFICATES).await;
+            tokio::time::sleep(CERTIFICATE_POLL_INTERVAL).await;
         }
     }
 
@@ -333,9 +333,11 @@ impl Group {
         let mut opened_term = 0;
         loop {
             let (term, leads, membership) = {
-                let m = metrics.borrow_watched();
+                // A copy, so that Raft does not wait for the watch while a line is logged.
+                let m = metrics.borrow_watched().clone();
+                self.factory.events().observe(&m);
                 let leads = m.state == ServerState::Leader && m.current_leader == Some(self.id);
-                (m.vote.leader_id.term, leads, m.membership_config.clone())
+                (m.vote.leader_id.term, leads, m.membership_config)
             };
             if leads && opened_term != term && !self.knows_time() {
                 self.learn_time(&membership).await;
@@ -372,14 +374,15 @@ impl Group {
                 };
                 if let Some(payload) = open {
                     opened_term = term;
-                    tracing::info!(term, "this node leads; it opens an epoch");
                     let group = self.clone();
                     let left = left_joint(&membership, term);
                     tokio::spawn(async move {
-                        if let Err(e) = group.raft.client_write(Payload(payload)).await {
-                            tracing::warn!("the epoch could not be opened: {e}");
-                            group.end_epoch().await;
-                        } else if left {
+                        if let Err(error) = group.raft.client_write(Payload(payload)).await {
+                            group.factory.events().epoch_rejected(term, &error);
+                            return group.end_epoch().await;
+                        }
+                        group.factory.events().epoch_opened(term);
+                        if left {
                             group.finish_change().await;
                         }
                     });
@@ -417,18 +420,15 @@ impl Group {
             }
         };
         while let Some(voters) = to_be() {
-            tracing::info!(
-                ?voters,
-                "a change of voters that was left half done is finished"
-            );
+            tracing::info!(?voters, "completing an interrupted membership change");
             let change = ChangeMembers::ReplaceAllVoters(voters);
             match self.raft.change_membership(change, false).await {
                 Ok(_) => return,
                 Err(RaftError::Fatal(_)) => return,
                 // The answers of the others may be late for a moment.
-                Err(e) => tracing::warn!("the change of voters is tried again: {e}"),
+                Err(e) => tracing::warn!("membership change failed, retrying: {e}"),
             }
-            tokio::time::sleep(FINISH_EVERY).await;
+            tokio::time::sleep(MEMBERSHIP_RETRY_DELAY).await;
         }
     }
 
@@ -529,7 +529,7 @@ impl Group {
                             return;
                         }
                         if group.engine.era() == era {
-                            tracing::warn!("a batch was not accepted: the epoch ends");
+                            tracing::warn!("Raft rejected a batch; closing the epoch");
                             group.engine.end_script();
                             group.engine.end_epoch_of(era).await;
                         }
@@ -560,7 +560,7 @@ impl Group {
     async fn answers_are_late(&self) {
         let until = Instant::now() + self.options.election_timeout_max;
         while self.lease.late() && self.engine.leading() && Instant::now() < until {
-            tokio::time::sleep(LATE_EVERY).await;
+            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
         }
         // The lease knows of an answer a moment before Raft does, which refuses until then. A batch that forms in that moment
         // finds nothing late.
@@ -614,7 +614,7 @@ impl Group {
                 .clock
                 .boottime_ms()
                 .saturating_sub(self.last_proposal_ms.load(Ordering::Relaxed));
-            if idle >= MARK_EVERY.as_millis() as u64 {
+            if idle >= TIME_HEARTBEAT_INTERVAL.as_millis() as u64 {
                 self.engine.locked().await.want_mark();
             }
         }
@@ -667,7 +667,7 @@ impl Group {
                 continue;
             }
             if let Err(e) = self.purge_once(&mut there).await {
-                tracing::warn!("the log could not be purged: {e:#}");
+                tracing::warn!("cannot purge the log: {e:#}");
             }
         }
     }
@@ -726,7 +726,7 @@ impl Group {
         while seldom.changed().await.is_ok() {}
         match &self.raft.metrics().borrow_watched().running_state {
             Err(e) => e.to_string(),
-            Ok(()) => "its task is gone".into(),
+            Ok(()) => "the Raft task exited".into(),
         }
     }
 

@@ -1,9 +1,15 @@
-//! Consensus: openraft, and the log, the network and the state machine that it asks for.
+//! Consensus for one Raft group: openraft, and the log storage, network and state machine that it
+//! requires.
 //!
-//! Everything above sees `group::Group`; `node.rs` alone reads openraft's metrics besides.
+//! Other crates work through `group::Group`. Only the node crate also reads openraft's metrics.
 //!
-//! Reading order: `group` joins the parts and has their tasks; `log_storage`, `network` and `state_machine` are what openraft asks
-//! for; `lease` and `reads` make reads linearizable; `peer_service` answers other nodes, `admin` operators.
+//! Where to start reading:
+//!
+//! - `group` connects the parts and runs their tasks.
+//! - `log_storage`, `network` and `state_machine` implement openraft's traits.
+//! - `lease` and `read_index` make reads linearizable.
+//! - `peer_service` serves other nodes, and `admin` serves operators.
+//! - `event_log` logs elections, role changes and unreachable peers.
 
 pub mod admin;
 pub mod background_runtime;
@@ -11,6 +17,7 @@ mod backup_source;
 mod clock_sync;
 mod cluster_version;
 mod codec;
+mod event_log;
 pub mod force_recover;
 pub mod group;
 mod join_guard;

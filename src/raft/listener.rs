@@ -1,9 +1,13 @@
-//! The port on which a node meets its peers, its operators and gateways: mutual TLS, then gRPC or a relay.
+//! The peer port, which serves other nodes, operators and gateways: mutual TLS, then either gRPC or
+//! a forwarded client session.
 //!
-//! Always: nothing is read beyond the handshake from anyone without a certificate of this cluster;
-//! the `Peer` service answers nodes alone, the `Admin` service operators alone, and gateways about the
-//! node's status, which is decided by the certificate before a request's body is looked at.
-//! Handshakes, connections and relays are counted and bounded.
+//! Invariants:
+//!
+//! - Nothing after the handshake is read from a caller without a certificate of this cluster.
+//! - Only nodes may call the `Peer` service. Only operators may call the `Admin` service, except
+//!   that gateways may read the node's status. The certificate is checked before a request's body
+//!   is read.
+//! - The numbers of handshakes, connections and forwarded sessions are limited.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -31,7 +35,7 @@ use crate::limits;
 /// A handshake takes this long at most.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// After an accept that failed (no file descriptor left), the next is tried this much later.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A connection that has been silent this long is asked whether it lives.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 /// How long it has to answer.
@@ -45,7 +49,7 @@ pub(super) const HTTP2_FRAME: u32 = 1024 * 1024;
 
 /// What a gateway is told that wants a session.
 const NO_SESSION: &[u8] =
-    b"-NOPERM a gateway's certificate opens no session: an operator's is needed\r\n";
+    b"-NOPERM a gateway certificate cannot open a session; use an admin certificate\r\n";
 
 /// Who sent a request: in the extensions of every gRPC request that arrives here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -103,6 +107,13 @@ pub async fn serve<P: Peer, A: Admin>(
     served
 }
 
+/// Whether the caller closed the connection. A node that resumes after a pause finds its backlog
+/// full of connections that have timed out. A rejected certificate is a different error.
+fn is_disconnect(error: &std::io::Error) -> bool {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+}
+
 async fn stopped(mut stop: watch::Receiver<bool>) {
     // An error is a sender that is gone: whoever ran us is.
     let _ = stop.wait_for(|stop| *stop).await;
@@ -133,14 +144,18 @@ impl Acceptor {
                     let this = this.clone();
                     tokio::spawn(async move {
                         let _slot = slot;
-                        if let Err(error) = this.take(handshake, addr).await {
-                            tracing::warn!(%addr, %error, "a peer's connection is refused");
+                        match this.take(handshake, addr).await {
+                            Ok(()) => {}
+                            Err(error) if is_disconnect(&error) => {
+                                tracing::debug!(%addr, %error, "peer left during the handshake");
+                            }
+                            Err(error) => tracing::warn!(%addr, %error, "peer connection rejected"),
                         }
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "a peer's connection cannot be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tracing::warn!(%error, "cannot accept a peer connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -160,11 +175,11 @@ impl Acceptor {
                 stream.shutdown().await
             };
             let _ = tokio::time::timeout(HANDSHAKE_TIME, told).await;
-            return Err(refused("a gateway's certificate opens no session"));
+            return Err(refused("a gateway certificate cannot open a session"));
         }
         if arrived.carries == Protocol::Relay {
             let slot = self.relay_slots.clone().try_acquire_owned();
-            let slot = slot.map_err(|_| refused("there are too many relays"))?;
+            let slot = slot.map_err(|_| refused("too many forwarded sessions"))?;
             let relayed = Relayed {
                 stream,
                 from: identity,
@@ -174,10 +189,10 @@ impl Acceptor {
             return self
                 .relays
                 .try_send(relayed)
-                .map_err(|_| refused("too many relays wait"));
+                .map_err(|_| refused("too many forwarded sessions are queued"));
         }
         let slot = self.grpc_slots.clone().try_acquire_owned();
-        let slot = slot.map_err(|_| refused("there are too many connections"))?;
+        let slot = slot.map_err(|_| refused("too many peer connections"))?;
         let connection = Connection {
             stream,
             caller: Caller { identity, addr },
@@ -297,16 +312,16 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Gate<P, A> {
                 self.admin.call(request)
             }
             ("pontoon.v1.Peer", ..) => refused(Status::permission_denied(
-                "only a node's certificate may call Peer",
+                "the Peer service requires a node certificate",
             )),
             ("pontoon.v1.Admin", _, Some(Identity::Gateway)) => refused(Status::permission_denied(
-                "a gateway's certificate may ask for status alone: an operator's is needed",
+                "a gateway certificate can only read the status; use an admin certificate",
             )),
             ("pontoon.v1.Admin", ..) => refused(Status::permission_denied(
-                "only an admin certificate may call Admin",
+                "the Admin service requires an admin certificate",
             )),
             _ => refused(Status::unimplemented(
-                "Peer and Admin are the services here",
+                "unknown service; this port serves Peer and Admin",
             )),
         }
     }

@@ -1,9 +1,11 @@
-//! openraft's network: what a node sends to its peers.
+//! Implements openraft's network: the requests that a node sends to its peers.
 //!
-//! Making a client neither blocks nor connects: RaftCore awaits it. Appends are pipelined over one
-//! gRPC stream with a bounded number of bytes in flight, and their answers come in order. Each is
-//! stamped for the leader's lease before it leaves, each membership is shown to the lease before it
-//! leaves, and a transfer of leadership revokes the lease before it leaves.
+//! Creating a client neither blocks nor connects, because RaftCore awaits it. Appends are pipelined
+//! over one gRPC stream with a limited number of bytes in flight, and their replies arrive in
+//! order.
+//!
+//! Invariant: the leader's lease is updated before a message is sent. Each append is timestamped
+//! for it, each membership is passed to it, and a leadership transfer revokes it.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
@@ -29,6 +31,7 @@ use tonic::{Code, Request, Status, Streaming};
 use pontoon_common::disk_space::Space;
 use pontoon_proto::{Frame, peer_client::PeerClient};
 
+use super::event_log::EventLog;
 use super::lease::Lease;
 use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
@@ -45,25 +48,22 @@ type BoxStream<'a, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 'a>>;
 /// A follower that has not answered an append for this long is given up, and the stream begun anew.
 /// Far above what a slow disk takes: beginning anew sends everything in flight once more. A dead
 /// connection is noticed sooner, by HTTP/2's own pings.
-const STALL: Duration = Duration::from_secs(5);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a silent stream is looked at.
-const STALL_CHECK: Duration = Duration::from_millis(500);
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Retries after "unreachable", milliseconds; the last repeats. Short: a peer that restarts is
 /// replicated to at once, and a refused connection costs nothing.
 const BACKOFF_MS: [u64; 5] = [10, 20, 40, 80, 100];
 /// The pause after a stream that could not be begun. Raft's own pauses come where it is asked for the next request, and a peer
 /// that refuses the connection never asks: it would be tried as fast as a processor goes, for as long as it is down.
-const REFUSED_PAUSE: Duration = Duration::from_millis(20);
-
-/// Heartbeats in a row without an answer after which the log says so.
-const MISSED: u32 = 10;
+const STREAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// How long a commit may wait for entries to take it along: as long as a turn gathers at most (`engine/gather.rs`), and a
 /// timer's millisecond. A standby applies it, and tells its subscribers, that much later.
 const COMMIT_WAIT: Duration = Duration::from_millis(4);
 /// Entries that follow others within this time are a load; a commit without one is told at once. Large batches take some
 /// milliseconds each.
-const BUSY: Duration = Duration::from_millis(10);
+const BUSY_ENTRY_GAP: Duration = Duration::from_millis(10);
 
 struct Shared {
     own: NodeId,
@@ -76,8 +76,7 @@ struct Shared {
     spaces: Mutex<HashMap<NodeId, Space>>,
     /// For how long they last said that they elect nobody else, milliseconds.
     promises: Mutex<HashMap<NodeId, u64>>,
-    /// How many heartbeats in a row each has not answered.
-    missed: Mutex<HashMap<NodeId, u32>>,
+    events: EventLog,
 }
 
 /// Makes the clients. Cheap to clone; the clones share connections.
@@ -95,8 +94,13 @@ impl Factory {
             snapshots: Mutex::default(),
             spaces: Mutex::default(),
             promises: Mutex::default(),
-            missed: Mutex::default(),
+            events: EventLog::default(),
         }))
+    }
+
+    /// The log of this member's state changes.
+    pub(crate) fn events(&self) -> &EventLog {
+        &self.0.events
     }
 
     /// What a follower last said of its disk.
@@ -170,6 +174,12 @@ pub struct Client {
 }
 
 impl Client {
+    /// Counts a heartbeat's or a vote request's outcome toward the target's reachability.
+    fn record<T>(&self, reply: &Result<T, Status>) {
+        let events = &self.shared.events;
+        events.request_finished(self.target, reply.as_ref().err());
+    }
+
     fn failure(&self, action: RPCTypes, status: &Status, time: Duration) -> Failure {
         failure(self.shared.own, self.target, action, status, time)
     }
@@ -192,12 +202,12 @@ fn failure(
             timeout,
         }
         .into(),
-        _ => Unreachable::from_string(format!("node {target}: {status}")).into(),
+        _ => Unreachable::from_string(format!("node {target}: {}", status.message())).into(),
     }
 }
 
 fn unreadable(error: wire::Error) -> Status {
-    Status::internal(format!("the answer cannot be read: {error}"))
+    Status::internal(format!("invalid reply: {error}"))
 }
 
 async fn within<T>(
@@ -206,7 +216,7 @@ async fn within<T>(
 ) -> Result<T, Status> {
     match tokio::time::timeout(time, call).await {
         Ok(answer) => answer,
-        Err(_) => Err(Status::deadline_exceeded("no answer")),
+        Err(_) => Err(Status::deadline_exceeded("request timed out")),
     }
 }
 
@@ -236,7 +246,7 @@ impl RaftNetworkV2<Config> for Client {
             let space = said.and_then(|v| v.parse::<u8>().ok()).unwrap_or(0);
             self.shared.spaces.lock().insert(self.target, space.into());
         }
-        self.shared.tell(self.target, reply.as_ref().err());
+        self.record(&reply);
         let reply =
             reply.and_then(|r| wire::decode_append_reply(r.into_inner().body).map_err(unreadable));
         let reply = reply.map_err(|status| self.failure(RPCTypes::AppendEntries, &status, time))?;
@@ -271,14 +281,14 @@ impl RaftNetworkV2<Config> for Client {
             });
             let outgoing = outgoing(input, session.clone());
             let read = Read(session);
-            match within(STALL, self.grpc.append(outgoing)).await {
+            match within(APPEND_TIMEOUT, self.grpc.append(outgoing)).await {
                 Ok(answers) => {
                     let promise_ms = self.shared.promise_of(self.target, answers.metadata());
                     Ok(read.answers(answers.into_inner(), promise_ms))
                 }
                 Err(status) => {
-                    tokio::time::sleep(REFUSED_PAUSE).await;
-                    Err(self.failure(RPCTypes::AppendEntries, &status, STALL))
+                    tokio::time::sleep(STREAM_RETRY_DELAY).await;
+                    Err(self.failure(RPCTypes::AppendEntries, &status, APPEND_TIMEOUT))
                 }
             }
         })
@@ -293,7 +303,12 @@ impl RaftNetworkV2<Config> for Client {
         let frame = Frame {
             body: wire::encode_vote(&rpc),
         };
+        let term = rpc.vote.leader_id.term;
+        self.shared
+            .events
+            .vote_requested(term, rpc.leadership_transfer);
         let reply = within(time, self.grpc.vote(frame)).await;
+        self.record(&reply);
         let reply =
             reply.and_then(|r| wire::decode_vote_reply(r.into_inner().body).map_err(unreadable));
         reply.map_err(|status| self.failure(RPCTypes::Vote, &status, time))
@@ -308,7 +323,9 @@ impl RaftNetworkV2<Config> for Client {
         let frame = Frame {
             body: wire::encode_vote(&rpc),
         };
+        self.shared.events.pre_vote_requested();
         let reply = within(time, self.grpc.pre_vote(frame)).await;
+        self.record(&reply);
         let reply =
             reply.and_then(|r| wire::decode_vote_reply(r.into_inner().body).map_err(unreadable));
         reply.map_err(|status| self.failure(RPCTypes::Vote, &status, time))
@@ -322,9 +339,12 @@ impl RaftNetworkV2<Config> for Client {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Config>, StreamingError<Config>> {
         if self.shared.witness {
-            let why = "a witness's snapshot is a marker and is sent to nobody";
+            let why = "a witness cannot send a snapshot because it has no data";
             let error = std::io::Error::other(format!("node {}: {why}", self.target));
-            tracing::error!(target_node = self.target, "{why}: it needs a data node");
+            tracing::error!(
+                target_node = self.target,
+                "{why}; the target must catch up from a data node"
+            );
             return Err(Unreachable::from_string(error).into());
         }
         let progress = Arc::new(Progress::default());
@@ -374,7 +394,7 @@ impl RaftNetworkV2<Config> for Client {
                 if let Ok(Err(error)) = reading.await
                     && !matches!(error, snapshot_stream::Error::Ended)
                 {
-                    tracing::error!(target_node = self.target, %error, "the snapshot cannot be read");
+                    tracing::error!(target_node = self.target, %error, "cannot read the snapshot");
                     return Err(Unreachable::from_string(error).into());
                 }
                 Err(self
@@ -420,25 +440,6 @@ impl Drop for Entry<'_> {
 }
 
 impl Shared {
-    /// Logs once that a member is gone, and once that it is back. Raft would say so at each attempt.
-    fn tell(&self, member: NodeId, error: Option<&Status>) {
-        let mut missed = self.missed.lock();
-        match error {
-            Some(error) => {
-                let missed = missed.entry(member).or_default();
-                *missed = missed.saturating_add(1);
-                if *missed == MISSED {
-                    tracing::warn!(member, why = error.message(), "a member does not answer");
-                }
-            }
-            None => {
-                if missed.remove(&member).is_some_and(|count| count >= MISSED) {
-                    tracing::info!(member, "the member answers again");
-                }
-            }
-        }
-    }
-
     /// For how long a follower elects nobody else, milliseconds, as it says beside its answers. An earlier build does not say: it
     /// is taken to have the timeouts that it should have.
     fn promise_of(&self, follower: NodeId, said: &MetadataMap) -> u64 {
@@ -453,7 +454,8 @@ impl Shared {
                 follower,
                 theirs_ms,
                 own_ms,
-                "election_timeout_max_ms differs between two members: it should be the same at all, and the other timeouts, too"
+                "election_timeout_max_ms differs between members; use the same timeouts on all \
+                 nodes"
             );
         }
         theirs_ms
@@ -587,7 +589,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> Merged<S> {
         if !request.entries.is_empty() {
             let now = Instant::now();
             let before = self.entries_at.replace(now);
-            self.busy = before.is_some_and(|before| now - before < BUSY);
+            self.busy = before.is_some_and(|before| now - before < BUSY_ENTRY_GAP);
         }
         Some(request)
     }
@@ -673,7 +675,7 @@ impl Session {
         self.sent
             .lock()
             .front()
-            .is_some_and(|sent| sent.at.elapsed() > STALL)
+            .is_some_and(|sent| sent.at.elapsed() > APPEND_TIMEOUT)
     }
 
     async fn next(
@@ -682,9 +684,9 @@ impl Session {
         promise_ms: u64,
     ) -> Option<Result<StreamAppendResult<Config>, Failure>> {
         let status = loop {
-            match tokio::time::timeout(STALL_CHECK, answers.message()).await {
+            match tokio::time::timeout(STALL_POLL_INTERVAL, answers.message()).await {
                 Err(_) if self.stalled() => {
-                    break Status::deadline_exceeded("the follower does not answer");
+                    break Status::deadline_exceeded("replication to the follower timed out");
                 }
                 Err(_) => {}
                 Ok(Ok(Some(frame))) => match wire::decode_stream_reply(frame.body) {
@@ -695,7 +697,7 @@ impl Session {
                     Err(error) => break unreadable(error),
                 },
                 Ok(Ok(None)) if self.sent.lock().is_empty() => return None,
-                Ok(Ok(None)) => break Status::unavailable("the follower ended the stream"),
+                Ok(Ok(None)) => break Status::unavailable("the follower closed the stream"),
                 Ok(Err(status)) => break status,
             }
         };
@@ -705,7 +707,7 @@ impl Session {
             self.target,
             RPCTypes::AppendEntries,
             &status,
-            STALL,
+            APPEND_TIMEOUT,
         )))
     }
 }

@@ -1,7 +1,9 @@
-//! What a witness does that a data node does not: it stands only when the data nodes stayed silent, leads only to hand its
-//! tail over, and gives up entries only when both data nodes have them on disk.
+//! How a witness differs from a data node. It starts an election only if no data node does, becomes
+//! the leader only to replicate its log tail to a data node, and purges entries only when both data
+//! nodes have them on disk.
 //!
-//! A witness may hold the only second copy of an acknowledged write: one whose disk was wiped never comes back (`admission.rs`).
+//! A witness may hold the only second copy of an acknowledged write, so a witness that lost its
+//! disk never rejoins (`join_guard.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +27,9 @@ use super::types::NodeId;
 /// How long a data node may take to say what it holds.
 pub(super) const EXTENT_TIME: Duration = Duration::from_millis(500);
 /// How long handing the tail over may take before it is tried again.
-const HAND_OVER: Duration = Duration::from_secs(1);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two attempts to hand over.
-const PAUSE: Duration = Duration::from_millis(50);
+const TRANSFER_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// When a leader was last heard of.
 pub struct Watchdog {
@@ -162,7 +164,7 @@ impl Group {
                 false => extent(&self.peers, id, &node.peer_addr).await,
             };
             let Some(held) = held else {
-                return Err(format!("node {id} does not say what it holds"));
+                return Err(format!("node {id} did not report its log position"));
             };
             if node.data {
                 durable = durable.min((held.durable, id));
@@ -172,8 +174,8 @@ impl Group {
         }
         match durable.0 + 1 < first.0 {
             true => Err(format!(
-                "node {} has on disk what was written up to entry {}, and the witness {} holds the log only from entry {} on: \
-                 wait until it has written more",
+                "node {} has stored entries up to {}, but the log of witness {} starts at entry \
+                 {}; wait for the data node to catch up",
                 durable.1, durable.0, first.1, first.0
             )),
             false => Ok(()),
@@ -183,15 +185,27 @@ impl Group {
     /// Stands when the data nodes stayed silent, and hands leadership over whenever this witness has it.
     pub(super) async fn watch_leader(self: Arc<Self>, dog: Arc<Watchdog>) {
         let mut metrics = self.raft.server_metrics();
+        // Both actions are retried until they succeed. Only the first attempt is logged.
+        let (mut logged_election, mut logged_failure) = (false, None);
         loop {
-            let state = metrics.borrow_watched().state;
+            let current = metrics.borrow_watched().clone();
+            self.factory.events().observe(&current);
+            let state = current.state;
+            logged_election &= dog.expired();
+            logged_failure.take_if(|_| state != ServerState::Leader);
             match state {
                 ServerState::Leader => {
                     dog.heard();
                     if let Some(to) = self.successor() {
-                        match self.hand_over(to, HAND_OVER).await {
-                            Ok(to) => tracing::info!(to, "the witness handed its tail over"),
-                            Err(why) => tracing::warn!(to, "not handed over yet: {why}"),
+                        match self.hand_over(to, TRANSFER_TIMEOUT).await {
+                            Ok(to) => {
+                                tracing::info!(to, "witness transferred leadership to a data node")
+                            }
+                            Err(why) if logged_failure.as_ref() == Some(&why) => {}
+                            Err(why) => {
+                                tracing::warn!(to, "witness cannot transfer leadership yet: {why}");
+                                logged_failure = Some(why);
+                            }
                         }
                     }
                 }
@@ -199,7 +213,9 @@ impl Group {
                     if dog.expired()
                         && !pontoon_common::fault_injection::is("witness-may-not-lead") =>
                 {
-                    tracing::info!("the data nodes are silent: the witness stands");
+                    if !std::mem::replace(&mut logged_election, true) {
+                        tracing::info!("no data node leads; witness is seeking election");
+                    }
                     if self.raft.trigger().elect(true).await.is_err() {
                         return;
                     }
@@ -208,7 +224,8 @@ impl Group {
                 }
                 _ => {}
             }
-            if let Ok(Err(_)) = tokio::time::timeout(PAUSE, metrics.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(TRANSFER_RETRY_DELAY, metrics.changed()).await
+            {
                 return;
             }
         }
@@ -227,14 +244,14 @@ impl Group {
                 continue;
             }
             if let Err(e) = self.purge_witness_once(&mut durable).await {
-                tracing::warn!("the log could not be purged: {e:#}");
+                tracing::warn!("cannot purge the log: {e:#}");
             }
             if self.log_over_cap() && !alarmed {
                 alarmed = true;
                 tracing::error!(
                     ?durable,
-                    "ALARM: the witness's log has reached its cap, since a data node has not written what it holds: \
-                     replace that node"
+                    "ALARM: the witness's log reached its cap because a data node has not stored \
+                     its entries; replace that data node"
                 );
             }
         }
@@ -262,7 +279,11 @@ impl Group {
             return Ok(());
         };
         if marker < wanted {
-            self.raft.trigger().snapshot().await.context("a marker")?;
+            self.raft
+                .trigger()
+                .snapshot()
+                .await
+                .context("cannot create a snapshot")?;
         }
         if let Some(upto) = purge_upto(ids(), durable, marker) {
             self.raft.trigger().purge_log(upto).await?;

@@ -1,4 +1,4 @@
-//! What a gateway may ask of a node, and what it may not.
+//! Tests of which requests a gateway certificate permits.
 
 use pontoon_net::tls::peer::ALPN_RELAY;
 
@@ -58,7 +58,7 @@ async fn a_gateway_is_told_the_status_and_nothing_else() {
         let refused = refused.unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied);
         let why = refused.message();
-        assert!(why.contains("an operator's is needed"), "{why}");
+        assert!(why.contains("use an admin certificate"), "{why}");
     }
     let vote = PeerClient::new(channel).vote(proto::Frame::default()).await;
     assert_eq!(vote.unwrap_err().code(), Code::PermissionDenied);
@@ -72,9 +72,6 @@ async fn a_gateway_has_no_session() {
     let mut said = String::new();
     let read = tokio::time::timeout(TIME, session.read_to_string(&mut said));
     read.await.unwrap().unwrap();
-    assert!(
-        said.starts_with("-NOPERM a gateway's certificate"),
-        "{said}"
-    );
+    assert!(said.starts_with("-NOPERM a gateway certificate"), "{said}");
     assert!(two.relays.try_recv().is_err());
 }
