@@ -1,12 +1,14 @@
-//! Logs: lines for people, or JSON for machines, on standard error or in a file of bounded size.
+//! Logging, as text or JSON, to standard error or to a file of bounded size.
 //!
-//! - Colour only where a terminal reads it. JSON is one object a line.
-//! - The level is `PONTOON_LOG`, a filter such as `info` or `warn,pontoon::raft=debug`, until `CONFIG SET loglevel`.
-//! - A line that cannot be written (a full disk, a pipe that nobody reads any more) is lost, and nothing else is.
-//!   A log file reports that on standard error.
-//! - Standard output is left to what a command answers.
+//! - Text is coloured only on a terminal. JSON is one object per line.
+//! - `PONTOON_LOG` sets the filter, such as `info` or `warn,pontoon_raft=debug`, until
+//!   `CONFIG SET loglevel` overrides it.
+//! - A line that cannot be written (a full disk, a closed pipe) is dropped with no other effect. A
+//!   log file reports that on standard error.
+//! - Standard output is reserved for a command's result.
 
 pub mod file;
+mod old_targets;
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
@@ -21,7 +23,7 @@ use crate::limits;
 /// The variable that holds the filter.
 pub const FILTER: &str = "PONTOON_LOG";
 
-/// Redis's names of levels, each with its filter. What this is built on has no say in `verbose`.
+/// Redis's level names and their filters. `verbose` adds debug lines of Pontoon's crates only.
 const LEVELS: &[(&str, &str)] = &[
     ("debug", "debug"),
     ("verbose", "info,pontoon=debug"),
@@ -30,12 +32,15 @@ const LEVELS: &[(&str, &str)] = &[
     ("nothing", "off"),
 ];
 
-/// Raft's library repeats at each attempt that a member does not answer, fifty times a second, and tells how it works. What of that
-/// an operator needs is said once, by `raft/network.rs`. Filters that name the library, or begin with another level than `info` or
-/// `warn`, get all that they ask for.
-const QUIET: &str = "openraft=warn,openraft::replication=error,openraft::engine=error";
+/// Silences warnings that libraries repeat for every failed attempt to reach a peer. The Raft crate
+/// logs each such state change once instead. Errors still pass. These directives are not added to a
+/// filter that names openraft, or whose default level is neither `info` nor `warn`.
+const QUIET: &str = "openraft=warn,openraft::replication=error,openraft::engine=error,\
+    openraft::core::heartbeat=error,openraft::core::raft_core=error,\
+    openraft::raft::responder=error,h2::proto::streams::recv=error";
 
 fn filter_of(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
+    let text = old_targets::translate(text);
     let mut parts = text.split(',').map(str::trim);
     if parts.any(|part| matches!(part, "info" | "warn")) && !text.contains("openraft") {
         return EnvFilter::try_new(format!("{QUIET},{text}"));
@@ -125,7 +130,7 @@ pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), Str
     let text = text.as_deref().unwrap_or(level);
     let filter = filter_of(text).map_err(|e| {
         format!(
-            "{FILTER}={text} is not a filter ({e}); give for example info or warn,pontoon::raft=debug"
+            "invalid log filter {FILTER}={text} ({e}); examples: info, or warn,pontoon_raft=debug"
         )
     })?;
     let colour = into.is_none() && std::io::stderr().is_terminal();
@@ -133,7 +138,7 @@ pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), Str
         None => BoxMakeWriter::new(|| Redacted(std::io::stderr())),
         Some(path) => {
             let file = file::Rotating::open(path, limits::LOG_FILE_LEN_MAX)
-                .map_err(|e| format!("the log file {} cannot be opened: {e}", path.display()))?;
+                .map_err(|e| format!("cannot open the log file {}: {e}", path.display()))?;
             BoxMakeWriter::new(Mutex::new(Redacted(file)))
         }
     };
@@ -174,10 +179,10 @@ mod tests {
     #[test]
     fn each_name_of_a_level_has_its_filter() {
         let builder = tracing_subscriber::fmt()
-            .with_env_filter("warn,pontoon::raft=info")
+            .with_env_filter("warn,pontoon_raft=info")
             .with_writer(std::io::sink)
             .with_filter_reloading();
-        let level = Level::new("warn,pontoon::raft=info", builder.reload_handle());
+        let level = Level::new("warn,pontoon_raft=info", builder.reload_handle());
         assert_eq!(level.own.0, "notice");
         tracing::subscriber::with_default(builder.finish(), || {
             // Of our own lines, and of another crate's.
@@ -199,6 +204,32 @@ mod tests {
                 assert_eq!(enabled, (warns, informs, details, others), "{name}");
             }
         });
+    }
+
+    #[test]
+    fn filters_with_old_module_paths_enable_the_current_targets() {
+        for (text, expected) in [
+            ("warn,pontoon=debug", (true, true, true)),
+            ("warn,pontoon::raft=debug", (true, false, false)),
+            ("warn,pontoon_raft=debug", (true, false, false)),
+            ("warn,pontoon::gateway=debug", (false, true, true)),
+            (
+                "pontoon::gateway::watch=off,pontoon::gateway=debug",
+                (false, true, false),
+            ),
+        ] {
+            let subscriber = tracing_subscriber::fmt()
+                .with_env_filter(filter_of(text).unwrap())
+                .with_writer(std::io::sink);
+            tracing::subscriber::with_default(subscriber.finish(), || {
+                let enabled = (
+                    tracing::enabled!(target: "pontoon_raft::group", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "pontoon_gateway::listen", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "pontoon_admin_client::watcher", tracing::Level::DEBUG),
+                );
+                assert_eq!(enabled, expected, "{text}");
+            });
+        }
     }
 
     #[test]

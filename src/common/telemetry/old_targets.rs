@@ -1,0 +1,115 @@
+//! Translates log filters that name the `pontoon::…` module paths of the single-crate layout.
+//!
+//! A log target is a module path, such as `pontoon_raft::group`. Filters match targets by plain
+//! prefix, so `pontoon=debug` covers every crate, but `pontoon::raft=debug` would match nothing.
+
+/// The old path (without `pontoon::`) and the current target of each module that logs. A module
+/// that kept its name under a listed parent needs no row. Parents precede their children.
+#[rustfmt::skip]
+const MOVED: &[(&str, &str)] = &[
+    ("backup", "pontoon_backup"),
+    ("backup::take", "pontoon_backup::create"),
+    ("base", "pontoon_common"),
+    ("base::handover", "pontoon_net::fd_passing"),
+    ("base::http", "pontoon_net::http"),
+    ("cli::bench", "pontoon_bench"),
+    ("cli::bench::null", "pontoon_bench::noop_server"),
+    ("cli::dev", "pontoon_supervisor"),
+    ("cli::dev::container::refused", "pontoon_supervisor::container::placement"),
+    ("cli::dev::container::share", "pontoon_supervisor::container::cpu_quota"),
+    ("cli::dev::folder", "pontoon_supervisor::cluster_dir"),
+    ("command", "pontoon_engine::command"),
+    ("console", "pontoon_console"),
+    ("console::hooks", "pontoon_console::webhooks"),
+    ("console::keeper", "pontoon_console::reconciler"),
+    ("console::loss", "pontoon_console::quorum_loss"),
+    ("engine", "pontoon_engine"),
+    ("gateway", "pontoon_gateway"),
+    ("gateway::watch", "pontoon_admin_client::watcher"),
+    ("log", "pontoon_wal"),
+    ("log::keeper", "pontoon_wal::segment_manager"),
+    ("node", "pontoon_node"),
+    ("node::course", "pontoon_node::clock_anchor"),
+    ("node::damage", "pontoon_node::corruption"),
+    ("node::ground", "pontoon_node::env"),
+    ("raft", "pontoon_raft"),
+    ("raft::admission", "pontoon_raft::join_guard"),
+    ("raft::archive", "pontoon_raft::log_retention"),
+    ("raft::handover", "pontoon_raft::leader_transfer"),
+    ("raft::time", "pontoon_raft::clock_sync"),
+    ("raft::vocabulary", "pontoon_raft::cluster_version"),
+    ("server", "pontoon_server"),
+    ("server::buffers", "pontoon_server::client_eviction"),
+    ("server::follow", "pontoon_server::replicaof"),
+    ("server::follow::copy", "pontoon_server::replicaof::full_sync"),
+    ("server::handed", "pontoon_server::handoff"),
+    ("server::relay", "pontoon_server::forward"),
+    ("server::relay::carry", "pontoon_server::forward::proxy"),
+    ("server::scripts::long", "pontoon_server::scripts::worker"),
+    ("server::scripts::machine", "pontoon_server::scripts::cache"),
+    ("store", "pontoon_store"),
+    ("telemetry", "pontoon_common::telemetry"),
+    ("tls", "pontoon_net::tls"),
+];
+
+/// Returns `filter`, preceded by a directive for the current target of each old path in it.
+///
+/// Of two directives for one target the later wins. So the translations are ordered from general
+/// to specific, and the user's own directives come last.
+pub(super) fn translate(filter: &str) -> String {
+    let mut old: Vec<(&str, &str)> = filter
+        .split(',')
+        .filter_map(|directive| directive.trim().strip_prefix("pontoon::"))
+        .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())))
+        .collect();
+    old.sort_by_key(|(path, _)| path.len());
+    let mut translated = String::new();
+    for (path, level) in old {
+        let mut targets = Vec::from_iter(MOVED.iter().rev().find_map(|(from, to)| {
+            let rest = path.strip_prefix(from)?;
+            (rest.is_empty() || rest.starts_with("::")).then(|| format!("{to}{rest}"))
+        }));
+        // Add the children that moved elsewhere.
+        for (from, to) in MOVED {
+            if from.starts_with(path) && !targets.iter().any(|target| to.starts_with(target)) {
+                targets.push(to.to_string());
+            }
+        }
+        for target in targets {
+            translated.extend([target.as_str(), level, ","]);
+        }
+    }
+    translated + filter
+}
+
+#[cfg(test)]
+mod tests {
+    use super::translate;
+
+    #[test]
+    fn old_paths_are_translated_to_current_targets() {
+        for (filter, added) in [
+            ("warn,pontoon::raft=debug", "pontoon_raft=debug,"),
+            ("pontoon::raft::group", "pontoon_raft::group,"),
+            ("pontoon::log[span]=trace", "pontoon_wal[span]=trace,"),
+            (
+                "pontoon::server::relay::carry=off",
+                "pontoon_server::forward::proxy=off,",
+            ),
+            (
+                "pontoon::gateway=info",
+                "pontoon_gateway=info,pontoon_admin_client::watcher=info,",
+            ),
+            (
+                "pontoon::cli=info",
+                "pontoon_bench=info,pontoon_supervisor=info,",
+            ),
+            (
+                "info,pontoon=debug,pontoon_raft=warn,pontoon::cli::node=off",
+                "",
+            ),
+        ] {
+            assert_eq!(translate(filter), format!("{added}{filter}"));
+        }
+    }
+}
