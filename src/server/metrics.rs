@@ -1,10 +1,10 @@
-//! What a node tells Prometheus: names and units by its conventions, in its text format.
+//! A node's Prometheus metrics, in the text format:
 //! <https://prometheus.io/docs/instrumenting/exposition_formats/>
 //!
 //! A scrape always succeeds. It takes the engine's lock for a moment; while a script or a long
 //! command holds that lock, the metrics of the data set repeat those of the previous scrape.
 
-use std::fmt::Write as _;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,149 +15,59 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeGaugeValue, MetricEncoder, NoLabelSet, prometheus_text,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 
 use pontoon_common::telemetry;
 use pontoon_engine::command::table::SPECS;
 use pontoon_engine::{EngineState, Guard, Role};
-use pontoon_net::http;
+use pontoon_net::{http, tls};
 
 use super::{RaftStats, Server, dispatch};
 use crate::limits::METRICS_CONNECTIONS_MAX;
 
-/// Upper bounds of buckets, microseconds: from a tenth of a millisecond to five seconds.
+/// The upper bounds of the histogram buckets in microseconds, from 50 µs to 5 s.
 const BOUNDS_US: [u64; 15] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 5_000_000,
 ];
 
-/// Answers at `/metrics` until the task ends.
+/// Serves `/metrics` in a background task.
 ///
 /// # Errors
-/// When the address cannot be listened on.
+/// When the address cannot be bound.
 pub async fn listen(addr: SocketAddr, server: Arc<Server>) -> std::io::Result<()> {
     let listener = TcpListener::bind(addr).await?;
     let previous = Arc::new(Mutex::default());
     let app = Router::new().route(
         "/metrics",
-        get(move || answer(server.clone(), previous.clone())),
+        get(move || scrape(server.clone(), previous.clone())),
     );
     tokio::spawn(http::serve(listener, app, METRICS_CONNECTIONS_MAX));
     Ok(())
 }
 
-async fn answer(server: Arc<Server>, previous: Arc<Mutex<String>>) -> Response {
+async fn scrape(server: Arc<Server>, previous: Arc<Mutex<Option<DataSet>>>) -> Response {
     let core = server.engine.locked_soon().await;
     let text = text(&server, core, &previous);
-    let kind = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], text).into_response()
-}
-
-/// A page of metrics.
-#[derive(Default)]
-struct Page(String);
-
-impl Page {
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: impl std::fmt::Display) {
-        self.head(name, "gauge", help);
-        let _ = writeln!(self.0, "{name} {value}");
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.head(name, "counter", help);
-        let _ = writeln!(self.0, "{name} {value}");
-    }
-
-    /// The buckets of one histogram; `label` is empty or `name="value",`. `unit` is how many of its units a microsecond is.
-    fn buckets(&mut self, name: &str, label: &str, histogram: &Histogram<u64>, unit: u64) {
-        let mut seen = 0;
-        let mut bounds = BOUNDS_US.iter().peekable();
-        let mut sum = 0.0;
-        for value in histogram.iter_recorded() {
-            let at = value.value_iterated_to();
-            while let Some(bound) = bounds.next_if(|b| **b * unit < at) {
-                self.bucket(name, label, *bound, seen);
-            }
-            seen += value.count_since_last_iteration();
-            sum += at as f64 * value.count_since_last_iteration() as f64;
-        }
-        for bound in bounds {
-            self.bucket(name, label, *bound, seen);
-        }
-        let seconds = sum / (unit as f64 * 1e6);
-        let bare = label.trim_end_matches(',');
-        let braces = if bare.is_empty() {
-            String::new()
-        } else {
-            format!("{{{bare}}}")
-        };
-        let _ = write!(
-            self.0,
-            "{name}_bucket{{{label}le=\"+Inf\"}} {seen}\n{name}_sum{braces} {seconds}\n{name}_count{braces} {seen}\n"
-        );
-    }
-
-    fn bucket(&mut self, name: &str, label: &str, bound_us: u64, seen: u64) {
-        let bound = bound_us as f64 / 1e6;
-        let _ = writeln!(self.0, "{name}_bucket{{{label}le=\"{bound}\"}} {seen}");
-    }
-}
-
-/// The metrics that need the engine's lock.
-fn data_set(core: &EngineState) -> String {
-    let mut page = Page::default();
-    page.gauge("pontoon_keys", "Keys of all databases.", core.ks.len());
-    page.gauge(
-        "pontoon_memory_used_bytes",
-        "Memory of the data.",
-        core.ks.bytes(),
-    );
-    page.gauge(
-        "pontoon_memory_max_bytes",
-        "Memory that the data may take; 0 is no limit.",
-        core.settings.maxmemory,
-    );
-    page.counter(
-        "pontoon_keys_expired_total",
-        "Keys that expired.",
-        core.stats.expired,
-    );
-    page.counter(
-        "pontoon_keys_evicted_total",
-        "Keys that were evicted.",
-        core.stats.evicted,
-    );
-    page.counter(
-        "pontoon_keyspace_hits_total",
-        "Keys that were looked up and there.",
-        core.stats.hits,
-    );
-    page.counter(
-        "pontoon_keyspace_misses_total",
-        "Keys that were looked up and not there.",
-        core.stats.misses,
-    );
-    page.gauge(
-        "pontoon_staleness_seconds",
-        "How far the data of a standby may be behind the primary's.",
-        core.staleness_ms() as f64 / 1000.0,
-    );
-    page.head(
-        "pontoon_commit_seconds",
-        "histogram",
-        "From the proposal of a batch of writes to its commit, at the primary.",
-    );
-    page.buckets("pontoon_commit_seconds", "", core.commits(), 1);
-    page.0
+    (
+        [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
+        text,
+    )
+        .into_response()
 }
 
 /// All metrics. Without `core`, those of the data set are the `previous` ones.
-fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> String {
-    let facts: RaftStats = (server.facts)();
+fn text(
+    server: &Arc<Server>,
+    core: Option<Guard<'_>>,
+    previous: &Mutex<Option<DataSet>>,
+) -> String {
     let busy = core.is_none();
     let role = match core.as_ref().map(|core| &core.role) {
         Some(Role::Loading) => "loading",
@@ -169,179 +79,368 @@ fn text(server: &Server, core: Option<Guard<'_>>, previous: &Mutex<String>) -> S
     };
     // The lock is released here, before the certificate files are read: their disk may be slow.
     if let Some(core) = core {
-        *previous.lock() = data_set(&core);
+        *previous.lock() = Some(DataSet::of(&core));
     }
-    let mut page = Page(previous.lock().clone());
-    page.head("pontoon_role", "gauge", "1 for the role that the node has.");
-    for known in ["loading", "standby", "primary"] {
-        let is = u8::from(known == role);
-        let _ = writeln!(page.0, "pontoon_role{{role=\"{known}\"}} {is}");
+    let mut registry = Registry::default();
+    if let Some(data_set) = previous.lock().clone() {
+        registry.register_collector(Box::new(data_set));
     }
-    page.gauge(
-        "pontoon_engine_busy",
-        "1 while a script or a long command blocks other clients.",
-        u8::from(busy),
-    );
-    page.counter(
-        "pontoon_logging_dropped_lines_total",
-        "Lines that could not be written to the log file.",
-        telemetry::file::dropped_lines(),
-    );
-    let now_s = (dispatch::wall_us() / 1_000_000).cast_signed();
-    page.head(
-        "pontoon_certificate_ends_seconds",
-        "gauge",
-        "When a certificate ends, Unix time.",
-    );
-    for (what, path) in &server.options.certificates {
-        if let Some(end) = pontoon_net::tls::files::ends(path) {
-            let _ = writeln!(
-                page.0,
-                "pontoon_certificate_ends_seconds{{of=\"{what}\"}} {end}"
-            );
+    let server = server.clone();
+    registry.register_collector(Box::new(Node { server, role, busy }));
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
+    // The library writes the lowest bound with an exponent. A label is text, so another spelling
+    // would start a new series.
+    text.replace("le=\"5e-05\"", "le=\"0.00005\"")
+}
+
+/// Encodes one metric family per call.
+struct Families<'a>(DescriptorEncoder<'a>);
+
+impl Families<'_> {
+    fn start<'s>(
+        &'s mut self,
+        name: &'s str,
+        help: &str,
+        kind: MetricType,
+    ) -> Result<MetricEncoder<'s>, fmt::Error> {
+        self.0.encode_descriptor(name, help, None, kind)
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
+        self.start(name, help, MetricType::Gauge)?
+            .encode_gauge(&value)
+    }
+
+    /// One gauge for each value of `label`.
+    fn gauges<'v, V: EncodeGaugeValue>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        samples: impl IntoIterator<Item = (&'v str, V)>,
+    ) -> fmt::Result {
+        let mut family = self.start(name, help, MetricType::Gauge)?;
+        for (label_value, value) in samples {
+            family
+                .encode_family(&[(label, label_value)])?
+                .encode_gauge(&value)?;
+        }
+        Ok(())
+    }
+
+    /// `name` is the exported name, including the `_total` that the library appends.
+    fn counter(&mut self, name: &str, help: &str, value: u64) -> fmt::Result {
+        self.start(name.trim_end_matches("_total"), help, MetricType::Counter)?
+            .encode_counter::<NoLabelSet, _, u64>(&value, None)
+    }
+
+    fn histogram(&mut self, name: &str, help: &str, buckets: Option<&Buckets>) -> fmt::Result {
+        let family = self.start(name, help, MetricType::Histogram)?;
+        buckets.map_or(Ok(()), |buckets| buckets.encode(family))
+    }
+}
+
+/// An HDR histogram reduced to the buckets of [`BOUNDS_US`].
+#[derive(Debug, Clone)]
+struct Buckets {
+    sum_seconds: f64,
+    /// Not cumulative. The last one counts the values above all bounds.
+    counts: [u64; BOUNDS_US.len() + 1],
+}
+
+impl Buckets {
+    fn of(histogram: &Histogram<u64>, units_per_us: u64) -> Buckets {
+        let (mut sum, mut counts) = (0.0, [0; BOUNDS_US.len() + 1]);
+        for recorded in histogram.iter_recorded() {
+            let value = recorded.value_iterated_to();
+            let count = recorded.count_since_last_iteration();
+            counts[BOUNDS_US.partition_point(|bound| bound * units_per_us < value)] += count;
+            sum += value as f64 * count as f64;
+        }
+        let sum_seconds = sum / (units_per_us as f64 * 1e6);
+        Buckets {
+            sum_seconds,
+            counts,
         }
     }
-    page.head(
-        "pontoon_certificate_overdue",
-        "gauge",
-        "1 where a certificate should have been renewed: a sixth of its time is left at most, and less than 14 days.",
-    );
-    for (what, path) in &server.options.certificates {
-        let overdue = u8::from(pontoon_net::tls::files::overdue(path, now_s).is_some());
-        let _ = writeln!(
-            page.0,
-            "pontoon_certificate_overdue{{of=\"{what}\"}} {overdue}"
-        );
+
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let bounds = BOUNDS_US
+            .iter()
+            .map(|us| *us as f64 / 1e6)
+            .chain([f64::INFINITY]);
+        let buckets: Vec<_> = bounds.zip(self.counts).collect();
+        let count = self.counts.iter().sum();
+        encoder.encode_histogram::<NoLabelSet>(self.sum_seconds, count, &buckets, None)
     }
-    page.gauge(
+}
+
+/// A copy of the figures that need the engine's lock.
+#[derive(Debug, Clone)]
+struct DataSet {
+    keys: u64,
+    bytes: u64,
+    maxmemory: u64,
+    expired: u64,
+    evicted: u64,
+    hits: u64,
+    misses: u64,
+    staleness_ms: u64,
+    commits: Buckets,
+}
+
+impl DataSet {
+    fn of(core: &EngineState) -> DataSet {
+        DataSet {
+            keys: core.ks.len() as u64,
+            bytes: core.ks.bytes(),
+            maxmemory: core.settings.maxmemory,
+            expired: core.stats.expired,
+            evicted: core.stats.evicted,
+            hits: core.stats.hits,
+            misses: core.stats.misses,
+            staleness_ms: core.staleness_ms(),
+            commits: Buckets::of(core.commits(), 1),
+        }
+    }
+}
+
+impl Collector for DataSet {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Families(encoder);
+        out.gauge(
+            "pontoon_keys",
+            "Number of keys in all databases.",
+            self.keys,
+        )?;
+        out.gauge(
+            "pontoon_memory_used_bytes",
+            "Memory used by the data set.",
+            self.bytes,
+        )?;
+        out.gauge(
+            "pontoon_memory_max_bytes",
+            "Memory limit of the data set (maxmemory); 0 = unlimited.",
+            self.maxmemory,
+        )?;
+        out.counter(
+            "pontoon_keys_expired_total",
+            "Keys that expired.",
+            self.expired,
+        )?;
+        out.counter(
+            "pontoon_keys_evicted_total",
+            "Keys that were evicted.",
+            self.evicted,
+        )?;
+        out.counter(
+            "pontoon_keyspace_hits_total",
+            "Lookups that found their key.",
+            self.hits,
+        )?;
+        out.counter(
+            "pontoon_keyspace_misses_total",
+            "Lookups that did not find their key.",
+            self.misses,
+        )?;
+        out.gauge(
+            "pontoon_staleness_seconds",
+            "How far a standby's data may be behind the primary's.",
+            self.staleness_ms as f64 / 1000.0,
+        )?;
+        out.histogram(
+            "pontoon_commit_seconds",
+            "Time from proposing a batch of writes to its commit, on the primary.",
+            Some(&self.commits),
+        )
+    }
+}
+
+/// The metrics that do not need the engine's lock.
+struct Node {
+    server: Arc<Server>,
+    role: &'static str,
+    busy: bool,
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node").finish_non_exhaustive()
+    }
+}
+
+impl Collector for Node {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Families(encoder);
+        let roles =
+            ["loading", "standby", "primary"].map(|role| (role, u64::from(role == self.role)));
+        out.gauges(
+            "pontoon_role",
+            "1 for the node's current role.",
+            "role",
+            roles,
+        )?;
+        out.gauge(
+            "pontoon_engine_busy",
+            "1 while a script or a long command blocks other clients.",
+            u64::from(self.busy),
+        )?;
+        out.counter(
+            "pontoon_logging_dropped_lines_total",
+            "Lines that could not be written to the log file.",
+            telemetry::file::dropped_lines(),
+        )?;
+        certificates(&mut out, &self.server)?;
+        clients(&mut out, &self.server)?;
+        raft(&mut out, &(self.server.facts)())?;
+        command_latencies(&mut out, &self.server)?;
+        out.gauges(
+            "pontoon_build_info",
+            "Always 1; the label is the running version.",
+            "version",
+            [(env!("CARGO_PKG_VERSION"), 1u64)],
+        )
+    }
+}
+
+fn certificates(out: &mut Families<'_>, server: &Server) -> fmt::Result {
+    let now_s = (dispatch::wall_us() / 1_000_000).cast_signed();
+    let files = || server.options.certificates.iter();
+    out.gauges(
+        "pontoon_certificate_ends_seconds",
+        "Expiry of the certificate as a Unix time.",
+        "of",
+        files().filter_map(|(name, path)| Some((*name, tls::files::ends(path)?))),
+    )?;
+    let overdue = |path| u64::from(tls::files::overdue(path, now_s).is_some());
+    out.gauges(
+        "pontoon_certificate_overdue",
+        "1 if renewal is overdue: less than 14 days and at most a sixth of the lifetime remain.",
+        "of",
+        files().map(|(name, path)| (*name, overdue(path))),
+    )
+}
+
+fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
+    out.gauge(
         "pontoon_clients",
         "Connected clients.",
-        server.clients.len(),
-    );
-    page.gauge(
+        server.clients.len() as u64,
+    )?;
+    out.gauge(
         "pontoon_clients_max",
-        "Clients that may be connected.",
-        server.live.maxclients.load(Relaxed),
-    );
+        "Maximum number of clients (maxclients).",
+        server.live.maxclients.load(Relaxed) as u64,
+    )?;
     let c = &server.counters;
     for (name, help, value) in [
         (
-            "connections",
-            "Connections that were accepted.",
+            "pontoon_connections_total",
+            "Connections accepted.",
             &c.connections,
         ),
         (
-            "connections_rejected",
-            "Connections that were refused since there were too many.",
+            "pontoon_connections_rejected_total",
+            "Connections refused because of the client limit.",
             &c.rejected,
         ),
-        ("commands", "Commands that were run.", &c.commands),
+        ("pontoon_commands_total", "Commands executed.", &c.commands),
+        ("pontoon_errors_total", "Error replies sent.", &c.errors),
         (
-            "errors",
-            "Commands that were answered by an error.",
-            &c.errors,
+            "pontoon_received_bytes_total",
+            "Bytes received from clients.",
+            &c.bytes_in,
         ),
-        ("received_bytes", "Bytes from clients.", &c.bytes_in),
-        ("sent_bytes", "Bytes to clients.", &c.bytes_out),
+        (
+            "pontoon_sent_bytes_total",
+            "Bytes sent to clients.",
+            &c.bytes_out,
+        ),
     ] {
-        page.counter(&format!("pontoon_{name}_total"), help, value.load(Relaxed));
+        out.counter(name, help, value.load(Relaxed))?;
     }
-    raft(&mut page, &facts);
-    let name = "pontoon_command_seconds";
-    page.head(
-        name,
-        "histogram",
-        "How long a command ran at this node, by command.",
-    );
-    for (id, spec) in SPECS.iter().enumerate() {
-        if let Some(histogram) = server.stats.latency_of(id) {
-            let label = format!("command=\"{}\",", spec.full_name);
-            page.buckets(name, &label, &histogram, 1000);
-        }
-    }
-    page.0
+    Ok(())
 }
 
-fn raft(page: &mut Page, facts: &RaftStats) {
-    page.gauge("pontoon_term", "Raft's term.", facts.term);
+fn command_latencies(out: &mut Families<'_>, server: &Server) -> fmt::Result {
+    let help = "Execution time on this node by command, excluding commit time.";
+    let mut family = out.start("pontoon_command_seconds", help, MetricType::Histogram)?;
+    for (id, spec) in SPECS.iter().enumerate() {
+        if let Some(nanoseconds) = server.stats.latency_of(id) {
+            let labels = [("command", spec.full_name)];
+            Buckets::of(&nanoseconds, 1000).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn raft(out: &mut Families<'_>, stats: &RaftStats) -> fmt::Result {
     for (name, help, value) in [
+        ("pontoon_term", "Current Raft term.", stats.term),
         (
             "pontoon_log_last_index",
-            "The last entry of the log.",
-            facts.last_log,
+            "Index of the last log entry.",
+            stats.last_log,
         ),
         (
             "pontoon_log_committed_index",
-            "The highest entry that is known to be committed.",
-            facts.committed,
+            "Index of the last entry known to be committed.",
+            stats.committed,
         ),
         (
             "pontoon_log_applied_index",
-            "The highest entry whose effect is in memory.",
-            facts.applied,
+            "Index of the last entry applied in memory.",
+            stats.applied,
         ),
         (
             "pontoon_log_durable_index",
-            "The highest entry whose effect is on the store's disk.",
-            facts.durable,
+            "Index of the last entry flushed to the store.",
+            stats.durable,
         ),
-        ("pontoon_log_bytes", "The log on disk.", facts.log_bytes),
+        (
+            "pontoon_log_bytes",
+            "Size of the log on disk.",
+            stats.log_bytes,
+        ),
         (
             "pontoon_store_backlog_bytes",
-            "Rows that wait to be written to the store.",
-            facts.store_backlog_bytes,
+            "Size of the changes not yet written to the store.",
+            stats.store_backlog_bytes,
         ),
         (
             "pontoon_store_bytes",
-            "The store on disk.",
-            facts.store_disk_bytes,
+            "Size of the store on disk.",
+            stats.store_disk_bytes,
         ),
         (
             "pontoon_disk_free_bytes",
-            "Free space of the data folder's disk.",
-            facts.disk_free,
+            "Free disk space for the data directory.",
+            stats.disk_free,
         ),
     ] {
-        page.gauge(name, help, value);
+        out.gauge(name, help, value)?;
     }
-    page.head(
+    let syncs = stats.sync_us.as_ref().map(|us| Buckets::of(us, 1));
+    out.histogram(
         "pontoon_log_sync_seconds",
-        "histogram",
-        "How long an fdatasync of the log took.",
-    );
-    if let Some(histogram) = &facts.sync_us {
-        page.buckets("pontoon_log_sync_seconds", "", histogram, 1);
-    }
-    page.head(
+        "Duration of each fdatasync of the log.",
+        syncs.as_ref(),
+    )?;
+    let standbys = || stats.followers.iter();
+    out.gauges(
         "pontoon_standby_lag_entries",
-        "gauge",
-        "Entries that a standby lacks, as the primary knows it.",
-    );
-    for (addr, matched, _) in &facts.followers {
-        let lag = facts.last_log.saturating_sub(*matched);
-        let _ = writeln!(
-            page.0,
-            "pontoon_standby_lag_entries{{standby=\"{addr}\"}} {lag}"
-        );
-    }
-    page.head(
+        "Log entries that the standby is behind, as seen by the primary.",
+        "standby",
+        standbys()
+            .map(|(addr, matched, _)| (addr.as_str(), stats.last_log.saturating_sub(*matched))),
+    )?;
+    out.gauges(
         "pontoon_standby_up",
-        "gauge",
-        "Whether a standby answers the primary.",
-    );
-    for (addr, _, up) in &facts.followers {
-        let _ = writeln!(
-            page.0,
-            "pontoon_standby_up{{standby=\"{addr}\"}} {}",
-            u8::from(*up)
-        );
-    }
-    page.head("pontoon_build_info", "gauge", "The version that runs.");
-    let _ = writeln!(
-        page.0,
-        "pontoon_build_info{{version=\"{}\"}} 1",
-        env!("CARGO_PKG_VERSION")
-    );
+        "1 if the primary can reach the standby.",
+        "standby",
+        standbys().map(|(addr, _, up)| (addr.as_str(), u64::from(*up))),
+    )
 }
 
 #[cfg(test)]
@@ -350,7 +449,7 @@ mod tests {
     use crate::testing::{Shell, server};
 
     #[test]
-    fn what_happened_is_told() {
+    fn a_scrape_reports_commands_under_the_released_names_and_buckets() {
         let server = server(|_| {});
         let mut shell = Shell::of(&server);
         shell.check(&[("set k v", "OK"), ("get k", "\"v\""), ("get none", "nil")]);
@@ -358,6 +457,7 @@ mod tests {
         for line in [
             "pontoon_role{role=\"primary\"} 1",
             "pontoon_keys 1",
+            "# TYPE pontoon_keyspace_hits_total counter",
             "pontoon_keyspace_hits_total 1",
             "pontoon_keyspace_misses_total 1",
             "pontoon_command_seconds_count{command=\"get\"} 2",
@@ -366,30 +466,31 @@ mod tests {
         ] {
             assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
         }
+        let bounds: Vec<_> = text
+            .lines()
+            .filter_map(|l| {
+                l.strip_prefix("pontoon_commit_seconds_bucket{le=\"")?
+                    .split('"')
+                    .next()
+            })
+            .collect();
+        assert_eq!(
+            bounds.join(" "),
+            "0.00005 0.0001 0.00025 0.0005 0.001 0.0025 0.005 0.01 0.025 0.05 0.1 0.25 0.5 1 5 +Inf"
+        );
     }
 
     #[test]
-    fn buckets_add_up() {
+    fn each_value_falls_into_the_first_bucket_that_holds_it() {
         let mut histogram = Histogram::<u64>::new_with_bounds(1, 60_000_000, 3).unwrap();
-        for us in [40, 90, 90, 3_000, 9_000_000] {
+        for us in [40, 90, 90, 100, 3_000, 9_000_000] {
             histogram.record(us).unwrap();
         }
-        let mut page = Page::default();
-        page.buckets("x", "", &histogram, 1);
-        for line in [
-            "x_bucket{le=\"0.00005\"} 1",
-            "x_bucket{le=\"0.0001\"} 3",
-            "x_bucket{le=\"0.0025\"} 3",
-            "x_bucket{le=\"0.005\"} 4",
-            "x_bucket{le=\"5\"} 4",
-            "x_bucket{le=\"+Inf\"} 5",
-            "x_count 5",
-        ] {
-            assert!(
-                page.0.lines().any(|l| l == line),
-                "{line} is not in\n{}",
-                page.0
-            );
-        }
+        let buckets = Buckets::of(&histogram, 1);
+        assert_eq!(
+            buckets.counts,
+            [1, 3, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1]
+        );
+        assert!((buckets.sum_seconds - 9.0).abs() < 0.02, "{buckets:?}");
     }
 }
