@@ -1,7 +1,7 @@
-//! What must hold of a configuration as a whole: ranges, what is required, and how keys relate.
+//! Validates a configuration as a whole: ranges, required keys, and relations between keys.
 //!
-//! Paths of certificates are only required to be given: whether they can be read and match is said by `tls` when it
-//! opens them.
+//! Certificate paths only have to be set. The TLS code checks that the files are readable and match
+//! when it opens them.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -25,15 +25,15 @@ impl Node {
         if self.node_id == 0 {
             problem(
                 "node_id",
-                "it is missing or 0".into(),
-                "give a number from 1",
+                "missing or 0".into(),
+                "use a number of 1 or more",
             );
         }
         if let Some(wrong) = cluster_id_wrong(&self.cluster_id) {
             problem(
                 "cluster_id",
                 wrong,
-                "give lower-case letters, digits and hyphens, 1 to 40 of them",
+                "use 1 to 40 lower-case letters, digits and hyphens",
             );
         }
         let witness = self.role == Role::Witness;
@@ -47,21 +47,21 @@ impl Node {
         ] {
             let for_clients = name.starts_with("tls_");
             if path.as_os_str().is_empty() && !(witness && for_clients) {
-                problem(name, "it is missing".into(), "give a path");
+                problem(name, "missing".into(), "set a path");
             }
         }
         let password = self.password.expose();
         if password.is_empty() && !witness {
             problem(
                 "password",
-                "it is missing".into(),
-                "give password_file (or password), not empty",
+                "missing".into(),
+                "set password_file (or password) to a non-empty password",
             );
         } else if password.len() > 512 {
             problem(
                 "password",
-                format!("it is {} bytes long", password.len()),
-                "give at most 512 bytes",
+                format!("{} bytes long", password.len()),
+                "use at most 512 bytes",
             );
         }
 
@@ -69,36 +69,36 @@ impl Node {
         if self.client_addr.port() != 0 && self.client_addr.port() == self.peer_addr.port() {
             problem(
                 "peer_addr",
-                "it has the port of client_addr".into(),
-                "give each listener its own port",
+                "same port as client_addr".into(),
+                "use a different port for each listener",
             );
         }
         if !self.metrics_addr.is_empty() && self.metrics_addr.parse::<SocketAddr>().is_err() {
             problem(
                 "metrics_addr",
-                format!("{:?} is not an address and a port", self.metrics_addr),
-                "give for example 127.0.0.1:9121, or leave it empty",
+                format!("{:?} is not an IP address and port", self.metrics_addr),
+                "use an address such as 127.0.0.1:9121, or leave it empty",
             );
         }
         if !self.announced.is_empty() && !is_host_port(&self.announced) {
             problem(
                 "announced",
                 format!("{:?} is not host:port", self.announced),
-                "give for example db1.example:6379",
+                "use an address such as db1.example:6379",
             );
         }
         if self.redirect && self.announced.is_empty() && self.client_addr.ip().is_unspecified() {
             problem(
                 "announced",
-                "redirect is on and clients cannot be told an unspecified address".into(),
-                "give the host:port at which clients reach this node",
+                "redirect is on, but clients cannot be redirected to an unspecified address".into(),
+                "set the host:port at which clients reach this node",
             );
         }
         if let Some(addr) = self.insecure_plaintext.filter(|a| !is_loopback(a)) {
             problem(
                 "insecure_plaintext",
-                format!("{addr} can be reached from other machines"),
-                "give a loopback address, such as 127.0.0.1:6380, or leave it out",
+                format!("{addr} is reachable from other machines"),
+                "use a loopback address such as 127.0.0.1:6380, or remove the key",
             );
         }
         self.check_members(&mut problem);
@@ -111,8 +111,8 @@ impl Node {
             if m.id == 0 || !seen.insert(m.id) {
                 problem(
                     "members",
-                    format!("id {} is 0 or twice there", m.id),
-                    "give each member its own id from 1",
+                    format!("id {} is 0 or a duplicate", m.id),
+                    "give each member a unique id of 1 or more",
                 );
             }
             for (what, addr) in [("peer_addr", &m.peer_addr), ("client_addr", &m.client_addr)] {
@@ -120,7 +120,7 @@ impl Node {
                     problem(
                         "members",
                         format!("{what} {addr:?} of id {} is not host:port", m.id),
-                        "give for example db1:7379",
+                        "use an address such as db1:7379",
                     );
                 }
             }
@@ -131,7 +131,7 @@ impl Node {
                         "announced {:?} of id {} is not host:port",
                         m.announced, m.id
                     ),
-                    "give for example db1.example:6379",
+                    "use an address such as db1.example:6379",
                 );
             }
         }
@@ -140,35 +140,38 @@ impl Node {
             problem(
                 "role",
                 format!("members has data = {} for this node", own.data),
-                "give a witness data = false there, and a data node data = true",
+                "set data = false for a witness and data = true for a data node",
             );
         }
         if self.role == Role::Witness && self.bootstrap {
             problem(
                 "bootstrap",
-                "it is on and this node is a witness".into(),
-                "let a data node make the cluster",
+                "a witness cannot bootstrap a cluster".into(),
+                "set bootstrap on a data node",
             );
         }
         if self.role == Role::Witness && !self.members.iter().any(|m| m.data) {
             problem(
                 "members",
-                "role is witness and no data node is listed".into(),
-                "list the data nodes: a witness with an empty log asks them whether it is new",
+                "role is witness, but no data node is listed".into(),
+                "list the data nodes, which a witness with an empty log asks before it joins",
             );
         }
         if self.bootstrap && !self.members.iter().any(|m| m.id == self.node_id) {
             problem(
                 "members",
-                format!("bootstrap is on and id {} is not among them", self.node_id),
-                "list this node too",
+                format!(
+                    "bootstrap is on, but this node (id {}) is not listed",
+                    self.node_id
+                ),
+                "add it to members",
             );
         }
         if self.bootstrap && !self.members.is_empty() && !self.members.iter().any(|m| m.data) {
             problem(
                 "members",
-                "all are witnesses".into(),
-                "give at least one member data = true",
+                "all members are witnesses".into(),
+                "set data = true for at least one member",
             );
         }
     }
@@ -178,8 +181,8 @@ impl Node {
             if value < min || value > max {
                 problem(
                     name,
-                    format!("it is {value}"),
-                    &format!("give {min} to {max}"),
+                    format!("{value} is out of range"),
+                    &format!("use {min} to {max}"),
                 );
             }
         };
@@ -245,50 +248,50 @@ impl Node {
             problem(
                 "election_timeout_max_ms",
                 format!(
-                    "it is {} and election_timeout_min_ms is {}",
+                    "{} is too small when election_timeout_min_ms is {}",
                     self.election_timeout_max_ms, self.election_timeout_min_ms
                 ),
-                "give more than election_timeout_min_ms, so that two nodes seldom stand at once",
+                "use more than election_timeout_min_ms, so that nodes rarely start elections at the same time",
             );
         }
         if self.election_timeout_min_ms < self.heartbeat_ms.saturating_mul(2) {
             problem(
                 "election_timeout_min_ms",
                 format!(
-                    "it is {} and heartbeat_ms is {}",
+                    "{} is too small when heartbeat_ms is {}",
                     self.election_timeout_min_ms, self.heartbeat_ms
                 ),
-                "give at least twice heartbeat_ms, so that one late heartbeat is no failover",
+                "use at least twice heartbeat_ms, so that one late heartbeat does not cause a failover",
             );
         }
         if self.disk_mib != 0 && self.disk_mib <= self.disk_low_mib {
             problem(
                 "disk_mib",
                 format!(
-                    "it is {} and disk_low_mib is {}",
+                    "{} is too small when disk_low_mib is {}",
                     self.disk_mib, self.disk_low_mib
                 ),
-                "give more than disk_low_mib, below which nothing may grow",
+                "use more than disk_low_mib, or commands that add data are always refused",
             );
         }
         if self.log_disk_cap_bytes < self.log_segment_bytes.saturating_mul(4) {
             problem(
                 "log_disk_cap_bytes",
                 format!(
-                    "it is {} and log_segment_bytes is {}",
+                    "{} is too small when log_segment_bytes is {}",
                     self.log_disk_cap_bytes, self.log_segment_bytes
                 ),
-                "give room for at least 4 segments",
+                "allow at least 4 segments",
             );
         }
         if self.store_backlog_bytes < self.store_window_bytes.saturating_mul(2) {
             problem(
                 "store_backlog_bytes",
                 format!(
-                    "it is {} and store_window_bytes is {}",
+                    "{} is too small when store_window_bytes is {}",
                     self.store_backlog_bytes, self.store_window_bytes
                 ),
-                "give at least twice store_window_bytes, so that one is filled while one is written",
+                "use at least twice store_window_bytes, so that one buffer can fill while another is written",
             );
         }
         for name in &self.restricted_commands {
@@ -299,8 +302,8 @@ impl Node {
             {
                 problem(
                     "restricted_commands",
-                    format!("{name:?} is no command"),
-                    "give names in lower case",
+                    format!("{name:?} is not a valid command name"),
+                    "use lower-case names",
                 );
             }
         }
@@ -317,7 +320,7 @@ pub fn check_cluster_id(id: &str) -> Result<(), String> {
 
 fn cluster_id_wrong(id: &str) -> Option<String> {
     if id.is_empty() {
-        return Some("it is missing".into());
+        return Some("missing".into());
     }
     let fits = id.len() <= CLUSTER_ID_LEN_MAX
         && id
@@ -325,7 +328,7 @@ fn cluster_id_wrong(id: &str) -> Option<String> {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !id.starts_with('-')
         && !id.ends_with('-');
-    (!fits).then(|| format!("{id:?} cannot be part of a certificate's name"))
+    (!fits).then(|| format!("{id:?} is not valid in a certificate name"))
 }
 
 fn is_loopback(addr: &SocketAddr) -> bool {

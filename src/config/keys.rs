@@ -1,7 +1,7 @@
-//! The list of keys. A new key is one entry here, and its check in `check.rs`.
+//! The configuration keys. To add one, add an entry here and its validation in `check.rs`.
 //!
-//! The order is that of the printed file. A key whose type is an `Option` or that has no sensible default
-//! shows its example in comments.
+//! The order is that of the printed file. A key that is an `Option` or has no sensible default is
+//! printed as a commented example.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -44,120 +44,141 @@ macro_rules! keys {
 }
 
 keys! {
-    /// The number of this node within its cluster, 1 or more. A number is never used again
-    /// for another node, nor for this one once its disk was lost.
+    /// The ID of this node within its cluster, 1 or more. Never reuse an ID, neither for another
+    /// node nor for this one after it has lost its disk.
     node_id: u64, Number, 0, "1";
-    /// The name of the cluster: lower-case letters, digits and hyphens, at most 40. It is part of every
-    /// certificate between nodes (node-<id>.<cluster_id>.pontoon), and messages of another cluster are refused.
+    /// The name of the cluster: at most 40 lower-case letters, digits and hyphens. It is part of
+    /// every peer certificate (node-<id>.<cluster_id>.pontoon). Messages from other clusters are
+    /// rejected.
     cluster_id: String, Text, String::new(), "\"c-3f9a1b\"";
-    /// What this node is for: data, or witness: a voter that keeps the log and no data, so that two data nodes survive the
-    /// loss of either. It serves no client, runs away from both, and lists the data nodes in members. It never changes.
+    /// The node's role, data or witness. It cannot be changed later. A witness votes and keeps the
+    /// log but holds no data, so that two data nodes survive the loss of either one. It serves no
+    /// clients. Run it on a third host, and list the data nodes in members.
     role: Role, Text, Role::Data, "";
-    /// The folder of the log and the store. It belongs to this node alone.
+    /// The directory for the log and the store. Do not share it with another node.
     data_dir: PathBuf, Text, PathBuf::new(), "\"/var/lib/pontoon/node-1\"";
 
-    /// Where clients connect: the address and port of the TLS listener.
+    /// The address and port of the TLS listener for clients.
     client_addr: SocketAddr, Text, any(6379), "";
-    /// host:port that clients are told in -MOVED and in CLUSTER replies. Empty: client_addr, which then must not be
-    /// an unspecified address such as 0.0.0.0 where redirect is on.
+    /// The host:port reported to clients in -MOVED and CLUSTER replies. If empty, client_addr is
+    /// used; with redirect on, that must not be an unspecified address such as 0.0.0.0.
     announced: String, Text, String::new(), "";
-    /// The certificate chain shown to clients, PEM. It is read again when the file changes; nobody is disconnected.
+    /// The certificate chain presented to clients (PEM). It is reloaded when the file changes,
+    /// without disconnecting clients.
     tls_cert: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/server.pem\"";
-    /// The private key of tls_cert, PEM.
+    /// The private key of tls_cert (PEM).
     tls_key: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/server.key\"";
 
-    /// Where the other nodes, gateways and operators connect, with mutual TLS.
+    /// The address and port for other nodes, gateways and admin clients (mutual TLS).
     peer_addr: SocketAddr, Text, any(7379), "";
-    /// The certificate that this node shows to its peers, PEM, for the name node-<node_id>.<cluster_id>.pontoon.
+    /// The certificate presented to peers (PEM), issued for node-<node_id>.<cluster_id>.pontoon.
     peer_cert: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/node.pem\"";
-    /// The private key of peer_cert, PEM.
+    /// The private key of peer_cert (PEM).
     peer_key: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/node.key\"";
-    /// The CA that signed the certificates of all nodes and operators of this cluster, PEM; two while one takes the other's place.
-    /// It is read again when the file changes, as the certificate is.
+    /// The CA that signed this cluster's node and admin certificates (PEM). While the CA is being
+    /// replaced, the file holds both. It is reloaded when it changes, like peer_cert.
     peer_ca: PathBuf, Text, PathBuf::new(), "\"/etc/pontoon/ca.pem\"";
 
-    /// The members that the cluster begins with: id, peer_addr, client_addr, announced (as above) and data
-    /// (false for a witness). Used while the log is empty: by the node with bootstrap = true, and by any other to ask them
-    /// whether it is new or lost its disk. A node added later needs none, but for a witness.
+    /// The initial members, each with id, peer_addr, client_addr, announced (see above) and data
+    /// (false for a witness). The list is used only while the log is empty: the bootstrap node
+    /// creates the cluster from it, and other nodes ask these members whether they are new or have
+    /// lost their disk. A data node that is added later does not need it; a witness does.
     members: Vec<Member>, Tables, Vec::new(),
         "[{ id = 1, peer_addr = \"db1:7379\", client_addr = \"db1:6379\", announced = \"db1.example:6379\" }]";
-    /// True at exactly one node: it makes the cluster out of members, once all of them are there and their logs are empty.
-    /// The others wait for it. Where members has this node alone it listens for two seconds whether others remember it.
+    /// Set to true on exactly one node. That node creates the cluster once all members are
+    /// reachable and their logs are empty; the others wait for it. If it is the only member, it
+    /// first waits two seconds for contact from an existing cluster.
     bootstrap: bool, Switch, false, "";
 
-    /// The password of the user `default`. Prefer password_file: the environment and flags of a process can be read.
+    /// The password of the user `default`. Prefer password_file, because other processes may be
+    /// able to read flags and environment variables.
     password: Secret, Hidden, Secret::default(), "\"...\"";
     /// A file whose first line is the password.
     password_file: Option<PathBuf>, Text, None, "\"/etc/pontoon/password\"";
 
-    /// The memory of the plan, MiB. The most clients are max(10000, 4 x this).
+    /// The plan's memory in MiB. The client limit is 4 per MiB, and at least 10000.
     memory_mib: u64, Number, 1024, "";
-    /// Where Prometheus reads metrics, at /metrics, by plain HTTP: an address that only it reaches. Empty: nowhere.
+    /// The address at which Prometheus metrics are served (/metrics, plain HTTP). Make it reachable
+    /// by Prometheus only. Empty = disabled.
     metrics_addr: String, Text, String::new(), "\"127.0.0.1:9121\"";
-    /// A file of 64 hexadecimal digits that gateways have too: with it they say who their clients are (PROXY protocol,
-    /// version 2), which the allow-list and CLIENT LIST then see. Without it a gateway's clients come from the gateway.
+    /// A key of 64 hexadecimal digits, shared with the gateways. They use it to sign the PROXY
+    /// protocol (version 2) header that gives the allow-list and CLIENT LIST each client's real
+    /// address. Without it, clients appear to come from the gateway.
     proxy_key_file: Option<PathBuf>, Text, None, "\"/etc/pontoon/proxy.key\"";
-    /// The share of memory_mib that is maxmemory, %. The rest is for buffers, RocksDB and the log.
+    /// maxmemory as a percentage of memory_mib. The rest is for buffers, RocksDB and the log.
     maxmemory_percent: u64, Number, MAXMEMORY_PERCENT, "";
-    /// What goes when maxmemory is reached: noeviction, allkeys-lru, allkeys-lfu, allkeys-random, volatile-lru,
-    /// volatile-lfu, volatile-random or volatile-ttl.
+    /// The eviction policy at maxmemory: noeviction, allkeys-lru, allkeys-lfu, allkeys-random,
+    /// volatile-lru, volatile-lfu, volatile-random or volatile-ttl.
     maxmemory_policy: Eviction, Text, Eviction::Noeviction, "";
-    /// How many databases SELECT can choose from.
+    /// The number of databases available to SELECT.
     databases: u64, Number, 16, "";
-    /// Lets clients use the commands of restricted_commands, scripts and functions, whatever those keys say.
+    /// Allows all commands, overriding restricted_commands, lua_scripting and functions.
     unrestricted: bool, Switch, false, "";
-    /// Commands, or subcommands such as config|set, that are refused with NOPERM, also inside MULTI and scripts.
+    /// Commands, or subcommands such as config|set, that are refused with NOPERM. This also applies
+    /// inside transactions and scripts.
     restricted_commands: Vec<String>, Texts, RESTRICTED.iter().map(ToString::to_string).collect(), "";
-    /// Opens EVAL, EVAL_RO, EVALSHA, EVALSHA_RO and SCRIPT to clients. Off: they are refused with NOPERM.
+    /// Allows EVAL, EVAL_RO, EVALSHA, EVALSHA_RO and SCRIPT. If false, they are refused with
+    /// NOPERM.
     lua_scripting: bool, Switch, true, "";
-    /// Opens FUNCTION, FCALL and FCALL_RO to clients. Off: they are refused with NOPERM.
+    /// Allows FUNCTION, FCALL and FCALL_RO. If false, they are refused with NOPERM.
     functions: bool, Switch, false, "";
-    /// What a standby does with a client: false relays it to the primary, true answers -MOVED with the primary's
-    /// announced address and opens the read-only subcommands of CLUSTER and COMMAND, which cluster drivers need.
+    /// How a standby handles clients. If false, it forwards them to the primary. If true, it
+    /// replies -MOVED with the primary's announced address, and the read-only subcommands of
+    /// CLUSTER and COMMAND are allowed because cluster drivers need them.
     redirect: bool, Switch, false, "";
-    /// What a client that sent READONLY reads at a standby: stale (what the standby has, at most standby_staleness_ms
-    /// old) or linearizable (the primary is asked first how far the standby must be: a round trip, nothing is missed).
+    /// The consistency of reads at a standby after READONLY. With stale, data is at most
+    /// standby_staleness_ms old. With linearizable, the standby first checks with the primary,
+    /// which costs a round trip but never misses an acknowledged write.
     standby_reads: StandbyReads, Text, StandbyReads::Stale, "";
-    /// How stale a standby's answer to a client that sent READONLY may be, ms. The primary is asked once in a while, whatever
-    /// clocks say; a read that would be staler waits for its word, and is refused where it does not come within 2 s.
+    /// The maximum staleness of reads at a standby after READONLY, in milliseconds. The standby
+    /// checks with the primary periodically, so clocks need not be synchronized. A read that would
+    /// exceed the limit waits for the primary, and is refused after 2 seconds.
     standby_staleness_ms: u64, Number, 1000, "";
-    /// Closes the connection of a client that was silent this long, s. 0: never.
+    /// Closes client connections that are idle for this many seconds. 0 = never.
     idle_timeout_s: u64, Number, 0, "";
 
-    /// How often the leader tells the others that it lives, ms.
+    /// The interval between the primary's heartbeats, in milliseconds.
     heartbeat_ms: u64, Number, 100, "";
-    /// The shortest time without a word from the leader, beyond its lease, before a node stands for election, ms.
-    /// The lease is election_timeout_max_ms, so that a dead leader is replaced after about the sum of both.
+    /// The minimum time that a node waits after the primary's lease has expired before it starts an
+    /// election, in milliseconds. The lease lasts election_timeout_max_ms, so a failed primary is
+    /// replaced after about the sum of the two.
     election_timeout_min_ms: u64, Number, 300, "";
-    /// The longest such time, and the length of the leader's lease, ms. The same at every node of a cluster: to change it,
-    /// start one node after the other anew, while all answer.
+    /// The maximum of that wait, and the length of the primary's lease, in milliseconds. Use the
+    /// same value on every node. To change it, restart the nodes one at a time while all are
+    /// healthy.
     election_timeout_max_ms: u64, Number, 400, "";
 
-    /// Threads that serve connections. 0: half as many as there are cores.
+    /// The number of threads that serve connections. 0 = half the number of cores.
     io_threads: u64, Number, 0, "";
-    /// A listener without TLS, for development. Loopback addresses only; says so loudly at each start.
+    /// A listener without TLS, for development. Only loopback addresses are accepted, and a warning
+    /// is logged at every start.
     insecure_plaintext: Option<SocketAddr>, Text, None, "\"127.0.0.1:6380\"";
 
-    /// The size of one segment of the log, bytes.
+    /// The size of one log segment in bytes.
     log_segment_bytes: u64, Number, 64 << 20, "";
-    /// The most disk that the log may use, bytes. Beyond it, the archive, then nodes that hold back its purge are given up (alarm).
+    /// The maximum size of the log on disk, in bytes. Above it, the node raises an alarm and stops
+    /// retaining entries, first for the archive and then for lagging nodes.
     log_disk_cap_bytes: u64, Number, limits::LOG_CAP, "";
-    /// How often all of log and store is read from the disk and its checksums are compared, s. 0: never while the node runs.
+    /// The interval between scrubs, which read the whole log and store and verify their checksums,
+    /// in seconds. 0 = no scrubbing while the node runs.
     scrub_interval_s: u64, Number, 86_400, "";
-    /// The most disk that all of the node's data may take, MiB. 0: what the file system has. What is left of it is what counts as free.
+    /// The disk quota for all of the node's data, in MiB. Free space is measured against it. 0 =
+    /// the size of the file system.
     disk_mib: u64, Number, 0, "";
-    /// Free disk below which commands that need more of it are refused, MiB.
-    /// Merging the store takes as much disk as the data for a while: best at least `maxmemory`.
+    /// Commands that add data are refused when free disk space falls below this many MiB.
+    /// Compaction temporarily needs as much space as the data, so `maxmemory` or more is best.
     disk_low_mib: u64, Number, limits::LOG_SPACE_LOW >> 20, "";
-    /// Disk set aside, MiB, and given up when the disk is nearly full, so that deletes and the log can go on. With less than a quarter
-    /// of it left nothing is written.
+    /// Reserved disk space in MiB. It is released when the disk is nearly full, so that deletes and
+    /// the log can continue. All writes are refused when less than a quarter of it is left.
     disk_ballast_mib: u64, Number, limits::LOG_BALLAST_LEN >> 20, "";
-    /// Committed changes that are gathered in memory before they are written to the store as one sorted run, bytes.
-    /// More coalesces better, and costs memory twice. Some nodes take an eighth or two less, so that not all write at once.
+    /// The size of the buffer that collects committed changes before they are written to the store
+    /// as one sorted run, in bytes. A larger buffer coalesces more writes and costs twice its size
+    /// in memory. Some nodes use up to a quarter less, so that they do not all flush at once.
     store_window_bytes: u64, Number, limits::STORE_WINDOW_BYTES as u64, "";
-    /// Changes not yet in the store above which writes wait for it, bytes.
+    /// Writes wait when this many bytes of changes have not yet reached the store.
     store_backlog_bytes: u64, Number, limits::STORE_BACKLOG_BYTES as u64, "";
-    /// The longest time that a change waits to be written to the store, ms: bounds the log that a restart replays.
+    /// The longest time before a change is written to the store, in milliseconds. This limits how
+    /// much of the log is replayed at a restart.
     store_flush_interval_ms: u64, Number, 10_000, "";
 }
 

@@ -1,10 +1,11 @@
-//! A node's configuration: one TOML file whose every key can also be given by a flag or by the environment.
+//! A node's configuration: one TOML file, each key of which can also be set by a flag or an
+//! environment variable.
 //!
-//! - `keys.rs` is the only list of keys: the struct, its defaults, its documentation, the flags and the
-//!   variables all come from there.
-//! - A `Node` that came out of `Node::load` has been checked as a whole; nothing that uses it
-//!   checks again. All problems are reported at once, not the first alone.
-//! - No password is ever printed: it lives in a `Secret`, and no error quotes a value of its key.
+//! - `keys.rs` is the only list of keys. The struct, its defaults, its documentation, the flags and
+//!   the variables are all derived from it.
+//! - A `Node` returned by `Node::load` is fully validated, so its users do not check it again. All
+//!   problems are reported together.
+//! - The password is never printed: it is held in a `Secret`, and no error quotes its value.
 
 mod check;
 mod keys;

@@ -1,7 +1,7 @@
-//! From file, environment and flags to a checked `Node`.
+//! Builds a validated `Node` from the file, the environment and flags.
 //!
-//! The later wins: the file, then variables, then flags. Errors name the key, what was wrong and what would be
-//! right; the source text is never quoted, since it may hold the password.
+//! Flags override variables, which override the file. An error names the key, the problem and the
+//! fix. It never quotes the file's text, which may contain the password.
 
 use std::path::Path;
 
@@ -50,7 +50,7 @@ impl std::error::Error for Error {}
 
 impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} cannot be used:", self.source)?;
+        write!(f, "{} is invalid:", self.source)?;
         for p in &self.problems {
             write!(f, "\n  {}: {}; {}", p.key, p.wrong, p.right)?;
         }
@@ -82,9 +82,9 @@ impl Node {
             None => String::new(),
             Some(path) => std::fs::read_to_string(path).map_err(|e| {
                 fail(Problem::new(
-                    "the file",
+                    "cannot read the file",
                     e.to_string(),
-                    "give a readable TOML file",
+                    "specify a readable TOML file",
                 ))
             })?,
         };
@@ -111,7 +111,7 @@ impl Node {
                 problems: vec![Problem::new(
                     format!("line {line}"),
                     wrong,
-                    "write it as TOML: key = value",
+                    "use TOML syntax: key = value",
                 )],
             }
         })?;
@@ -121,11 +121,7 @@ impl Node {
         }
         let mut node = Node::take_from(&mut table, &mut problems);
         for unknown in table.keys() {
-            problems.push(Problem::new(
-                unknown,
-                "there is no such key",
-                meant(unknown),
-            ));
+            problems.push(Problem::new(unknown, "unknown key", meant(unknown)));
         }
         if let Some(path) = node.password_file.clone() {
             read_password(&path, &mut node, &mut problems);
@@ -176,11 +172,15 @@ pub(super) fn take<T: DeserializeOwned>(
     };
     if !fits {
         let wrong = match (&value, kind) {
-            (_, Kind::Hidden) => "it is not a string".to_string(),
-            (toml::Value::Integer(n), _) => format!("it is {n}"),
-            (other, _) => format!("it is of type {}", other.type_str()),
+            (_, Kind::Hidden) => "not a string".to_string(),
+            (toml::Value::Integer(n), _) => format!("invalid value {n}"),
+            (other, _) => format!("invalid type {}", other.type_str()),
         };
-        return problems.push(Problem::new(name, wrong, format!("give {}", kind.wanted())));
+        return problems.push(Problem::new(
+            name,
+            wrong,
+            format!("expected {}", kind.wanted()),
+        ));
     }
     let shown = match (&value, kind) {
         (toml::Value::String(s), Kind::Text) => Some(s.clone()),
@@ -194,14 +194,14 @@ pub(super) fn take<T: DeserializeOwned>(
                 // The kinds of string that are parsed further: addresses and policies.
                 Some(s) if name.ends_with("_addr") || name == "insecure_plaintext" => (
                     format!("{s:?} is not an address"),
-                    "give an IP address and a port, such as 127.0.0.1:6379".into(),
+                    "use an IP address and port such as 127.0.0.1:6379".into(),
                 ),
                 Some(s) if what.contains("unknown variant") => (
-                    format!("{s:?} is none of the choices"),
+                    format!("{s:?} is not a valid choice"),
                     what.split_once("expected ")
-                        .map_or(what.clone(), |(_, r)| format!("give {r}")),
+                        .map_or(what.clone(), |(_, r)| format!("expected {r}")),
                 ),
-                _ => (what, format!("give {}", kind.wanted())),
+                _ => (what, format!("expected {}", kind.wanted())),
             };
             problems.push(Problem::new(name, wrong, right));
         }
@@ -211,7 +211,7 @@ pub(super) fn take<T: DeserializeOwned>(
 /// Puts the text of a variable or flag into `table`, as its kind wants it written.
 fn overlay(table: &mut toml::Table, name: &str, text: &str, problems: &mut Vec<Problem>) {
     let Some(key) = KEYS.iter().find(|k| k.name == name) else {
-        return problems.push(Problem::new(name, "there is no such key", meant(name)));
+        return problems.push(Problem::new(name, "unknown key", meant(name)));
     };
     let value = match key.kind {
         Kind::Text | Kind::Hidden => Some(toml::Value::String(text.to_string())),
@@ -232,8 +232,8 @@ fn overlay(table: &mut toml::Table, name: &str, text: &str, problems: &mut Vec<P
         Some(v) => drop(table.insert(name.to_string(), v)),
         None => problems.push(Problem::new(
             name,
-            format!("it is {text:?}"),
-            format!("give {}", key.kind.wanted()),
+            format!("invalid value {text:?}"),
+            format!("expected {}", key.kind.wanted()),
         )),
     }
 }
@@ -242,8 +242,8 @@ fn read_password(path: &Path, node: &mut Node, problems: &mut Vec<Problem>) {
     if !node.password.expose().is_empty() {
         return problems.push(Problem::new(
             "password_file",
-            "password is given too",
-            "give one of password and password_file",
+            "password is also set",
+            "set only one of password and password_file",
         ));
     }
     match std::fs::read_to_string(path) {
@@ -253,7 +253,7 @@ fn read_password(path: &Path, node: &mut Node, problems: &mut Vec<Problem>) {
         Err(e) => problems.push(Problem::new(
             "password_file",
             format!("{}: {e}", path.display()),
-            "name a file that this user can read, with the password on its first line",
+            "use a file that this user can read, with the password on its first line",
         )),
     }
 }

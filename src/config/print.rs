@@ -11,8 +11,8 @@ pub fn documented() -> String {
     let defaults = toml::Table::try_from(Node::default()).expect("every value is one of TOML's");
     let mut text = String::from(
         "# The configuration of one Pontoon node.\n\
-         # Each key can also be given as a flag (--client-addr) or a variable (PONTOON_CLIENT_ADDR):\n\
-         # flags win over variables, variables over this file.\n",
+         # Each key can also be set by a flag (--client-addr) or an environment variable\n\
+         # (PONTOON_CLIENT_ADDR). Flags override variables, and variables override this file.\n",
     );
     for key in KEYS {
         text.push('\n');

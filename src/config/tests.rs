@@ -1,4 +1,4 @@
-//! Configurations and what is said of them.
+//! Tests of configuration loading and its error messages.
 
 use expect_test::{Expect, expect};
 
@@ -48,173 +48,173 @@ fn what_is_wrong_is_named_with_what_would_be_right() {
         (
             "node_id = 0",
             expect![[r#"
-            the configuration cannot be used:
-              node_id: it is missing or 0; give a number from 1"#]],
+            the configuration is invalid:
+              node_id: missing or 0; use a number of 1 or more"#]],
         ),
         (
             "node_id = -3",
             expect![[r#"
-            the configuration cannot be used:
-              node_id: it is -3; give a whole number, zero or more"#]],
+            the configuration is invalid:
+              node_id: invalid value -3; expected a non-negative integer"#]],
         ),
         (
             "node_id = \"one\"",
             expect![[r#"
-            the configuration cannot be used:
-              node_id: it is of type string; give a whole number, zero or more"#]],
+            the configuration is invalid:
+              node_id: invalid type string; expected a non-negative integer"#]],
         ),
         (
             "cluster_id = \"Not One\"",
             expect![[r#"
-            the configuration cannot be used:
-              cluster_id: "Not One" cannot be part of a certificate's name; give lower-case letters, digits and hyphens, 1 to 40 of them"#]],
+            the configuration is invalid:
+              cluster_id: "Not One" is not valid in a certificate name; use 1 to 40 lower-case letters, digits and hyphens"#]],
         ),
         (
             "data_dir = \"\"",
             expect![[r#"
-            the configuration cannot be used:
-              data_dir: it is missing; give a path"#]],
+            the configuration is invalid:
+              data_dir: missing; set a path"#]],
         ),
         (
             "databses = 4",
             expect![[r#"
-            the configuration cannot be used:
-              databses: there is no such key; did you mean databases?"#]],
+            the configuration is invalid:
+              databses: unknown key; did you mean databases?"#]],
         ),
         (
             "favourite_colour = 4",
             expect![[r#"
-            the configuration cannot be used:
-              favourite_colour: there is no such key; `pontoon node --print-config` lists all keys"#]],
+            the configuration is invalid:
+              favourite_colour: unknown key; `pontoon node --print-config` lists all keys"#]],
         ),
         (
             "client_addr = \"localhost\"",
             expect![[r#"
-            the configuration cannot be used:
-              client_addr: "localhost" is not an address; give an IP address and a port, such as 127.0.0.1:6379"#]],
+            the configuration is invalid:
+              client_addr: "localhost" is not an address; use an IP address and port such as 127.0.0.1:6379"#]],
         ),
         (
             "peer_addr = \"0.0.0.0:6379\"",
             expect![[r#"
-            the configuration cannot be used:
-              peer_addr: it has the port of client_addr; give each listener its own port"#]],
+            the configuration is invalid:
+              peer_addr: same port as client_addr; use a different port for each listener"#]],
         ),
         (
             "announced = \"db1\"",
             expect![[r#"
-            the configuration cannot be used:
-              announced: "db1" is not host:port; give for example db1.example:6379"#]],
+            the configuration is invalid:
+              announced: "db1" is not host:port; use an address such as db1.example:6379"#]],
         ),
         (
             "redirect = true",
             expect![[r#"
-            the configuration cannot be used:
-              announced: redirect is on and clients cannot be told an unspecified address; give the host:port at which clients reach this node"#]],
+            the configuration is invalid:
+              announced: redirect is on, but clients cannot be redirected to an unspecified address; set the host:port at which clients reach this node"#]],
         ),
         (
             "insecure_plaintext = \"10.0.0.1:6380\"",
             expect![[r#"
-            the configuration cannot be used:
-              insecure_plaintext: 10.0.0.1:6380 can be reached from other machines; give a loopback address, such as 127.0.0.1:6380, or leave it out"#]],
+            the configuration is invalid:
+              insecure_plaintext: 10.0.0.1:6380 is reachable from other machines; use a loopback address such as 127.0.0.1:6380, or remove the key"#]],
         ),
         (
             "maxmemory_policy = \"lru\"",
             expect![[r#"
-            the configuration cannot be used:
-              maxmemory_policy: "lru" is none of the choices; give one of `noeviction`, `allkeys-lru`, `allkeys-lfu`, `allkeys-random`, `volatile-lru`, `volatile-lfu`, `volatile-random`, `volatile-ttl`"#]],
+            the configuration is invalid:
+              maxmemory_policy: "lru" is not a valid choice; expected one of `noeviction`, `allkeys-lru`, `allkeys-lfu`, `allkeys-random`, `volatile-lru`, `volatile-lfu`, `volatile-random`, `volatile-ttl`"#]],
         ),
         (
             "standby_reads = \"fresh\"",
             expect![[r#"
-            the configuration cannot be used:
-              standby_reads: "fresh" is none of the choices; give `stale` or `linearizable`"#]],
+            the configuration is invalid:
+              standby_reads: "fresh" is not a valid choice; expected `stale` or `linearizable`"#]],
         ),
         (
             "databases = 0",
             expect![[r#"
-            the configuration cannot be used:
-              databases: it is 0; give 1 to 16384"#]],
+            the configuration is invalid:
+              databases: 0 is out of range; use 1 to 16384"#]],
         ),
         (
             "election_timeout_min_ms = 400",
             expect![[r#"
-            the configuration cannot be used:
-              election_timeout_max_ms: it is 400 and election_timeout_min_ms is 400; give more than election_timeout_min_ms, so that two nodes seldom stand at once"#]],
+            the configuration is invalid:
+              election_timeout_max_ms: 400 is too small when election_timeout_min_ms is 400; use more than election_timeout_min_ms, so that nodes rarely start elections at the same time"#]],
         ),
         (
             "heartbeat_ms = 200",
             expect![[r#"
-            the configuration cannot be used:
-              election_timeout_min_ms: it is 300 and heartbeat_ms is 200; give at least twice heartbeat_ms, so that one late heartbeat is no failover"#]],
+            the configuration is invalid:
+              election_timeout_min_ms: 300 is too small when heartbeat_ms is 200; use at least twice heartbeat_ms, so that one late heartbeat does not cause a failover"#]],
         ),
         (
             "log_disk_cap_bytes = 67108864",
             expect![[r#"
-            the configuration cannot be used:
-              log_disk_cap_bytes: it is 67108864 and log_segment_bytes is 67108864; give room for at least 4 segments"#]],
+            the configuration is invalid:
+              log_disk_cap_bytes: 67108864 is too small when log_segment_bytes is 67108864; allow at least 4 segments"#]],
         ),
         (
             "restricted_commands = [\"FLUSHALL\"]",
             expect![[r#"
-            the configuration cannot be used:
-              restricted_commands: "FLUSHALL" is no command; give names in lower case"#]],
+            the configuration is invalid:
+              restricted_commands: "FLUSHALL" is not a valid command name; use lower-case names"#]],
         ),
         (
             "bootstrap = true",
             expect![[r#"
-            the configuration cannot be used:
-              members: bootstrap is on and id 1 is not among them; list this node too"#]],
+            the configuration is invalid:
+              members: bootstrap is on, but this node (id 1) is not listed; add it to members"#]],
         ),
         (
             "members = [{ id = 1, peer_addr = \"a:1\" }]",
             expect![[r#"
-            the configuration cannot be used:
-              members: missing field `client_addr`; give a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]"#]],
+            the configuration is invalid:
+              members: missing field `client_addr`; expected a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]"#]],
         ),
         (
             "members = [{ id = 1, peer_addr = \"a:1\", client_addr = \"a:2\" }, { id = 1, peer_addr = \"b\", client_addr = \"b:2\" }]",
             expect![[r#"
-            the configuration cannot be used:
-              members: id 1 is 0 or twice there; give each member its own id from 1
-              members: peer_addr "b" of id 1 is not host:port; give for example db1:7379"#]],
+            the configuration is invalid:
+              members: id 1 is 0 or a duplicate; give each member a unique id of 1 or more
+              members: peer_addr "b" of id 1 is not host:port; use an address such as db1:7379"#]],
         ),
         (
             "members = [{ id = 1, peer_addr = \"a:1\", client_addr = \"a:2\", port = 3 }]",
             expect![[r#"
-            the configuration cannot be used:
-              members: unknown field `port`, expected one of `id`, `peer_addr`, `client_addr`, `announced`, `data`; give a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]"#]],
+            the configuration is invalid:
+              members: unknown field `port`, expected one of `id`, `peer_addr`, `client_addr`, `announced`, `data`; expected a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]"#]],
         ),
         (
             "password = 123456789",
             expect![[r#"
-            the configuration cannot be used:
-              password: it is not a string; give a string in quotes"#]],
+            the configuration is invalid:
+              password: not a string; expected a quoted string"#]],
         ),
         (
             "password = \"\"",
             expect![[r#"
-            the configuration cannot be used:
-              password: it is missing; give password_file (or password), not empty"#]],
+            the configuration is invalid:
+              password: missing; set password_file (or password) to a non-empty password"#]],
         ),
         (
             "password_file = \"/nowhere/at/all\"",
             expect![[r#"
-            the configuration cannot be used:
-              password_file: password is given too; give one of password and password_file"#]],
+            the configuration is invalid:
+              password_file: password is also set; set only one of password and password_file"#]],
         ),
         (
             "memory_mib = 1\nmaxmemory_percent = 95\nio_threads = 1000",
             expect![[r#"
-            the configuration cannot be used:
-              memory_mib: it is 1; give 32 to 16777216
-              maxmemory_percent: it is 95; give 10 to 90
-              io_threads: it is 1000; give 0 to 256"#]],
+            the configuration is invalid:
+              memory_mib: 1 is out of range; use 32 to 16777216
+              maxmemory_percent: 95 is out of range; use 10 to 90
+              io_threads: 1000 is out of range; use 0 to 256"#]],
         ),
         (
             "this is no TOML",
             expect![[r#"
-            the configuration cannot be used:
-              line 11: key with no value, expected `=`; write it as TOML: key = value"#]],
+            the configuration is invalid:
+              line 11: key with no value, expected `=`; use TOML syntax: key = value"#]],
         ),
     ];
     for (extra, want) in cases {
@@ -256,11 +256,11 @@ fn an_override_that_cannot_be_read_is_refused() {
             ("colour", "red"),
         ],
         expect![[r#"
-        the configuration cannot be used:
-          databases: it is "many"; give a whole number, zero or more
-          bootstrap: it is "1"; give true or false
-          members: it is "id=1"; give a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]
-          colour: there is no such key; `pontoon node --print-config` lists all keys"#]],
+        the configuration is invalid:
+          databases: invalid value "many"; expected a non-negative integer
+          bootstrap: invalid value "1"; expected true or false
+          members: invalid value "id=1"; expected a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]
+          colour: unknown key; `pontoon node --print-config` lists all keys"#]],
     );
 }
 

@@ -1,6 +1,6 @@
-//! What the values of a configuration are: keys and their kinds, members, policies, secrets.
+//! The types of configuration values: keys and their kinds, members, policies and secrets.
 //!
-//! A `Secret` shows itself to nobody by accident: neither Debug nor Serialize gives its content.
+//! Neither `Debug` nor `Serialize` reveals the content of a `Secret`.
 
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +53,8 @@ impl Kind {
     #[must_use]
     pub fn wanted(self) -> &'static str {
         match self {
-            Kind::Text | Kind::Hidden => "a string in quotes",
-            Kind::Number => "a whole number, zero or more",
+            Kind::Text | Kind::Hidden => "a quoted string",
+            Kind::Number => "a non-negative integer",
             Kind::Switch => "true or false",
             Kind::Texts => "a list of strings, such as [\"a\", \"b\"]",
             Kind::Tables => {
@@ -74,7 +74,7 @@ pub struct Member {
     pub peer_addr: String,
     /// `host:port` of its TLS listener for clients, as the gateway reaches it.
     pub client_addr: String,
-    /// `host:port` that clients are told in `-MOVED`; the same as `client_addr` when it is missing.
+    /// `host:port` that clients are told in `-MOVED`; the same as `client_addr` when missing.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub announced: String,
     /// False for a witness, which keeps the log and no data.
@@ -104,8 +104,11 @@ fn is_yes(b: &bool) -> bool {
 }
 
 /// What goes when memory is full: the eight policies of Redis's `maxmemory-policy`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, strum::IntoStaticStr,
+)]
 #[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
 pub enum Eviction {
     /// Refuse commands that need memory.
     #[default]
@@ -142,16 +145,7 @@ impl Eviction {
     /// The name as `CONFIG GET maxmemory-policy` answers it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        match self {
-            Eviction::Noeviction => "noeviction",
-            Eviction::AllkeysLru => "allkeys-lru",
-            Eviction::AllkeysLfu => "allkeys-lfu",
-            Eviction::AllkeysRandom => "allkeys-random",
-            Eviction::VolatileLru => "volatile-lru",
-            Eviction::VolatileLfu => "volatile-lfu",
-            Eviction::VolatileRandom => "volatile-random",
-            Eviction::VolatileTtl => "volatile-ttl",
-        }
+        self.into()
     }
 }
 
