@@ -1,7 +1,8 @@
-//! Work that would hold up a task, and who does it.
+//! Runs blocking work without stalling asynchronous tasks.
 //!
-//! A node's runtime has threads of its own for it. A simulation has one thread and time that stands still while it
-//! works: there it is done at once, in its place. Which of the two it is follows from the runtime.
+//! A node's runtime has dedicated threads for it. The simulation has one thread, and its time
+//! stands still during the work, so there the work runs inline. The kind of runtime decides which
+//! applies.
 
 use std::cell::Cell;
 use std::io;

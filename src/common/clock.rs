@@ -1,7 +1,8 @@
-//! Time, behind a seam: whoever needs it is handed a [`Clock`] and tests turn it by hand.
+//! An injectable clock. Code that needs the time receives a [`Clock`], which tests advance
+//! manually.
 //!
-//! Two clocks. *Boot time* never goes back, counts time during which the machine was suspended, and
-//! is for leases and durations. *Wall time* is what users see; it can jump, so nothing is ordered by it.
+//! *Boot time* never goes back and includes time spent suspended; use it for leases and durations.
+//! *Wall time* is what users see. It can jump, so nothing is ordered by it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,11 +1,12 @@
-//! Large files are removed here, so that the disk is given back in steps.
+//! Deletes large files gradually.
 //!
-//! Where a file system tells its disk what it no longer needs (ext4 with `discard`), the disk is told of a removed file
-//! at once, and a sync of the log beside it waits for as long as that takes: 100 ms were seen for a merge's 200 MB. So
-//! a file that nobody else has a name for is cut shorter and shorter by a thread of its own, and each cut is on
-//! disk before the next. Its name is gone at once; after a crash the file system frees what is left.
+//! A file system that discards freed blocks (ext4 with `discard`) does so for the whole file at
+//! once, and a concurrent sync of the log waits for it: about 100 ms for the 200 MB of one
+//! compaction. So a background thread truncates a file that has no other link in steps, and syncs
+//! each step before the next. The file's name is removed immediately; after a crash the file system
+//! frees the rest.
 //!
-//! In a simulation, which has no threads, files are just removed.
+//! The simulation has no threads, so there files are simply removed.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,7 +23,7 @@ use super::limits;
 /// What is given back at once, bytes.
 const STEP: u64 = 4 * 1024 * 1024;
 /// The pause after each step: with it, at most 200 MB/s are given back.
-const PAUSE: Duration = Duration::from_millis(20);
+const STEP_DELAY: Duration = Duration::from_millis(20);
 
 /// Opens `path` if it is large enough for its removal to be felt. Given to [`give_back`] once its name is gone.
 pub fn hold(path: &Path) -> Option<File> {
@@ -85,7 +86,7 @@ fn shorten(file: &File) {
         if file.set_len(len).and_then(|()| file.sync_data()).is_err() {
             return;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(STEP_DELAY);
     }
 }
 

@@ -1,6 +1,8 @@
-//! Planted bugs, which the safety tests must find, and staged mishaps, which a right node survives: the rare
-//! events under which a bug shows. Compiled in by a feature that no shipped build has; chosen at run time by
-//! `PONTOON_PLANTED_BUG` and `PONTOON_STAGED_MISHAP`.
+//! Fault injection for tests: injected bugs, which the safety tests must detect, and failpoints,
+//! which a correct node survives. A failpoint triggers a rare event that exposes bugs.
+//!
+//! Both are compiled in only by a feature that no shipped build enables, and selected at run time
+//! by `PONTOON_PLANTED_BUG` and `PONTOON_STAGED_MISHAP`.
 
 /// Whether this bug is planted.
 #[cfg(feature = "planted-bugs")]

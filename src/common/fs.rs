@@ -1,7 +1,7 @@
-//! Names of files that a power cut does not take back, and files that are replaced whole.
+//! Crash-safe file operations: directory fsync and atomic replacement.
 //!
-//! Always: what a directory holds is on the disk when [`sync_dir`] returns, by name; files that [`replace`] does not write are synced
-//! by who writes them.
+//! Invariant: when [`sync_dir`] returns, the directory's entries are on disk. The contents of files
+//! that [`replace`] did not write must be synced by their writer.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

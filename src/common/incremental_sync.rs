@@ -1,6 +1,7 @@
-//! A file that is written without holding up those who sync on the same disk.
+//! A file writer that syncs incrementally, so that it does not stall other syncs on the same disk.
 //!
-//! Always: what was written is on the disk but for the last few bytes, so that no sync has much to do.
+//! Invariant: all but the most recently written bytes are on disk, so no single sync has much to
+//! do.
 
 use std::fs::File;
 use std::io::{self, Write};

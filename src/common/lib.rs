@@ -1,4 +1,7 @@
-//! What all else stands on: limits, clocks, numbers, patterns, files, sockets. It uses no other module.
+//! Utilities that every Pontoon crate may use: clocks, crash-safe files, background work, the
+//! memory budget, logging, fault injection and shared limits.
+//!
+//! This crate depends on no other Pontoon crate.
 
 pub mod background;
 pub mod backoff;

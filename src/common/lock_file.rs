@@ -1,4 +1,5 @@
-//! Lock files: one process at a time holds one. The kernel lets go of it when that process ends, however it ends.
+//! Lock files, held by one process at a time. The kernel releases the lock when that process exits,
+//! for whatever reason.
 
 use std::fs::File;
 use std::io;

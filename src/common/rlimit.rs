@@ -1,6 +1,8 @@
-//! The limit on open files: each client is one, and a process that runs into the limit stops accepting.
+//! The open file limit (RLIMIT_NOFILE). Each client uses a descriptor, and a process that reaches
+//! the limit stops accepting connections.
 //!
-//! A node that could not keep its promise of maxclients refuses to start instead of failing at the worst time.
+//! A node that could not serve `maxclients` clients refuses to start, instead of failing under
+//! load.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -1,7 +1,8 @@
-//! Passwords and tokens: making them, keeping them out of messages, and files that only their owner
-//! can read.
+//! Passwords and tokens: generating them, redacting them from messages, and writing files that only
+//! their owner can read.
 //!
-//! Always: a file that was written is there after a power cut, by its name too. What a key has sealed is worth nothing without it.
+//! Invariant: a written file and its name survive a power failure, because data encrypted with a
+//! lost key cannot be recovered.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -1,9 +1,10 @@
-//! A batch of row changes as flat bytes: what one committed entry does to the store, in order.
+//! A write batch: the row changes that one committed entry makes to the store, encoded in order.
 //!
-//! One buffer holds the whole batch, so that building it costs no allocation per row and handing
-//! it over moves a pointer. Only the chunks of a large string stay outside, shared with the keyspace.
-//! Always: each record is complete, and its key does not begin with `RESERVED`, the first byte of
-//! the store's own rows.
+//! One buffer holds the whole batch, so building it needs no allocation per row and passing it on
+//! moves a pointer. Only the chunks of a large string stay outside, shared with the keyspace.
+//!
+//! Invariant: each record is complete, and its key does not start with `RESERVED`, the first byte
+//! of the store's own rows.
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,8 +1,10 @@
-//! Sockets that one process of this machine hands to another (unix(7), SCM_RIGHTS): a gateway its clients' to the node that
-//! serves them, so that no byte of theirs passes through it.
+//! Passes sockets between processes on one machine (unix(7), SCM_RIGHTS). A gateway uses this to
+//! give a client's socket to the node that serves it, so that the traffic bypasses the gateway.
 //!
-//! They meet at an abstract address, which processes of one network namespace share. Always: both ends belong to the same user, by
-//! the kernel's word; a message is a number with one socket, and back comes the number when the socket is not used any more.
+//! The processes connect through an abstract address, which is shared within a network namespace.
+//!
+//! Invariants: both ends run as the same user, as reported by the kernel. A message is a number and
+//! one socket; the receiver sends the number back when it no longer uses the socket.
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -29,7 +31,7 @@ fn same_user(stream: &UnixStream) -> io::Result<()> {
     if there == rustix::process::geteuid().as_raw() {
         return Ok(());
     }
-    let why = format!("the other end belongs to user {there}");
+    let why = format!("the peer runs as a different user (uid {there})");
     Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
 }
 
@@ -50,7 +52,7 @@ pub async fn accept(listener: &UnixListener) -> io::Result<UnixStream> {
         let (stream, _) = listener.accept().await?;
         match same_user(&stream) {
             Ok(()) => return Ok(stream),
-            Err(e) => tracing::warn!("a process that hands sockets over was refused: {e}"),
+            Err(e) => tracing::warn!(error = %e, "socket handoff connection refused"),
         }
     }
 }
@@ -113,7 +115,7 @@ pub async fn receive(stream: &UnixStream) -> io::Result<Option<(u64, OwnedFd)>> 
         (NUMBER_LEN, Some(socket)) => Ok(Some((u64::from_le_bytes(number), socket))),
         _ => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "a number and a socket are expected",
+            "invalid handoff message: expected a number and a socket",
         )),
     }
 }

@@ -1,7 +1,8 @@
-//! HTTP/1.1 at the other end of a connection: what an `axum` router answers.
+//! Serves an `axum` router over HTTP/1.1.
 //!
-//! Always: a connection has one request at a time, and one on which nothing is asked for a while is closed. Whoever opens
-//! many holds no more than their places: for ever only who asks, and does not read the answer.
+//! Invariants: a connection handles one request at a time and is closed when it stays idle. The
+//! number of connections is limited. Only a client that sends a request and never reads the
+//! response can hold one indefinitely.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use tower::Layer;
 use pontoon_common::limits::HTTP_IDLE_MAX;
 
 /// The pause after a connection that could not be accepted.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Answers what is asked on one connection until it ends, or is `idle`; once `stop` is ready, what is being answered is the last.
 /// Each request has `about` among its extensions.
@@ -61,8 +62,8 @@ pub async fn serve(listener: TcpListener, app: Router, most: usize) {
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(%error, "cannot accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

@@ -1,6 +1,7 @@
-//! How TCP connections are set up, clients' and those between nodes alike.
+//! TCP socket options for client and peer connections.
 //!
-//! Always: small writes leave at once, and a peer that vanished without a word is noticed, where that is wanted.
+//! Invariant: small writes are sent immediately and, where keepalive is on, a peer that vanished
+//! without closing the connection is detected.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -9,7 +10,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// Linux takes no longer silence than this, seconds.
-const SILENCE_MAX: u64 = 32_767;
+const KEEPALIVE_IDLE_SECONDS_MAX: u64 = 32_767;
 
 /// A peer that was silent for so many seconds is asked whether it is there, and given up after as long again; 0: never asked.
 pub fn tune(tcp: &TcpStream, silence_s: u64) -> io::Result<()> {
@@ -17,7 +18,7 @@ pub fn tune(tcp: &TcpStream, silence_s: u64) -> io::Result<()> {
     if silence_s == 0 {
         return Ok(());
     }
-    let silence = silence_s.min(SILENCE_MAX);
+    let silence = silence_s.min(KEEPALIVE_IDLE_SECONDS_MAX);
     let keepalive = socket2::TcpKeepalive::new()
         .with_time(Duration::from_secs(silence))
         .with_interval(Duration::from_secs((silence / 3).max(1)))

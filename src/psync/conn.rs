@@ -1,7 +1,7 @@
-//! A connection to a Redis or a service, by URI: one thread, plain TCP or TLS, pipelined.
+//! A blocking, pipelined connection to a Redis server or a Pontoon service, over TCP or TLS.
 //!
-//! **Invariants.** A server's certificate and name are verified wherever TLS is spoken. No answer is waited for
-//! longer than [`PATIENCE`], nor once the connection is halted.
+//! Invariants: with TLS, the server's certificate and name are always verified. Waiting for a reply
+//! stops at a timeout, or as soon as the connection is halted.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
@@ -21,12 +21,13 @@ use pontoon_resp::{Value, parse_value, put_request};
 
 use crate::limits::SOURCE_REPLY_LEN_MAX;
 
-/// How long connecting, or an answer, may take.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The timeout for connecting and for each reply.
+pub const IO_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes read at once.
 const CHUNK: usize = 64 * 1024;
 
-/// Where a server is and how it is entered: `redis://` or `rediss://` (TLS) `[user:password@]host[:port]`.
+/// A server's address and credentials: `redis://[user:password@]host[:port]`, or `rediss://` for
+/// TLS.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Uri {
     pub tls: bool,
@@ -43,7 +44,10 @@ impl std::fmt::Debug for Uri {
 }
 
 impl Uri {
-    /// Reads it. No error quotes the text, and no part of a password is taken for the host.
+    /// Parses a URI. No error quotes the text, and no part of a password is mistaken for the host.
+    ///
+    /// The `url` crate is not used because it rejects or misreads URIs that are accepted here: an
+    /// unescaped `#` in a password, an IPv6 zone, and `user:@host` as opposed to `password@host`.
     ///
     /// # Errors
     /// When it is not of that form.
@@ -154,7 +158,7 @@ impl Conn {
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
         Self::enter(uri, ca, tick, halt)
-            .with_context(|| format!("{} cannot be entered", uri.shown()))
+            .with_context(|| format!("cannot connect to {}", uri.shown()))
     }
 
     fn enter(
@@ -163,10 +167,10 @@ impl Conn {
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
-        let tcp = connect(uri, |addr| TcpStream::connect_timeout(&addr, PATIENCE))?;
+        let tcp = connect(uri, |addr| TcpStream::connect_timeout(&addr, IO_TIMEOUT))?;
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(tick))?;
-        tcp.set_write_timeout(Some(PATIENCE))?;
+        tcp.set_write_timeout(Some(IO_TIMEOUT))?;
         let stream: Box<dyn Stream> = if uri.tls {
             let roots = match ca {
                 Some(ca) => tls::files::roots(ca)?,
@@ -189,7 +193,10 @@ impl Conn {
                     Err(e) if !is_tick(&e) => return Err(e.into()),
                     _ => ensure!(!halt.load(Relaxed), "halted"),
                 }
-                ensure!(since.elapsed() < PATIENCE, "no answer within {PATIENCE:?}");
+                ensure!(
+                    since.elapsed() < IO_TIMEOUT,
+                    "no reply within {IO_TIMEOUT:?}"
+                );
             }
             Box::new(rustls::StreamOwned::new(session, tcp))
         } else {
@@ -263,13 +270,16 @@ impl Conn {
             }
             ensure!(
                 self.buffered().len() <= self.reply_max,
-                "an answer has more than {} bytes",
+                "a reply has more than {} bytes",
                 self.reply_max
             );
             if self.read_more()? {
                 since = Instant::now();
             }
-            ensure!(since.elapsed() < PATIENCE, "no answer within {PATIENCE:?}");
+            ensure!(
+                since.elapsed() < IO_TIMEOUT,
+                "no reply within {IO_TIMEOUT:?}"
+            );
         }
     }
 
@@ -369,7 +379,9 @@ fn connect<T>(uri: &Uri, dial: impl Fn(SocketAddr) -> io::Result<T>) -> anyhow::
     for addr in (uri.host.as_str(), uri.port).to_socket_addrs()? {
         // Whoever names a source must not make this machine request its own cloud credentials.
         if is_clouds_own(addr.ip()) {
-            failure = Some(io::Error::other("that is an address of the cloud's own"));
+            failure = Some(io::Error::other(
+                "connections to cloud metadata addresses are not allowed",
+            ));
             continue;
         }
         match dial(addr) {
@@ -398,7 +410,7 @@ mod tests {
             let uri = Uri::parse(&format!("redis://{host}:80")).unwrap();
             // A stand-in for the network: even a broken check sends nothing to these addresses.
             let error = format!("{:#}", connect(&uri, Ok).unwrap_err());
-            assert!(error.contains("an address of the cloud's own"), "{error}");
+            assert!(error.contains("cloud metadata addresses"), "{error}");
         }
     }
 
@@ -413,8 +425,21 @@ mod tests {
         });
         let error = Conn::open(&uri, None, TICK).err().unwrap();
         let error = format!("{error:#}");
-        assert!(error.contains("an answer has more than"), "{error}");
+        assert!(error.contains("a reply has more than"), "{error}");
         assert!(!server.join().unwrap(), "all of it was taken");
+    }
+
+    #[test]
+    fn uris_that_a_general_url_parser_would_misread() {
+        let parts = |text| {
+            Uri::parse(text)
+                .map(|uri| [uri.user, uri.password, uri.host])
+                .unwrap()
+        };
+        assert_eq!(parts("redis://:a#b@h"), ["", "a#b", "h"]);
+        assert_eq!(parts("redis://secret@h"), ["", "secret", "h"]);
+        assert_eq!(parts("redis://user:@h"), ["user", "", "h"]);
+        assert_eq!(parts("redis://[fe80::1%eth0]:1"), ["", "", "fe80::1%eth0"]);
     }
 
     #[test]

@@ -1,9 +1,10 @@
-//! The replica's side of Redis's replication: a connection to a Redis, its data, and every change since.
+//! The replica's side of Redis replication: connecting, the full sync, and the stream of changes.
 //!
-//! `conn` is the connection, `source` the protocol on it. What becomes of the data is the caller's: `pontoon import`
-//! writes them into a service as a client, and a service that follows a Redis (`server/follow`) through its engine.
+//! `conn` is the connection and `source` the protocol. The caller decides what to do with the data:
+//! `pontoon import` writes it to a service as a client, and REPLICAOF (`server/replicaof`) applies
+//! it through the engine.
 //!
-//! **Invariant**: nothing is taken as applied that the caller did not say it has applied.
+//! Invariant: a change counts as applied only after the caller has said so.
 
 mod checkpoint;
 mod conn;
@@ -11,5 +12,7 @@ pub mod limits;
 mod source;
 
 pub use checkpoint::Checkpoint;
-pub use conn::{Conn, PATIENCE, Uri};
+#[doc(hidden)]
+pub use conn::IO_TIMEOUT as PATIENCE;
+pub use conn::{Conn, IO_TIMEOUT, Uri};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply};

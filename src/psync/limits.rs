@@ -2,8 +2,9 @@
 
 pub(crate) use pontoon_common::limits::*;
 
-/// The same of what a followed Redis tells, whose clients may send more: each counts 32 bytes towards `QUEUED_BYTES_MAX`.
-/// Beyond: it is followed no further.
+/// The most arguments of a command from a replication source, whose clients may exceed `ARGS_MAX`.
+/// Each counts 32 bytes towards `QUEUED_BYTES_MAX`. Beyond: replication fails.
 pub const SOURCE_ARGS_MAX: usize = QUEUED_BYTES_MAX / 32;
-/// The longest reply of a Redis whose data are taken over, bytes; a line, until it has said that it is one. Beyond: it is given up.
+/// The longest reply from a source, in bytes. Until it has answered PING, the limit is one line.
+/// Beyond: the connection fails.
 pub const SOURCE_REPLY_LEN_MAX: usize = 2 * BULK_LEN_MAX + LINE_LEN_MAX;

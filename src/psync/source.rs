@@ -1,7 +1,7 @@
-//! What a Redis tells its replica: all its data once, then each change, in order.
+//! The replication protocol: the source sends its whole data set once, then each change in order.
 //!
-//! **Invariants.** A change is given once, and a transaction of the source is marked as one. The source is told to have
-//! no more of its history applied than the caller said.
+//! Invariants: each change is returned once, and the source's transactions are marked. The offset
+//! acknowledged to the source never exceeds what the caller has reported as applied.
 
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use anyhow::{Context, bail, ensure};
 
 use pontoon_resp::{Parser, put_request};
 
-use super::conn::{Conn, PATIENCE};
+use super::conn::{Conn, IO_TIMEOUT};
 use crate::limits::SOURCE_ARGS_MAX;
 
 /// How often the source is told how far its replica is.
@@ -38,7 +38,7 @@ impl ReplOffset {
         let text = std::str::from_utf8(text)?;
         let words: Vec<&str> = text.split(' ').collect();
         let [id, offset, db] = words[..] else {
-            bail!("{text:?} is no place in the history of a Redis");
+            bail!("invalid replication position {text:?}");
         };
         Ok(ReplOffset {
             id: id.to_string(),
@@ -148,12 +148,12 @@ impl Source {
             }
             ensure!(
                 buffered.len() < LINE_LEN_MAX,
-                "the source does not speak the protocol of replicas"
+                "the source does not use the Redis replication protocol"
             );
             if self.conn.read_more()? {
                 since = Instant::now();
             }
-            ensure!(since.elapsed() < PATIENCE, "the source fell silent");
+            ensure!(since.elapsed() < IO_TIMEOUT, "the source timed out");
         }
     }
 
@@ -183,12 +183,14 @@ impl Source {
             (Some((&"+FULLRESYNC", &[id, offset])), _) => {
                 self.place = ReplOffset {
                     id: id.to_string(),
-                    offset: offset.parse().context("the place where its data end")?,
+                    offset: offset
+                        .parse()
+                        .context("invalid offset in the source's FULLRESYNC reply")?,
                     db: 0,
                 };
                 Ok(SyncReply::Copies)
             }
-            _ => bail!("the source refused to be copied: {line}"),
+            _ => bail!("the source refused replication: {line}"),
         }
     }
 
@@ -206,7 +208,9 @@ impl Source {
                 mark: mark.into(),
             },
             None => Data {
-                len: form.parse().context("the length of its data")?,
+                len: form
+                    .parse()
+                    .context("invalid length of the source's RDB data")?,
                 mark: Vec::new(),
             },
         })
@@ -222,7 +226,7 @@ impl Source {
         self.read_exact(&mut end)?;
         ensure!(
             end == copy.mark,
-            "the data do not end where the source says that they do"
+            "the source's RDB data does not end with the announced marker"
         );
         self.place.db = db;
         Ok(())
@@ -278,7 +282,9 @@ impl Source {
     /// When the source is lost.
     pub fn wait(&mut self) -> anyhow::Result<bool> {
         self.alive()?;
-        self.conn.read_more().context("the source was lost")
+        self.conn
+            .read_more()
+            .context("lost the connection to the source")
     }
 
     /// The next thing that has come whole.
@@ -319,7 +325,7 @@ impl Source {
                 let db = words
                     .get(1)
                     .and_then(|w| std::str::from_utf8(w).ok()?.parse().ok());
-                self.place.db = db.context("SELECT in the source's stream")?;
+                self.place.db = db.context("invalid SELECT in the replication stream")?;
             }
             _ => {
                 if matches!(&name[..], b"xadd" | b"xtrim") {
@@ -362,8 +368,8 @@ impl Read for Source {
             if self.wait().map_err(io::Error::other)? {
                 since = Instant::now();
             }
-            if since.elapsed() > PATIENCE {
-                return Err(io::Error::other("the source fell silent"));
+            if since.elapsed() > IO_TIMEOUT {
+                return Err(io::Error::other("the source timed out"));
             }
         }
         let count = out.len().min(self.conn.buffered().len());

@@ -1,8 +1,9 @@
-//! Glob patterns as Redis matches them: KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET, ACL key patterns.
+//! Glob matching as in Redis, for KEYS, SCAN MATCH, PSUBSCRIBE, CONFIG GET and ACL key patterns.
 //!
-//! Invariants: a pattern of more than a thousand stars matches nothing, as in Redis; work is bounded by pattern length × text length, since a star that matched once is
-//! never reconsidered after a later one; bytes are compared as bytes; the corners (an empty text,
-//! unclosed classes, escapes within them, order of range bounds, signed range bounds) are Redis's.
+//! Invariants: a pattern with more than 1000 stars matches nothing, as in Redis. Work is bounded by
+//! pattern length × text length, because a star is never revisited once a later one is reached.
+//! Input is compared as bytes. Edge cases follow Redis: empty text, unclosed classes, escapes
+//! inside classes, and the order and signedness of range bounds.
 
 /// Whether `pattern` matches all of `text`: `*` any run, `?` one byte, `[a-c]` and `[^a-c]` one of
 /// a class, `\` the next byte itself. No pattern but the empty one matches an empty text.

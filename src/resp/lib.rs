@@ -1,7 +1,8 @@
-//! RESP, the Redis serialization protocol: bytes to requests, replies to bytes.
+//! RESP, the Redis protocol: parses requests and encodes replies. This crate also has Redis's
+//! number formats, glob patterns and hash slots. It knows no commands.
 //!
-//! Nothing here knows a command. Invariant: what a client sends is never trusted; every length is
-//! checked before it is used, and nothing is allocated because a client declared it.
+//! Invariant: client input is never trusted. Every length is checked before use, and nothing is
+//! allocated merely because a client declared it.
 
 pub mod glob;
 pub mod limits;

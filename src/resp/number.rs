@@ -1,7 +1,7 @@
-//! Numbers to text and back, digit for digit as Redis 7.2 does it.
+//! Parses and formats numbers, digit for digit as Redis 7.2 does.
 //!
-//! Invariants: parsing takes the whole text or nothing, with no space before or after; formatting a
-//! double gives text that parses to the same double. NaN is never a parsed result.
+//! Invariants: parsing consumes the whole text or fails, and accepts no surrounding space. A
+//! formatted double parses back to the same double. Parsing never returns NaN.
 
 use std::ops::Deref;
 use std::sync::LazyLock;

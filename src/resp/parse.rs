@@ -1,8 +1,9 @@
-//! Bytes to requests, incrementally: arrays of bulk strings, and inline commands.
+//! An incremental request parser for arrays of bulk strings and inline commands.
 //!
-//! Invariants: `next` answers the same however the bytes were cut into pieces; no byte of a bulk
-//! string is looked at; what is remembered between calls grows with what was received, never with
-//! what was declared. Error texts are those of Redis 7.2, since drivers and suites compare them.
+//! Invariants: `next` gives the same result however the input is split. The contents of a bulk
+//! string are never inspected. State kept between calls grows with the bytes received, never with a
+//! declared length. Error texts are those of Redis 7.2, because drivers and test suites compare
+//! them.
 
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
-//! Replies to bytes: one growable buffer that commands append to, aware of the protocol version.
+//! The reply encoder: a growable buffer that commands append to, in RESP2 or RESP3.
 //!
-//! Invariants: text that a client or a key supplied cannot end a line early (errors and status
-//! replies lose their CR and LF), and a buffer cut back to an earlier `len` is as if nothing had
-//! been written since. RESP3 types that RESP2 lacks fall back to what Redis sends to RESP2 clients.
+//! Invariants: text from a client or a key cannot end a line early, because CR and LF are removed
+//! from errors and status replies. Truncating the buffer to an earlier `len` undoes everything
+//! written since. For RESP2 clients, RESP3 types fall back to the same forms as in Redis.
 
 use bytes::{BufMut, BytesMut};
 

@@ -1,7 +1,7 @@
-//! Replies back to values, in either protocol version: for tests, tools and the load generator.
+//! A reply parser for RESP2 and RESP3, used by tests, tools and the benchmark.
 //!
-//! Invariant: the parser takes whole replies alone and trusts nothing declared: it neither allocates
-//! from a length nor nests deeper than a bound.
+//! Invariants: only complete replies are consumed. No memory is allocated from a declared length,
+//! and nesting depth is bounded.
 
 use pontoon_common::limits::BULK_LEN_MAX;
 
@@ -81,11 +81,11 @@ impl Value {
 /// Bytes that are no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
-    #[error("a reply begins with 0x{0:02x}, which is no type of RESP")]
+    #[error("a reply starts with 0x{0:02x}, which is not a RESP type")]
     UnknownType(u8),
-    #[error("a reply's line does not end in CR LF")]
+    #[error("a reply line does not end in CR LF")]
     LineEnd,
-    #[error("a reply's line is not what its type asks for: {0:?}")]
+    #[error("malformed reply line: {0:?}")]
     Malformed(String),
     #[error("a reply nests deeper than {REPLY_DEPTH_MAX} levels")]
     TooDeep,

@@ -12,7 +12,7 @@ use pontoon_resp::parse_value;
 use super::Registered;
 use super::convert::{error_text, text, to_lua};
 use super::error::{self, err_table};
-use super::interrupt::{LOOK_NOW, spend};
+use super::interrupt::{FORCE_CHECK, spend};
 use super::memory;
 use super::strings::number;
 use super::vm::sha1_hex;
@@ -116,7 +116,7 @@ pub fn library(lua: &Lua, shared: &Shared) -> mlua::Result<Table> {
             if args.len() != 1 {
                 return Err(error::table("wrong number of arguments"));
             }
-            spend(lua, LOOK_NOW)?;
+            spend(lua, FORCE_CHECK)?;
             let text = lua.coerce_string(args[0].clone())?;
             Ok(sha1_hex(
                 &text.map_or_else(Vec::new, |t| t.as_bytes().to_vec()),

@@ -1,4 +1,5 @@
-//! Errors that Rust functions raise in a script: they travel as mlua errors, and scripts see what they stand for.
+//! Errors that Rust functions raise in a script. They travel as mlua errors, and the script sees
+//! the Lua value that each represents.
 
 use std::fmt;
 

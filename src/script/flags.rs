@@ -1,4 +1,4 @@
-//! The flags that a script declares in its first line, and a function where it is registered.
+//! The flags that a script declares in its shebang line, or a function at registration.
 
 /// What a script or function declared of itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
-//! What ends the script that runs: its time, or whoever kills it.
+//! Interrupts the running script at its deadline or when it is killed.
 //!
-//! **Invariant.** No native function goes on for long without looking here: those whose work follows what a script
-//! made say with [`spend`] how much they have done, and the interpreter looks between instructions.
+//! Invariant: no native function runs for long without checking here. Functions whose work depends
+//! on the script's data report it with [`spend`], and the interpreter checks between instructions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -19,11 +19,11 @@ const KILLED: &str = "Script killed by user with SCRIPT KILL...";
 /// Bytes or items that native functions work on between two looks.
 const STEPS: usize = 16 * 1024;
 /// Items that are spent together by [`spend_each`].
-pub const LOOK_AFTER: usize = 4096;
+pub const SPEND_BATCH: usize = 4096;
 /// Values that a function returns to Lua at most, as C's stack has room for.
 pub const RESULTS_MAX: usize = 7999;
 /// Spent by what may take long and cannot say how long: each time is looked at.
-pub const LOOK_NOW: usize = STEPS;
+pub const FORCE_CHECK: usize = STEPS;
 
 /// What ends the script that runs.
 #[derive(Debug)]
@@ -123,8 +123,8 @@ pub fn spend(lua: &Lua, steps: usize) -> mlua::Result<()> {
 /// # Errors
 /// The same.
 pub fn spend_each(lua: &Lua, number: usize) -> mlua::Result<()> {
-    match number.is_multiple_of(LOOK_AFTER) {
-        true => spend(lua, LOOK_AFTER),
+    match number.is_multiple_of(SPEND_BATCH) {
+        true => spend(lua, SPEND_BATCH),
         false => Ok(()),
     }
 }

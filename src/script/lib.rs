@@ -1,8 +1,8 @@
-//! Lua 5.1 as Redis 7.2 gives it to scripts and functions.
+//! The Lua 5.1 environment that Redis 7.2 provides to scripts and functions.
 //!
-//! **Invariants.** A script reaches the world through a [`Host`] alone. No table that outlives a script can be
-//! changed by it; bytecode is not loaded; memory and replies are bounded (`base/limits.rs`). What a script sees of
-//! the globals is made in `sandbox.lua`.
+//! Invariants: a script reaches the outside only through a [`Host`]. It cannot modify any table
+//! that outlives it, and cannot load bytecode. Memory and reply sizes are bounded. `sandbox.lua`
+//! builds the globals that a script sees.
 
 mod api;
 mod bits;

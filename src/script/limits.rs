@@ -1,18 +1,21 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// What is made for a script at a time without looking at [`SCRIPT_MEMORY_MAX`], bytes.
+/// Bytes allocated for a script at a time without checking `SCRIPT_MEMORY_MAX`.
 pub const SCRIPT_UNBOUNDED_MAX: usize = 256 * 1024;
-/// The longest string that a function of Lua's libraries makes in one call, bytes. Beyond: "not enough memory".
+/// The longest string that a function of Lua's libraries makes in one call, bytes. Beyond: "not
+/// enough memory".
 pub const SCRIPT_STRING_MAX: usize = 64 * 1024 * 1024;
-/// How many repetitions and parts of a Lua pattern may be open within each other. Beyond: "pattern too complex".
+/// The nesting depth of repetitions and captures in a Lua pattern. Beyond: "pattern too complex".
 pub const SCRIPT_PATTERN_DEPTH_MAX: usize = 500;
 /// Bytes of all arguments of a command that a script calls. Beyond: "not enough memory".
 pub const SCRIPT_REQUEST_MAX: usize = 128 * 1024 * 1024;
-/// Garbage that the machine keeps between scripts without collecting it at once, bytes.
+/// Bytes of garbage that the VM may keep between scripts without collecting it at once.
 pub const SCRIPT_MEMORY_KEPT: usize = 32 * 1024 * 1024;
-/// Bytes of a script's reply, which tables that stand in each other many times can multiply. Beyond: "not enough memory".
+/// Bytes of a script's reply, which repeated references to one table can multiply. Beyond: "not
+/// enough memory".
 pub const SCRIPT_REPLY_LEN_MAX: usize = 256 * 1024 * 1024;
-/// How deep the tables of a script's reply may nest. Beyond: "ERR reached lua stack limit" in their place.
+/// How deep the tables of a script's reply may nest. Beyond: "ERR reached lua stack limit" in their
+/// place.
 pub const SCRIPT_REPLY_DEPTH_MAX: usize = 1000;
 /// Functions of one library. Beyond: refused.
 pub const LIBRARY_FUNCTIONS_MAX: usize = 10_000;

@@ -1,6 +1,7 @@
-//! The bound on a machine's memory.
+//! The memory limit of a Lua VM.
 //!
-//! **Invariant.** It holds whenever a script's own code runs; what Rust makes for a script without it is small.
+//! Invariant: the limit applies whenever script code runs. Allocations that Rust makes for a script
+//! outside the limit are small.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -1,7 +1,7 @@
-//! Lua 5.1's patterns: what `find`, `match`, `gmatch` and `gsub` of `string` are built on.
+//! Lua 5.1 pattern matching, for `string.find`, `match`, `gmatch` and `gsub`.
 //!
-//! **Invariant.** However a pattern backtracks, the script's time is looked at on the way, and recursion is bounded:
-//! Lua's own matcher would go on for ever in C, or take the thread's stack.
+//! Invariant: backtracking checks the script's deadline, and recursion is bounded. Lua's own
+//! matcher could run forever in C or overflow the thread's stack.
 
 use mlua::{Lua, Value};
 
@@ -13,7 +13,7 @@ use super::interrupt::spend;
 /// Parts of a match that a pattern may capture.
 const CAPTURES_MAX: usize = 32;
 /// Steps between two looks at the script's time.
-const LOOK_AFTER: usize = 4096;
+const DEADLINE_CHECK_STEPS: usize = 4096;
 
 #[derive(Clone, Copy, Default)]
 struct Capture {
@@ -117,8 +117,8 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> mlua::Result<()> {
         self.steps += 1;
-        match self.steps.is_multiple_of(LOOK_AFTER) {
-            true => spend(self.lua, LOOK_AFTER),
+        match self.steps.is_multiple_of(DEADLINE_CHECK_STEPS) {
+            true => spend(self.lua, DEADLINE_CHECK_STEPS),
             false => Ok(()),
         }
     }

@@ -1,5 +1,5 @@
-//! Functions of Lua's library `string` that, in C, go on for as long as their arguments say or take the stack: here
-//! they are bounded, and end with the script.
+//! Replacements for the functions of Lua's `string` library whose time or stack use in C is
+//! unbounded. These versions are bounded and can be interrupted.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -1,9 +1,10 @@
-//! Functions of Lua's library `table` that, in C, take time by the table alone: here the script's time is looked at.
+//! Replacements for the functions of Lua's `table` library whose time in C depends on the table's
+//! size. These versions check the script's deadline.
 
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
 
 use super::error;
-use super::interrupt::{LOOK_AFTER, LOOK_NOW, may_hold, spend, spend_each};
+use super::interrupt::{FORCE_CHECK, SPEND_BATCH, may_hold, spend, spend_each};
 use super::strings::{number, optional, string, type_name, wrong};
 
 /// Adds them to a table: `concat`, `insert`, `remove`; `sort_plain`, which says whether it could sort; `is_native`; and
@@ -18,7 +19,10 @@ pub fn add(lua: &Lua, to: &Table) -> mlua::Result<()> {
         "is_native",
         lua.create_function(move |_, f: Value| Ok(f.as_function().cloned().is_some_and(native)))?,
     )?;
-    to.raw_set("look", lua.create_function(|lua, ()| spend(lua, LOOK_NOW))?)
+    to.raw_set(
+        "look",
+        lua.create_function(|lua, ()| spend(lua, FORCE_CHECK))?,
+    )
 }
 
 fn table<'a>(lua: &Lua, args: &'a MultiValue, name: &str) -> mlua::Result<&'a Table> {
@@ -141,7 +145,7 @@ fn in_pieces<T>(
     items: &mut [T],
     order: impl Fn(&T, &T) -> std::cmp::Ordering,
 ) -> mlua::Result<()> {
-    let mut piece = 4 * LOOK_AFTER;
+    let mut piece = 4 * SPEND_BATCH;
     loop {
         for run in items.chunks_mut(piece) {
             run.sort_by(&order);

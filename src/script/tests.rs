@@ -1,4 +1,4 @@
-//! The machine without a server: sandbox, conversions, libraries.
+//! Tests of the VM without a server: sandbox, conversions and libraries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

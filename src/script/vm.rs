@@ -1,4 +1,4 @@
-//! The virtual machine: made once, then given scripts and libraries to compile and run, one at a time.
+//! The Lua VM. It is created once, and then compiles and runs scripts and libraries one at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -82,7 +82,7 @@ pub struct Vm {
     left: AtomicUsize,
 }
 
-const LATE: &str = "the script ran too long and was ended";
+const LATE: &str = "the script ran too long and was stopped";
 
 impl Vm {
     /// A machine with all libraries. The script that runs is ended with an error, soon after `kill` is raised.

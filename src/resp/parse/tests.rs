@@ -1,4 +1,4 @@
-//! The parser's tests: requests as Redis takes them, its errors, and indifference to how bytes arrive.
+//! Tests of the parser: accepted requests, errors, and independence of how the input is split.
 
 use proptest::prelude::*;
 
