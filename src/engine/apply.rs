@@ -1,7 +1,7 @@
-//! The apply stream: what Raft committed, in order, at every node.
+//! Applies the entries that Raft has committed, in order, on every node.
 //!
-//! At the leader the next entry is as a rule the batch that it executed first: then its effects
-//! are released as they are. Anything else takes back what was executed ahead, and is applied.
+//! On the primary the next entry is normally its oldest executed batch, whose effects are then
+//! simply released. Any other entry rolls back the uncommitted batches and is then applied.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -47,7 +47,7 @@ pub enum ApplyError {
     #[error(transparent)]
     Vocabulary(#[from] version::TooOld),
     #[error(
-        "after batch {batch} of epoch {epoch} this node's digest is {here:032x}, and its leader's was {leader:032x}"
+        "digest mismatch after batch {batch} of epoch {epoch}: this node has {here:032x}, the primary had {leader:032x}"
     )]
     Digest {
         epoch: u64,

@@ -1,8 +1,8 @@
-//! Serving clients that wait for a key, at the moment when it changes.
+//! Serves clients that are blocked on a key, as soon as the key changes.
 //!
-//! **Invariant**: a waiter whose command is run anew is out of line before, so it is served at most
-//! once; its reply waits for the commit of what it took, like any other. One that is told UNBLOCKED was
-//! not served: nothing it asked for is in any batch.
+//! Invariants: a waiter is dequeued before its command is rerun, so it is served at most once. Its
+//! reply waits for the commit like any other. A client that receives UNBLOCKED was not served: no
+//! batch contains any part of its request.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

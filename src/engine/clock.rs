@@ -1,9 +1,10 @@
-//! Service time: the clock that expiry and restores follow.
+//! Cluster time: the clock that expiry and restores use.
 //!
-//! It never goes back, and while a node leads it follows the wall clock at between half and one
-//! and a half times the rate of the boot clock, so a wall clock that jumps moves it gently. A new
-//! leader goes on from what it saw of the leaders before, at those rates too, or from what another voter saw
-//! (`raft/time.rs`). Only where none saw a leader at work do wall clocks set it, and never before what the log says.
+//! It never goes back. On the primary it tracks the wall clock at 0.5 to 1.5 times the rate of the
+//! boot clock, so a jump of the wall clock moves it gradually. A new primary continues, within the
+//! same rates, from what it or another voter observed of earlier primaries (`raft/clock_sync.rs`).
+//! Wall clocks set it only if no voter observed a primary, and never to a time earlier than the
+//! log's.
 
 use serde::{Deserialize, Serialize};
 

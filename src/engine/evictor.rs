@@ -1,4 +1,4 @@
-//! Making room and clearing what expired, at the leader, by mutations like everything else.
+//! Eviction and active expiry. Both run on the primary and use ordinary mutations.
 
 use pontoon_keyspace::mutation::Mutation;
 

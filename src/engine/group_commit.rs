@@ -1,10 +1,13 @@
-//! When the next batch is proposed: at once, or when those whom the last one answered are back.
+//! Group commit: decides whether to propose the next batch now or wait for more writes.
 //!
-//! Clients that wait for their answers fall into two halves that take turns, one on its way to the disks while the other
-//! forms, and each half pays for an entry of its own. So after a commit the turn waits until about as many changes are in
-//! it as both halves had. Only where an entry goes to other nodes: on one node a sync is quicker than most clients come back.
-//! Always: it waits no longer than so many requests take to come, and [`HOLD_MAX`] at most; and one that was in vain, or far
-//! longer than the batch before it took to its commit, makes the next ones rare.
+//! Clients that wait for each reply tend to split into two alternating groups. One group's batch is
+//! being committed while the other's is forming, and each costs a log entry. So after a commit, the
+//! pending batch waits until it has about as many changes as both groups together. This applies
+//! only to replicated services: on a single node, a sync is faster than most clients' round trip.
+//!
+//! Invariants: the wait lasts no longer than that many requests take to arrive, and at most
+//! [`HOLD_MAX`]. After a wait that gained nothing, or took far longer than the previous commit,
+//! waits become rare.
 
 use std::time::Duration;
 

@@ -1,14 +1,18 @@
-//! Execution: a leader runs commands against memory ahead of the log, and answers when it commits.
+//! Command execution for one shard, without I/O. The primary runs commands in memory ahead of the
+//! log and replies when they commit.
 //!
-//! One lock guards everything (`Engine::lock`). A session holds it while it runs the commands it
-//! has read, so a transaction is atomic by holding on. What runs between two proposals forms one
-//! batch ([`command::Turn`](crate::command::Turn)); the proposer takes it, Raft commits it, and
-//! [`EngineState::apply`] releases the replies that wait for it or, when something else commits first,
-//! takes back what was executed ahead.
+//! The commands themselves are in `command`.
 //!
-//! **Invariants.** Nothing is executed before the epoch's own open entry was applied. A reply is
-//! released only when the batch it waits for is committed. After `end_epoch` memory equals what is
-//! committed. The engine names neither Raft nor the store: it hands out batches and rows.
+//! One lock guards all state (`Engine::lock`). A session holds it while it runs the commands it has
+//! read, which makes transactions atomic. The commands between two proposals form one
+//! `PendingBatch`. The proposer takes the batch, Raft commits it, and `EngineState::apply` releases
+//! the replies that wait for it. If a different entry commits first, `apply` rolls back the
+//! uncommitted batches.
+//!
+//! Invariants: nothing is executed until the entry that opens the epoch has been applied. A reply
+//! is released only when the batch it waits for is committed. After `end_epoch`, memory equals the
+//! committed state. The engine depends on neither Raft nor the store; it only produces batches and
+//! rows.
 
 pub mod apply;
 pub mod blocked;
@@ -45,7 +49,7 @@ use crate::command::batch::Event;
 use crate::limits::SETTLE_MAX;
 
 /// How often who waits for the lock looks whether a script has begun to take long.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long who can do without the engine waits for it.
 const SOON: Duration = Duration::from_millis(100);
@@ -176,7 +180,7 @@ impl Engine {
     /// to take long while they wait does not hold them.
     pub fn try_lock(&self) -> Option<Guard<'_>> {
         while !self.long.active() {
-            if let Some(core) = self.core.try_lock_for(LOOK_AGAIN) {
+            if let Some(core) = self.core.try_lock_for(LOCK_POLL_INTERVAL) {
                 return Some(Guard::new(self, core));
             }
         }
@@ -189,11 +193,11 @@ impl Engine {
         loop {
             if self.long.active() {
                 self.long.over().await;
-            } else if let Some(core) = self.core.try_lock_for(LOOK_AGAIN) {
+            } else if let Some(core) = self.core.try_lock_for(LOCK_POLL_INTERVAL) {
                 return Guard::new(self, core);
             } else {
                 // A lock that is let go tells no task of it.
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(LOCK_POLL_INTERVAL).await;
             }
         }
     }

@@ -1,6 +1,7 @@
-//! Holds up all sessions for a moment: nothing is executed and no reply leaves, and nobody notices but by the time.
+//! Briefly pauses all sessions. No command runs and no reply is sent, which clients see only as
+//! latency.
 //!
-//! **Invariant**: whoever asked while it was held is woken when it ends.
+//! Invariant: every session that had to wait is woken when the pause ends.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};

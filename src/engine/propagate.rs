@@ -1,4 +1,4 @@
-//! Recording what the replication stream is told: see [`crate::command::propagate`].
+//! Records executed commands for the replication stream: see [`crate::command::propagate`].
 
 use pontoon_keyspace::Value;
 use pontoon_keyspace::mutation::codec::Reader;

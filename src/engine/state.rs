@@ -1,4 +1,5 @@
-//! The engine's state: the data, the turn that is forming, the batches in flight, the role.
+//! The state under the engine lock: the data, the pending batch, the batches in flight, and the
+//! role.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -460,6 +461,12 @@ impl EngineState {
         let result = request(self);
         self.turn.mutations.check_at = None;
         result
+    }
+
+    /// Whether a mutation was refused for needing a newer cluster version since the last call. The
+    /// caller then rolls back the earlier changes of the same command.
+    pub fn take_version_refused(&mut self) -> bool {
+        std::mem::take(&mut self.turn.mutations.version_refused)
     }
 
     /// Takes back what was executed since a mark: a command or transaction that turned out to be too large.

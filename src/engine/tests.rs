@@ -1,4 +1,4 @@
-//! The engine without Raft: what is proposed is committed, lost or overtaken by hand.
+//! Tests of the engine without Raft, which commit, drop or supersede proposals manually.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -413,6 +413,7 @@ fn a_mutation_newer_than_the_version_in_force_is_refused_before_it_is_proposed()
     };
     let refused = core.ctx(0).apply(set).expect_err("it is not in force");
     assert!(refused.is_vocabulary());
+    assert!(core.take_version_refused() && !core.take_version_refused());
     assert!(refused.as_str().contains("upgrade node 2,"), "{refused:?}");
     assert!(core.ks.is_empty() && core.bytes_since(&mark) == 0);
     drop(core);

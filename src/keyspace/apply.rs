@@ -1,7 +1,7 @@
-//! Applying mutations: the only code that changes the data set.
+//! Applies mutations. This is the only code that changes the data set.
 //!
-//! Each step keeps four things in line: the data, the digest, the byte count and the index of
-//! expiries; and says what the store is to write and how the step is undone.
+//! Each step keeps the data, the digest, the byte count and the expiry index consistent. It also
+//! records the rows to write to the store and how to undo the step.
 
 use crate::mutation::Mutation;
 use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
@@ -16,7 +16,9 @@ const GARBAGE_BYTES: u64 = 64 * 1024;
 
 /// A mutation that cannot apply to this data: the node's data is not what its peers have. It must stop.
 #[derive(Debug, thiserror::Error)]
-#[error("the data set differs from the leader's: {what} of key {key:?} in database {db}")]
+#[error(
+    "the data set differs from the primary's: cannot apply a mutation ({what}) to key {key:?} in database {db}"
+)]
 pub struct Diverged {
     what: &'static str,
     db: u32,
@@ -39,7 +41,7 @@ impl Keyspace {
         if let Some((db, _)) = m.key()
             && !self.room_for(db)
         {
-            return Err(diverged("a database that this node does not have", m));
+            return Err(diverged("unknown database", m));
         }
         match *m {
             StrSet {
@@ -57,7 +59,7 @@ impl Keyspace {
                 let offset = usize::try_from(offset).map_err(|_| diverged("range", m))?;
                 return self
                     .str_range(db, key, offset, bytes, fx)
-                    .ok_or_else(|| diverged("the string", m));
+                    .ok_or_else(|| diverged("string", m));
             }
             Del { db, key } => {
                 let gone = self
@@ -111,7 +113,7 @@ impl Keyspace {
             SystemDel { table, name } => {
                 return self
                     .system_set(table, name, None, fx)
-                    .ok_or_else(|| diverged("a table's entry", m));
+                    .ok_or_else(|| diverged("system table entry", m));
             }
             HashSet {
                 db,
@@ -123,11 +125,11 @@ impl Keyspace {
                 let step = |ks: &mut Self, fx: &mut Effects| ks.hash_set(db, key, field, value, fx);
                 return self
                     .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("the hash", m));
+                    .ok_or_else(|| diverged("hash", m));
             }
             HashDel { db, key, field } => {
                 self.hash_del(db, key, field, fx)
-                    .ok_or_else(|| diverged("the hash", m))?;
+                    .ok_or_else(|| diverged("hash", m))?;
                 self.drop_if_empty(db, key, fx);
             }
             SetAdd { db, key, member } => {
@@ -136,11 +138,11 @@ impl Keyspace {
                     |ks: &mut Self, fx: &mut Effects| ks.set_change(db, key, member, true, fx);
                 return self
                     .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("the set", m));
+                    .ok_or_else(|| diverged("set", m));
             }
             SetDel { db, key, member } => {
                 self.set_change(db, key, member, false, fx)
-                    .ok_or_else(|| diverged("the set", m))?;
+                    .ok_or_else(|| diverged("set", m))?;
                 self.drop_if_empty(db, key, fx);
             }
             ZSetAdd {
@@ -155,11 +157,11 @@ impl Keyspace {
                 };
                 return self
                     .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("the sorted set", m));
+                    .ok_or_else(|| diverged("sorted set", m));
             }
             ZSetDel { db, key, member } => {
                 self.zset_change(db, key, member, None, fx)
-                    .ok_or_else(|| diverged("the sorted set", m))?;
+                    .ok_or_else(|| diverged("sorted set", m))?;
                 self.drop_if_empty(db, key, fx);
             }
             ListPush {
@@ -173,7 +175,7 @@ impl Keyspace {
                     |ks: &mut Self, fx: &mut Effects| ks.list_push(db, key, front, value, fx);
                 return self
                     .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("the list", m));
+                    .ok_or_else(|| diverged("list", m));
             }
             ListPop {
                 db,
@@ -181,9 +183,9 @@ impl Keyspace {
                 front,
                 count,
             } => {
-                let count = usize::try_from(count).map_err(|_| diverged("the list", m))?;
+                let count = usize::try_from(count).map_err(|_| diverged("list", m))?;
                 self.list_pop(db, key, front, count, fx)
-                    .ok_or_else(|| diverged("the list", m))?;
+                    .ok_or_else(|| diverged("list", m))?;
                 self.drop_if_empty(db, key, fx);
             }
             ListSet {
@@ -192,10 +194,10 @@ impl Keyspace {
                 index,
                 value,
             } => {
-                let index = usize::try_from(index).map_err(|_| diverged("the list", m))?;
+                let index = usize::try_from(index).map_err(|_| diverged("list", m))?;
                 return self
                     .list_set(db, key, index, value, fx)
-                    .ok_or_else(|| diverged("the list", m));
+                    .ok_or_else(|| diverged("list", m));
             }
             ListInsert {
                 db,
@@ -203,15 +205,15 @@ impl Keyspace {
                 index,
                 value,
             } => {
-                let index = usize::try_from(index).map_err(|_| diverged("the list", m))?;
+                let index = usize::try_from(index).map_err(|_| diverged("list", m))?;
                 return self
                     .list_insert(db, key, index, value, fx)
-                    .ok_or_else(|| diverged("the list", m));
+                    .ok_or_else(|| diverged("list", m));
             }
             ListRemove { db, key, index } => {
-                let index = usize::try_from(index).map_err(|_| diverged("the list", m))?;
+                let index = usize::try_from(index).map_err(|_| diverged("list", m))?;
                 self.list_remove(db, key, index, fx)
-                    .ok_or_else(|| diverged("the list", m))?;
+                    .ok_or_else(|| diverged("list", m))?;
                 self.drop_if_empty(db, key, fx);
             }
             StreamAdd { .. }
@@ -234,7 +236,7 @@ impl Keyspace {
                 }
                 return self
                     .stream_change(m, fx)
-                    .ok_or_else(|| diverged("the stream", m));
+                    .ok_or_else(|| diverged("stream", m));
             }
         }
         Ok(())

@@ -1,10 +1,12 @@
-//! Which key to evict: sampled LRU and LFU as Redis approximates them, TTL, and chance.
+//! Chooses the key to evict: by sampled LRU or LFU as in Redis, by TTL, or at random.
 //!
-//! Access clocks are each node's own. A standby does not evict and hears nothing of what is read at the primary; what is written
-//! it notes, as a replica of Redis does, so that it knows a little where it leads next.
-//! LRU: seconds in 24 bits. LFU: minutes in 16 bits and a logarithmic counter in 8, as in Redis's
-//! documentation of eviction (the counter grows with probability 1/(c·factor+1), loses one each
-//! `decay` minutes).
+//! Access clocks are local to each node. A standby does not evict and does not learn of reads at
+//! the primary. Like a Redis replica it does record writes, so it has some access data if it is
+//! promoted.
+//!
+//! LRU stores seconds in 24 bits. LFU stores minutes in 16 bits and a logarithmic counter in 8, as
+//! Redis's documentation of eviction describes: the counter grows with probability 1/(c·factor+1)
+//! and loses one every `decay` minutes.
 
 use rand::Rng;
 

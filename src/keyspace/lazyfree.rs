@@ -1,4 +1,5 @@
-//! What was removed from the data set and is large: freed away from requests, and counted as Redis counts what it frees so.
+//! Lazy freeing: large deleted values are freed off the request path, and counted as Redis counts
+//! them.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,9 +1,10 @@
-//! The data set in memory: databases of keys, changed by mutations alone.
+//! The data set in memory: databases of keys that only mutations can change. This crate also has
+//! the data structures (`types`), the mutations (`mutation`) and Redis's serialization (`rdb`).
 //!
-//! **Invariant**: every change goes through [`Keyspace::apply`]; commands read and never write.
-//! So a leader that executes and a standby that follows run the same code, and equal mutations
-//! give equal data, digests and store rows. Expired keys stay until a mutation deletes them:
-//! whether a key counts as expired is asked with a service time in hand ([`Entry::expired`]).
+//! Invariant: every change goes through [`Keyspace::apply`]; commands only read. The primary and
+//! its standbys therefore run the same code, and equal mutations produce equal data, digests and
+//! store rows. An expired key stays until a mutation deletes it; callers check for expiry against
+//! the cluster time ([`Entry::expired`]).
 
 pub mod apply;
 mod collections;

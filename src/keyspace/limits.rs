@@ -1,6 +1,7 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// Keys looked at for one eviction, whatever maxmemory-samples says: more would hold up clients and choose no better.
+/// Keys sampled for one eviction, whatever maxmemory-samples says. More would delay clients without
+/// improving the choice.
 pub const EVICT_SAMPLES_MAX: usize = 64;
-/// Keys that were nearly evicted and are looked at again for the next eviction, as many as in Redis.
+/// Candidates that are kept for the next eviction, as many as in Redis.
 pub const EVICT_REMEMBERED_MAX: usize = 16;

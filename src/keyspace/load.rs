@@ -1,9 +1,9 @@
-//! Building the data set from the store's rows.
+//! Loads the data set from the store's rows.
 //!
-//! Rows arrive in key order within a part, parts on threads of their own: first the keys, then the
-//! elements, which belong to keys by generation. Strings are hashed and digested where they are read, and
-//! spread so that the table is built at once; collections wait for all of their elements. What came out is held
-//! against the digest that was recorded with the rows: a store that lost or changed a row is found here.
+//! Each partition is read in key order on its own thread: first the keys, then the elements, which
+//! refer to their key by generation. Strings are hashed and digested on the reading thread and
+//! distributed so that the table is built in one step. Collections wait for all their elements. The
+//! result is compared with the digest recorded with the rows, which detects a lost or changed row.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -19,12 +19,12 @@ use crate::types::{Hash, List, Seed, Set, Small, Str, Stream, ZSet};
 /// Rows that do not make a data set.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the store has a malformed row, {0}")]
+    #[error("the store has a malformed row: {0}")]
     Malformed(String),
-    #[error("the store names database {0}, and a service has at most {1}")]
+    #[error("the store refers to database {0}, but a service has at most {1} databases")]
     Databases(u32, u32),
     #[error(
-        "the data loaded from the store has digest {found:032x}, and {recorded:032x} was recorded with it"
+        "the data loaded from the store has digest {found:032x}, but {recorded:032x} was recorded"
     )]
     Digest { found: u128, recorded: u128 },
 }

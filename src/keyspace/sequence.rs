@@ -1,7 +1,8 @@
-//! Which batches take effect: the rule that every node follows, at the log, at restart and at restore.
+//! Decides which batches take effect. Every node applies this rule to the live log, at a restart
+//! and in a restore.
 //!
-//! A batch takes effect only if its epoch is the current one and its number the next. Anything
-//! else is skipped by all nodes alike: what a deposed leader still gets into the log, or what
+//! A batch takes effect only if it belongs to the current epoch and has the next number. All nodes
+//! skip anything else, such as a batch that a deposed primary still got into the log, or one that
 //! follows a gap.
 
 use crate::mutation::Header;

@@ -1,11 +1,17 @@
-//! Applying mutations of streams, taking them back, and their rows.
+//! Applies and undoes stream mutations, and defines a stream's rows.
 //!
-//! Under a stream's generation: 0 → its header; 1, id → count of entries ever added with it, then
-//! fields; 2, group → its position; 3, group with its length, consumer → its times; 4, group with
-//! its length, id → a pending entry. An addition writes no header: an entry above the header's last
-//! id carries what the header would say.
+//! Rows under a stream's generation:
 //!
-//! **Invariant**: a row is written exactly when what it says has changed.
+//! - 0 → the header
+//! - 1, ID → the count of entries ever added up to this one, then the fields
+//! - 2, group → its position
+//! - 3, length-prefixed group, consumer → its times
+//! - 4, length-prefixed group, ID → a pending entry
+//!
+//! Adding an entry does not rewrite the header: an entry above the header's last ID carries the
+//! same information.
+//!
+//! Invariant: a row is written exactly when its content has changed.
 
 use pontoon_common::write_batch::WriteBatch;
 

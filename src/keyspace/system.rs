@@ -1,7 +1,10 @@
-//! What a service has besides its databases and replicates as it does them: scripts, functions, users, settings.
+//! System tables: the scripts, functions, users and settings that are replicated with the
+//! databases.
 //!
-//! Each kind is a table of names and values, opaque here. **Invariant**: changed by mutations alone,
-//! digested with the data, one row of the store each.
+//! Each table maps names to values that are opaque here.
+//!
+//! Invariant: only mutations change an entry. Each entry is included in the digest and is one row
+//! in the store.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,5 +1,5 @@
-//! Random mutations against what must always hold: the digest kept is the digest computed, an undo
-//! restores everything, a follower and a load from rows give the same data.
+//! Property tests with random mutations: the incremental digest equals the recomputed one, undo
+//! restores everything, and a standby and a load from rows produce the same data.
 
 use std::collections::BTreeMap;
 

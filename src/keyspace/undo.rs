@@ -1,4 +1,5 @@
-//! Before-images: how a leader takes back what it executed ahead and Raft did not commit.
+//! The undo log: before-images with which the primary rolls back mutations that it executed but
+//! Raft did not commit.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a key holds.
+//! The value and metadata of a key.
 
 use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
 

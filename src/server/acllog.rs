@@ -1,5 +1,7 @@
-//! What was refused to whom: ACL LOG. Newest first, of this node, lost when it stops. Always: bounded in entries and in
-//! bytes; what is alike within a minute is one entry that counts.
+//! ACL LOG: this node's denied requests, newest first. The log is lost when the node stops.
+//!
+//! Invariants: entries and bytes are bounded. Identical denials within a minute share one entry
+//! with a count.
 
 use std::collections::VecDeque;
 
@@ -10,10 +12,11 @@ use crate::limits::{ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX};
 /// Within this time refusals that are alike are counted in one entry, milliseconds.
 const ALIKE_MS: u64 = 60_000;
 /// Newest entries among which one that is alike is looked for.
-const LOOKED_AT: usize = 10;
+const MERGE_SEARCH_DEPTH: usize = 10;
 
 /// What was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Reason {
     Command,
     Key,
@@ -24,31 +27,24 @@ pub enum Reason {
 impl Reason {
     /// As ACL LOG names it.
     pub fn name(self) -> &'static str {
-        match self {
-            Reason::Command => "command",
-            Reason::Key => "key",
-            Reason::Channel => "channel",
-            Reason::Auth => "auth",
-        }
+        self.into()
     }
 }
 
 /// Where the refused request came from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Context {
     Toplevel,
     Multi,
+    #[strum(serialize = "lua")]
     Script,
 }
 
 impl Context {
     /// As ACL LOG names it.
     pub fn name(self) -> &'static str {
-        match self {
-            Context::Toplevel => "toplevel",
-            Context::Multi => "multi",
-            Context::Script => "lua",
-        }
+        self.into()
     }
 }
 
@@ -93,7 +89,7 @@ impl AclLog {
                 && e.object == new.object
                 && e.user == new.user
         };
-        let found = self.entries.iter().take(LOOKED_AT).position(alike);
+        let found = self.entries.iter().take(MERGE_SEARCH_DEPTH).position(alike);
         if let Some(mut known) = found.and_then(|at| self.entries.remove(at)) {
             known.count += 1;
             known.client = new.client;

@@ -1,5 +1,7 @@
-//! Who may connect, by the service's allow-list. Always: whoever a new list excludes is disconnected, by whichever way they
-//! came; an operator, known by certificate, is not.
+//! Enforces the service's allow-list.
+//!
+//! Invariant: a new list disconnects every client that it excludes, however the client connected.
+//! Admin connections, which authenticate by certificate, are exempt.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! What sessions may do: each request is held against the rules that its user has now.
+//! ACL enforcement: each request is checked against its user's current rules.
 //!
-//! **Invariant**: a session's user is a name; its rules are looked up whenever the users have changed.
-//! One whose user may do everything pays a comparison for each request.
+//! Invariant: a session refers to its user by name, and looks the rules up again whenever the users
+//! have changed. For an unrestricted user the cost is one comparison per request.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,8 +1,10 @@
-//! Clients whose buffers hold too much are disconnected: subscribers that leave messages unread for too long, and the largest of all
-//! while together they exceed `maxmemory-clients` (Redis documentation, "Client Eviction").
-//! The same happens to clients with large buffers when the node is about to exceed its memory.
+//! Client eviction. It disconnects subscribers that leave messages unread for too long, and the
+//! largest clients while all together exceed `maxmemory-clients` (Redis documentation, "Client
+//! Eviction"). Clients with large buffers are also evicted when the node is about to exceed its
+//! memory.
 //!
-//! Always: looked at by a task of its own, so that no request pays for it; between two looks each client has its own bounds.
+//! Invariant: a background task does the checks, so requests do not pay for them. Between two
+//! checks, each client's own limits apply.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -16,8 +18,8 @@ use super::clients::{Client, Clients};
 use crate::limits::CLIENTS_MEMORY_LEAST;
 
 /// How often clients are looked at, and how often while `maxmemory-clients` is set.
-const LOOK: Duration = Duration::from_secs(1);
-const LOOK_BOUNDED: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_WITH_LIMIT: Duration = Duration::from_millis(100);
 
 /// Looks at the clients for as long as there is the server.
 pub async fn watch(server: Weak<Server>) {
@@ -26,7 +28,7 @@ pub async fn watch(server: Weak<Server>) {
     }
     let mut most = None;
     loop {
-        tokio::time::sleep(most.map_or(LOOK, |_| LOOK_BOUNDED)).await;
+        tokio::time::sleep(most.map_or(POLL_INTERVAL, |_| POLL_INTERVAL_WITH_LIMIT)).await;
         let Some(server) = server.upgrade() else {
             return;
         };
@@ -43,7 +45,7 @@ pub async fn watch(server: Weak<Server>) {
 /// Keeps the process within its memory budget where data grew after clients had filled their buffers.
 async fn watch_memory(server: Weak<Server>) {
     loop {
-        tokio::time::sleep(LOOK_BOUNDED).await;
+        tokio::time::sleep(POLL_INTERVAL_WITH_LIMIT).await;
         // Releasing pages takes milliseconds, and this thread also sends Raft's heartbeats.
         let excess = background::blocking(memory::relieve).await.unwrap_or(0);
         let Some(server) = server.upgrade() else {
@@ -111,7 +113,12 @@ fn evict(clients: &Clients, most: usize) -> u64 {
         && let Some((bytes, client)) = may_go.pop()
     {
         let (id, addr) = (client.id, &client.addr);
-        tracing::info!(id, addr, bytes, "a client is evicted: maxmemory-clients");
+        tracing::info!(
+            id,
+            addr,
+            bytes,
+            "client evicted: maxmemory-clients exceeded"
+        );
         clients.end(&client);
         held -= bytes;
         evicted += 1;

@@ -1,4 +1,4 @@
-//! One connection: bytes in, requests run, replies out at their commit.
+//! One client connection: reads requests, runs them, and sends each reply after its commit.
 
 mod buffer_limits;
 mod busy;
@@ -192,7 +192,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     match staleness::ask(&self.server).await {
                         Ok(index) => self.asked = (asked, index),
                         Err(why) => self.refuse_next(&format!(
-                            "STALE the primary was not heard for too long, and a read here needs its word: {why}"
+                            "STALE this standby cannot confirm with the primary that its data is recent enough: {why}"
                         )),
                     }
                 }

@@ -1,4 +1,5 @@
-//! From a request to its reply: the gates that every command passes, in Redis's order. `execute` runs what passed.
+//! Dispatch: the checks that every request passes, in Redis's order. `execute` runs the requests
+//! that pass.
 
 mod execute;
 
@@ -72,7 +73,7 @@ pub struct Exec<'a> {
 
 /// The error of a write while the disk is full.
 const DISK_FULL: CommandError =
-    CommandError::new("MISCONF the disk is full: nothing is written until the operator makes room");
+    CommandError::new("MISCONF the disk is full; writes are refused until disk space is freed");
 
 impl Exec<'_> {
     /// Changes a table beside the databases; the reply waits for it.
@@ -361,7 +362,7 @@ pub fn no_replicas(server: &Server, core: &EngineState, flags: Flags) -> Option<
 pub fn no_room(space: Space, flags: Flags) -> Option<CommandError> {
     match space {
         Space::Low if flags.intersects(Flags::DENYOOM) => Some(CommandError::new(
-            "MISCONF the disk is nearly full: commands that need more of it are refused; deleting frees some",
+            "MISCONF the disk is nearly full; commands that add data are refused: delete keys to free space",
         )),
         Space::Full if flags.intersects(Flags::WRITE) => Some(DISK_FULL),
         _ => None,
@@ -436,7 +437,7 @@ fn queue(
     multi.bytes += args.iter().map(|a| a.len() + 32).sum::<usize>();
     let refusal = if multi.queue.len() >= QUEUED_COMMANDS_MAX || multi.bytes > QUEUED_BYTES_MAX {
         Some(CommandError::new(
-            "ERR the transaction is too large: fewer or smaller commands between MULTI and EXEC",
+            "ERR the transaction is too large; send fewer or smaller commands between MULTI and EXEC",
         ))
     } else {
         // EXEC copies the queue twice: into the keyspace and into the log entry.
@@ -605,7 +606,10 @@ fn refuse_unknown(
 ) -> DispatchResult {
     // An HTTP request that a browser was made to send: what lies behind it are somebody else's commands.
     if is(args[0], "post") || is(args[0], "host:") {
-        tracing::debug!("{} speaks HTTP and is cut off", session.client.addr);
+        tracing::debug!(
+            addr = session.client.addr,
+            "client closed: it sent an HTTP request"
+        );
         session.closing = true;
         return REPLIED;
     }

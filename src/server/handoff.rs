@@ -1,8 +1,10 @@
-//! Clients whose connections a gateway of this machine hands over: they are served as those that came by themselves, at their
-//! own addresses, and no byte of theirs passes through the gateway.
+//! Socket handoff: accepts client connections that a gateway on the same machine passes to this
+//! node. They are served like direct connections, with their own addresses, and their traffic
+//! bypasses the gateway.
 //!
-//! Always: the gateway is told when a connection has ended, since it keeps a descriptor of it, by which it ends those of a node that
-//! hangs. A gateway that is gone ends none.
+//! Invariants: the gateway is notified when a connection closes, because it keeps a descriptor with
+//! which it can close the connections of a hung node. If the gateway exits, the connections stay
+//! open.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -34,7 +36,7 @@ pub async fn accept(pool: Pool, listener: UnixListener) {
         match fd_passing::accept(&listener).await {
             Ok(gateway) => drop(tokio::spawn(take(gateway, pool.clone()))),
             Err(e) => {
-                tracing::warn!("accepting a gateway of this machine failed: {e}");
+                tracing::warn!(error = %e, "cannot accept a local gateway");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -50,16 +52,16 @@ async fn take(mut gateway: UnixStream, pool: Pool) {
                 let (number, socket) = match received {
                     Ok(Some(received)) => received,
                     Ok(None) => return,
-                    Err(e) => return tracing::warn!("a gateway of this machine was cut off: {e}"),
+                    Err(e) => return tracing::warn!(error = %e, "local gateway disconnected"),
                 };
                 let place = GatewayPermit { number, ended: ended.clone() };
                 let Some(room) = pool.room() else {
-                    tracing::warn!("clients have all the files that they may have open: one more is closed");
+                    tracing::warn!("open file limit for clients reached; closed a new connection");
                     continue;
                 };
                 match client(socket) {
                     Ok((tcp, addr)) => pool.hand(Job::Client(tcp, addr, (room, Some(place)))),
-                    Err(e) => tracing::debug!("a client that was handed over is gone: {e}"),
+                    Err(e) => tracing::debug!(error = %e, "client closed during socket handoff"),
                 }
             }
             Some(number) = numbers.recv() => {

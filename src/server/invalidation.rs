@@ -1,7 +1,7 @@
-//! Telling clients what their caches must forget.
+//! Sends invalidation messages for client-side caching.
 //!
-//! What arrives here is committed. It goes to a client's inbox, and from there behind the replies that
-//! are on their way: what a client read before a change it gets before it is told of the change.
+//! Only committed changes arrive here. A message goes to the client's inbox and is sent after the
+//! pending replies, so a client receives a value before the invalidation of that value.
 
 use bytes::Bytes;
 

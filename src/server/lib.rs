@@ -1,12 +1,14 @@
-//! Clients: their connections, sessions and subscriptions, and the commands about them.
+//! The Redis-protocol server: connections, sessions, subscriptions, and the commands about them.
 //!
-//! A connection is a task on one of a few single-threaded runtimes. It reads what has arrived,
-//! runs it under one hold of the engine's lock, and holds each reply until the batch that it was
-//! formed from is committed. **Invariant**: replies leave in the order of their requests, and none
-//! before its batch committed; one whose batch's fate is unknown ends the connection.
+//! A connection is a task on one of a few single-threaded runtimes. It reads the available
+//! requests, runs them under one hold of the engine lock, and holds each reply until the batch it
+//! depends on is committed.
 //!
-//! Reading order: `listener`, `conn` (one connection), `dispatch` (what every command passes), `session`, `held` (replies that
-//! wait), `commands`; then `relay` (clients of a standby) and `scripts`.
+//! Invariant: replies are sent in request order, and never before their batch is committed. If a
+//! batch's outcome is unknown, the connection is closed.
+//!
+//! Reading order: `listener`, `conn` (one connection), `dispatch` (the checks before a command),
+//! `session`, `pending_replies`, `commands`; then `forward` (clients of a standby) and `scripts`.
 
 pub mod acllog;
 pub mod allowlist;

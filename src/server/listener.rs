@@ -115,7 +115,7 @@ impl Pool {
         if free.is_some() {
             return free;
         }
-        tracing::warn!("clients have all the files that they may have open: others wait");
+        tracing::warn!("open file limit for clients reached; new connections wait");
         self.sockets.clone().acquire_owned().await.ok()
     }
 
@@ -140,7 +140,7 @@ impl Pool {
                     Job::Client(tcp, addr, (room, None))
                 }),
                 Err(e) => {
-                    tracing::warn!("accepting a client failed: {e}");
+                    tracing::warn!(error = %e, "cannot accept a client");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -174,7 +174,7 @@ async fn serve(
     };
     if let Err(e) = moved {
         tracing::warn!(
-            "a connection was dropped since its socket could not be moved to the thread that serves it: {e}"
+            error = %e, "connection dropped: cannot move its socket to an I/O thread"
         );
         return;
     }
@@ -199,7 +199,7 @@ async fn serve(
             }
         }
         Job::Plain(_, addr, _) if !server.lets_in(addr.ip()) => {
-            tracing::debug!("{addr} is not on the allow-list");
+            tracing::debug!(%addr, "connection refused: not on the allow-list");
         }
         Job::Plain(tcp, addr, _room) => {
             let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -219,19 +219,21 @@ async fn serve(
                 match tokio::time::timeout(patience, key.take(&mut tcp)).await {
                     Ok(Ok(Some(client))) => addr = client,
                     Ok(Ok(None)) => {}
-                    Ok(Err(e)) => return tracing::warn!("a connection from {addr} was cut: {e}"),
+                    Ok(Err(e)) => {
+                        return tracing::warn!(%addr, error = %e, "connection closed: bad PROXY header");
+                    }
                     Err(_) => return,
                 }
             }
             if !server.lets_in(addr.ip()) {
-                return tracing::debug!("{addr} is not on the allow-list");
+                return tracing::debug!(%addr, "connection refused: not on the allow-list");
             }
             let laddr = tcp.local_addr().map(|a| a.to_string()).unwrap_or_default();
             let fd = tcp.as_raw_fd();
             let _ = tune(&tcp, server.live.keepalive_s.load(Relaxed));
             // Who says nothing takes no turn from those who do.
             if !matches!(tokio::time::timeout(patience, greets(&tcp)).await, Ok(true)) {
-                return tracing::debug!("{addr} begins no TLS handshake");
+                return tracing::debug!(%addr, "connection closed: no TLS handshake");
             }
             let Ok(permit) = handshakes.acquire().await else {
                 return;
@@ -246,7 +248,7 @@ async fn serve(
                 }
                 Ok(Err(e)) => tracing::debug!("TLS handshake with {addr} failed: {e}"),
                 Err(_) => tracing::debug!(
-                    "TLS handshake with {addr} was not finished in {HANDSHAKE_SECONDS_MAX} s"
+                    "TLS handshake with {addr} timed out after {HANDSHAKE_SECONDS_MAX} s"
                 ),
             }
         }
@@ -282,7 +284,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     // The list may have changed during the handshake. From here on a new one finds the client.
     if !server.lets_in(addr.ip()) {
         server.clients.remove(client.id);
-        return tracing::debug!("{addr} is not on the allow-list any more");
+        return tracing::debug!(%addr, "connection refused: no longer on the allow-list");
     }
     if let Some(version) = tls_version
         && !server

@@ -1,5 +1,7 @@
-//! MONITOR: what is executed, told to clients that watch. Always: passwords are never shown, a client
-//! that does not read is disconnected at its bound, and it costs one atomic load while nobody watches.
+//! MONITOR: streams executed commands to monitoring clients.
+//!
+//! Invariants: passwords are never shown. A client that does not read is disconnected at its buffer
+//! limit. Without monitors the cost is one atomic load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! Replies that wait for their commit.
 //!
-//! Replies stand in one buffer in the order of their requests, each stretch marked with the batch
-//! that it waits for. A stretch leaves when its batch is committed and everything before it has left. What became of a batch
-//! whose era ended is not known: nothing leaves from there on, and the connection ends as that of a primary that is gone.
+//! Replies are kept in one buffer in request order, and each span is marked with the batch it waits
+//! for. A span is sent when its batch is committed and all earlier spans have been sent. If a
+//! batch's era ends first, its outcome is unknown: nothing more is sent, and the connection is
+//! closed as if the primary had crashed.
 
 use std::collections::VecDeque;
 

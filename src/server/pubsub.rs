@@ -1,7 +1,7 @@
-//! Publish and subscribe: who listens to what at this node. Only the leader has subscribers, since
-//! standbys relay their sessions to it.
+//! Publish/subscribe: this node's subscriptions. Only the primary has subscribers, because standbys
+//! forward their sessions to it.
 //!
-//! Messages arrive here released by the engine, so nothing uncommitted is ever told.
+//! The engine releases messages only at commit, so nothing uncommitted is ever published.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! Clients that read the replication stream, as replicas of Redis do: SYNC or PSYNC gives them the data as of one
-//! moment, and then they are told what is executed, once it is committed.
+//! Serves SYNC and PSYNC. A Redis replica receives a point-in-time copy of the data, and then each
+//! executed command once it is committed.
 //!
-//! **Invariants.** A client is told every unit that began after its copy was made, in order, and none before; or it is
-//! disconnected. Copy and stream leave one way: the copy is the reply, which waits for its commit, and the stream follows
-//! it. The stream does not outlive the leader that began it. All readers get the same bytes, so one
-//! offset describes them all, and each new stream has a replication id of its own.
+//! Invariants: a client receives, in order, exactly the units that started after its copy was made,
+//! or it is disconnected. The copy is the reply, which waits for its commit, and the stream follows
+//! it on the same path. The stream ends when its node stops being the primary. All readers get the
+//! same bytes, so one offset describes them all, and each new stream has a new replication ID.
 
 use std::collections::BTreeMap;
 use std::io;

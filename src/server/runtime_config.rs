@@ -1,5 +1,7 @@
-//! Settings that connections read without the engine's lock, and the stall that DEBUG SLEEP makes.
-//! Always: a value here equals what CONFIG GET shows, but for the bounds of `base/limits.rs`.
+//! Run-time settings that connections read without the engine lock, and the stall that DEBUG SLEEP
+//! causes.
+//!
+//! Invariant: each value equals what CONFIG GET shows, unless a built-in limit caps it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};

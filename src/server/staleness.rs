@@ -1,11 +1,12 @@
-//! How fresh a standby's data certainly is: what `standby_staleness_ms` is held against.
+//! Bounded staleness: the proven age of a standby's data, which `standby_staleness_ms` limits.
 //!
-//! The primary is asked for its read index, and when that was asked is noted. Data that has the index applied has everything
-//! that was acknowledged before that moment. Only this node's boot clock is looked at: wall clocks of two nodes may differ by
-//! any amount, and one of them may be set; and [`Instant`]s stand still while the machine is suspended.
+//! The standby asks the primary for its read index and records when it asked. Once that index is
+//! applied, the data includes everything acknowledged before that moment. Only this node's boot
+//! clock is used: wall clocks can differ between nodes or be set, and an [`Instant`] does not
+//! advance while the machine is suspended.
 //!
-//! Always: what is claimed is never younger than it is, whatever messages were delayed and whoever leads; an answer counts from
-//! when it was asked for.
+//! Invariant: the reported age is never less than the true age, regardless of message delays and
+//! changes of primary, because it counts from the request and not from the response.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -101,7 +102,7 @@ pub async fn renew(server: Weak<Server>) {
     let mut failed = false;
     loop {
         // A server that ended wants nothing any more.
-        let wanted = tokio::time::timeout(LOOK_EVERY, freshness.wanted.notified()).await;
+        let wanted = tokio::time::timeout(POLL_INTERVAL, freshness.wanted.notified()).await;
         let Some(server) = server.upgrade() else {
             return;
         };
@@ -115,7 +116,7 @@ pub async fn renew(server: Weak<Server>) {
 }
 
 /// How often the end of the server is looked for, and a question without an answer is asked again.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Asks the primary, and waits until what it answers is applied here.
 ///

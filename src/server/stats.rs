@@ -1,5 +1,7 @@
-//! What INFO, LATENCY and LATENCY HISTOGRAM tell: errors by prefix, latencies by command, latency
-//! events, rates, and the peak of memory. Always: bounded, and nothing is told that was not counted.
+//! The statistics behind INFO and LATENCY: errors by prefix, latency by command, latency events,
+//! rates, and peak memory.
+//!
+//! Invariants: all of them are bounded in size, and only measured values are reported.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -1,7 +1,7 @@
-//! A server for tests, without sockets and Raft: an engine that leads, whose batches commit at once.
-//! A line in, the reply as text out, in the writing of [`render`].
+//! A server for tests, without sockets or Raft: a primary engine whose batches commit immediately.
+//! It runs a line and returns the reply as text, in the format of [`render`].
 //!
-//! **Invariant**: each reply is looked at only when its batch has committed.
+//! Invariant: a reply is read only after its batch has committed.
 
 use std::collections::BTreeSet;
 use std::future::Future;

@@ -1,4 +1,4 @@
-//! Connections to an engine whose commits, lease and primary are turned by hand.
+//! Tests of connections, with manual control over commits, the lease and the primary.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -163,7 +163,7 @@ fn a_script_that_begins_when_the_lead_is_lost_is_ended() {
     engine.end_script();
     assert!(engine.long.begin());
     let script = "eval \"redis.call('set', 'k', 1) while true do end\" 0";
-    let ended = "-ERR the script was ended since its primary is none any more; nothing was changed";
+    let ended = "-ERR the script was stopped because this node is no longer the primary; nothing was changed";
     shell.check(&[(script, ended), ("exists k", "0")]);
     engine.long.end();
     // Those of the next time as leader are not.

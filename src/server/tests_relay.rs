@@ -1,4 +1,4 @@
-//! A client of a standby and what it sees of the service: two nodes, and a log between them that is moved by hand.
+//! Tests of clients of a standby, with two nodes and a manually replicated log.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The replication stream as a Redis that follows reads it: what it is told of each command, and when.
+//! Tests of the replication stream: what a Redis replica receives for each command, and when.
 
 use std::task::Waker;
 

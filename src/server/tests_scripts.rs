@@ -114,7 +114,7 @@ fn scripts_are_kept_and_found_by_their_hash() {
         (&format!("script exists {sha} 00"), "[1, 0]"),
         ("script load \"bad(\"", "-ERR Error compiling script (new function): user_script:1: unexpected symbol near '<eof>'"),
         ("script kill", "-NOTBUSY No scripts in execution right now."),
-        ("script debug yes", "-ERR scripts cannot be debugged on a service that others use"),
+        ("script debug yes", "-ERR the Lua debugger is not supported"),
     ]);
     lead_anew(&s);
     s.check(&[
@@ -144,7 +144,7 @@ fn where_the_disk_is_full_scripts_run_and_are_not_kept() {
         ("script load \"return 1\"", &format!("\"{old}\"")),
         (
             "script load \"return 2\"",
-            "-MISCONF the disk is full: nothing is written until the operator makes room",
+            "-MISCONF the disk is full; writes are refused until disk space is freed",
         ),
     ]);
 }
@@ -341,7 +341,7 @@ fn a_script_without_end_is_ended_and_undone() {
     let mut s = Shell::new();
     let patience = std::mem::replace(&mut s.patience, Duration::from_millis(60));
     s.check(&[
-        ("eval \"redis.call('set', 'k', 1); while true do pcall(function() while true do end end) end\" 0", "-ERR the script ran too long and was ended; nothing was changed"),
+        ("eval \"redis.call('set', 'k', 1); while true do pcall(function() while true do end end) end\" 0", "-ERR the script ran too long and was stopped; nothing was changed"),
     ]);
     // What has an end is given the time for it.
     s.patience = patience;

@@ -1,4 +1,4 @@
-//! Client-side caching as clients see it: what they are told, when, and in which form.
+//! Tests of client-side caching: which invalidations clients receive, when, and in which form.
 
 use std::sync::Arc;
 use std::task::Waker;

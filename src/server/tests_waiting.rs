@@ -1,4 +1,4 @@
-//! Clients that wait for lists and sorted sets, by two and more sessions of one server: who is served,
+//! Tests of blocking list and sorted set commands with several sessions: which client is served,
 //! with what, and in which batch.
 
 use std::sync::Arc;

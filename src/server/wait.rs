@@ -1,9 +1,9 @@
-//! Clients in WAIT and WAITAOF: each is answered once so many standbys have in their logs what was
-//! executed before it asked, or with how many have it when its time is over.
+//! WAIT and WAITAOF. A client gets its reply when enough standbys have logged everything executed
+//! before its request or, at its timeout, with the number that have.
 //!
-//! **Invariant**: who waits here stands in line in the engine too, for no key, with the same parcel: so
-//! CLIENT UNBLOCK, a lost lead and a client that leaves end its wait as any other. What is left here of a
-//! wait that ended so is dropped at the next look.
+//! Invariant: a waiting client is also queued in the engine, on no key and with the same reply
+//! slot. CLIENT UNBLOCK, loss of leadership and disconnection therefore end this wait like any
+//! other. The leftover entry here is dropped at the next poll.
 
 use std::sync::Arc;
 use std::time::Instant;

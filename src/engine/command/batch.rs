@@ -1,4 +1,5 @@
-//! A turn: what was executed since the last entry was proposed, and becomes the next one.
+//! The pending batch: everything executed since the last proposal, which becomes the next log
+//! entry.
 
 use bytes::Bytes;
 

@@ -1,12 +1,12 @@
-//! Clients that wait for a key: BLPOP and its kin, XREAD BLOCK.
+//! Clients that block on keys: BLPOP and related commands, and XREAD BLOCK.
 //!
-//! A command that found nothing says what it waits for ([`Ctx::block`](super::Ctx::block)); its session
-//! stands in line here. Whatever changes a key that somebody waits for marks it as ready, and after the
-//! command (or the whole transaction) that did so, those in line run their command anew, first come
-//! first served, under the same hold of the engine's lock: as in Redis, nobody can come in between.
+//! A command that finds nothing declares what it waits for ([`Ctx::block`](super::Ctx::block)), and
+//! its session is queued here. A change to such a key marks the key as ready. After the command or
+//! transaction that made the change, the queued clients rerun their commands in arrival order,
+//! under the same hold of the engine lock. As in Redis, no other client can run in between.
 //!
-//! **Invariant**: a waiter is in `waiters` exactly as long as it stands in line at each of its keys. Who
-//! takes it out of line delivers to its parcel, once.
+//! Invariants: a waiter is in `waiters` exactly while it is queued on each of its keys. The code
+//! that dequeues it fills its reply slot, exactly once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! What a command sees of the data set, and its one way to change it.
+//! A command's view of the data set, and its only way to change it.
 //!
-//! Every look at a key goes through here: it deletes what has expired (by a mutation, at the
-//! leader), notes the access for eviction, and raises the batch number that the reply waits for.
+//! Every key lookup goes through here. A lookup deletes the key if it has expired (by a mutation,
+//! on the primary), records the access for eviction, and raises the batch number that the reply
+//! must wait for.
 
 mod budget;
 
@@ -115,6 +116,7 @@ impl Ctx<'_> {
             return Err(CommandError::READONLY);
         }
         if m.since() > self.ks.system.vocabulary() {
+            self.turn.mutations.version_refused = true;
             return Err(CommandError::vocabulary(m.since(), &self.settings.known));
         }
         if self.turn.effects.weight() > EFFECTS_LEN_MAX {

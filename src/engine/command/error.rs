@@ -8,12 +8,12 @@ use pontoon_resp::ReplyBuffer;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandError(pub Cow<'static, str>);
 
-/// How the refusal of a mutation begins that not all members know.
-const VOCABULARY: &str = "ERR the nodes of this service are not all new enough for this command";
+/// The start of the error for a mutation that not every member supports yet.
+const VOCABULARY: &str = "ERR this command needs a newer cluster version";
 
 /// A reply beyond `REPLY_LEN_MAX`.
 pub const REPLY_TOO_LONG: &str =
-    "ERR the reply is longer than one may be; nothing was changed: ask for less at once";
+    "ERR the reply exceeds the size limit; nothing was changed: request less data at a time";
 
 /// An argument as an error repeats it: up to a NUL, since Redis prints it as a string of C.
 pub fn quoted(arg: &[u8]) -> Cow<'_, str> {
@@ -22,7 +22,7 @@ pub fn quoted(arg: &[u8]) -> Cow<'_, str> {
 
 impl CommandError {
     pub const TOO_MUCH: CommandError = CommandError::new(
-        "ERR the command changes more than one batch may hold; nothing was changed: split it",
+        "ERR the command's changes exceed the batch size limit; nothing was changed: split it",
     );
     pub const WRONG_TYPE: CommandError =
         CommandError::new("WRONGTYPE Operation against a key holding the wrong kind of value");
@@ -85,7 +85,7 @@ impl CommandError {
     );
     /// A reply does not fit in the node's memory budget.
     pub const NO_MEMORY_FOR_REPLY: CommandError = CommandError::new(
-        "OOM the reply is longer than one may be with the memory that is free now; nothing was changed: ask for less at once, or try again",
+        "OOM the reply exceeds the size limit that free memory allows; nothing was changed: request less data at a time, or try again",
     );
     pub const LOADING: CommandError =
         CommandError::new("LOADING Redis is loading the dataset in memory");
@@ -152,17 +152,25 @@ impl CommandError {
         ))
     }
 
-    /// A mutation that is there since a version which is not in force; `known`: what each member knows.
+    /// The error for a mutation that needs cluster version `since`. `known` lists the newest
+    /// version that each member supports.
     pub fn vocabulary(since: u32, known: &[(u64, u32)]) -> CommandError {
         let old = known.iter().filter(|(_, knows)| *knows < since);
         let old: Vec<_> = old.map(|(id, _)| format!("node {id}")).collect();
         CommandError::text(match old.is_empty() {
-            true => format!("{VOCABULARY}, or became so just now: try again in some seconds"),
-            false => format!("{VOCABULARY}: upgrade {}, or start it", old.join(", ")),
+            true => {
+                format!("{VOCABULARY}; if all nodes were just upgraded, try again in a few seconds")
+            }
+            false => format!(
+                "{VOCABULARY}: upgrade {}, and start any node that is down",
+                old.join(", ")
+            ),
         })
     }
 
-    /// Whether it is that refusal: what its command did before is taken back.
+    /// Whether this reply has the text of [`CommandError::vocabulary`]. Kept for compatibility;
+    /// use `EngineState::take_version_refused`, which does not depend on the text.
+    #[doc(hidden)]
     pub fn is_vocabulary(&self) -> bool {
         self.0.starts_with(VOCABULARY)
     }

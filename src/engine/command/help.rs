@@ -1,4 +1,5 @@
-//! Replies of HELP: the forms are Redis's, since people type them; what they do is said in our words.
+//! HELP replies. The syntax lines match Redis's, because users type them; the descriptions are
+//! Pontoon's own.
 
 use pontoon_resp::ReplyBuffer;
 

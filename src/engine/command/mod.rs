@@ -1,11 +1,12 @@
-//! What clients can ask of the data: the table of commands and the families that implement it.
+//! The data commands: the command table and the families that implement it.
 //!
-//! A command reads through [`Ctx`] and changes data only by [`Ctx::apply`]: it never touches the
-//! keyspace otherwise, so whatever it does is in the log. It runs at the leader alone (reads also
-//! at a standby), once. Time, chance and settings come from the context.
+//! A command reads through [`Ctx`] and changes data only with [`Ctx::apply`], so everything it does
+//! is in the log. It runs once, on the primary; reads can also run on a standby. Time, randomness
+//! and settings come from the context.
 //!
-//! To add a command: its row in `table/data.rs`, a function in its family's folder, its name in the
-//! family's `COMMANDS`. Commands about connections and the server are in `server/`.
+//! To add a command, add its row to `table/data.rs` and `table/docs.rs`, a function in its family's
+//! directory, and its name to the family's `COMMANDS`. Commands about connections and the server
+//! are in the `server` crate.
 
 pub mod acl;
 pub mod args;

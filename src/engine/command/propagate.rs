@@ -1,9 +1,10 @@
-//! What Redis's replication stream says of what was executed: the commands that a Redis replica runs to get the same
-//! data. Recorded at the leader, only while somebody reads such a stream, and told at the commit.
+//! Translates executed commands into Redis's replication stream: the commands that a Redis replica
+//! runs to get the same data. They are recorded on the primary, only while a replica is connected,
+//! and sent at commit.
 //!
-//! **Invariants.** A command that depends on time, chance or what waits is recorded by what came of it: with the
-//! times, members and ids that were chosen. What was executed as one (a transaction, a script) is one [`Unit`].
-//! Nothing here changes data; a command that is taken back takes its record back too. The stream's
+//! Invariants: a command that depends on time, randomness or blocking is recorded by its outcome,
+//! with the times, members and IDs that were chosen. A transaction or script is one [`Unit`].
+//! Nothing here changes data, and rolling back a command also removes its record. The stream's
 //! offset counts a unit's bytes when it is executed, so it covers every write that can still be
 //! acknowledged.
 

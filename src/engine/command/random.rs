@@ -1,6 +1,6 @@
-//! Elements by chance: what HRANDFIELD, SRANDMEMBER, SPOP and ZRANDMEMBER share.
+//! Random sampling for HRANDFIELD, SRANDMEMBER, SPOP and ZRANDMEMBER.
 //!
-//! Every choice is even: each element, or each set of distinct elements, is equally likely.
+//! Sampling is uniform: each element, or each set of distinct elements, is equally likely.
 
 use std::hash::Hash;
 

@@ -1,8 +1,8 @@
-//! The arguments of SCAN and its kin, and the walk over a collection that HSCAN, SSCAN and ZSCAN share.
+//! The arguments of the SCAN family, and the collection scan that HSCAN, SSCAN and ZSCAN share.
 //!
-//! A cursor is a position in hash order: it means the same after a resize, a restart or a failover.
-//! Reading goes in two steps, as in Redis: the cursor, then (the key looked at) the options, so that an
-//! absent key answers before a wrong option does.
+//! A cursor is a position in hash order, so it stays valid after a resize, a restart or a failover.
+//! As in Redis, the cursor is parsed before the key is looked up and the options after, so a
+//! missing key gets its reply even if an option is invalid.
 
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;

@@ -1,9 +1,10 @@
-//! The command table: for each command of Redis 7.2 what clients, gates and tools must know of it.
+//! The command table: the metadata of every Redis 7.2 command, for clients, dispatch checks and
+//! tools.
 //!
-//! Invariants: one line of `data` per command is the single source, and one of `docs` for what
-//! people are told; what follows from it (implied ACL categories, the legacy key range, movable
-//! keys, the name index) is computed from it when compiled. Subcommands follow their container.
-//! `tests/command_table.rs` compares every entry with what a running Redis 7.2 reports.
+//! Invariants: each command has one line in `data`, the single source of its metadata, and one in
+//! `docs`. Derived facts (implied ACL categories, the legacy key range, movable keys, the name
+//! index) are computed at compile time. Subcommands follow their container.
+//! `tests/command_table.rs` compares every entry with what Redis 7.2 reports.
 
 mod arguments;
 mod data;
@@ -121,7 +122,8 @@ static SUBCOMMAND_COUNTS: [u8; COUNT] = {
 };
 
 /// Where a command's documentation stands.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Group {
     Bitmap,
     Cluster,
@@ -144,24 +146,7 @@ pub enum Group {
 impl Group {
     /// As COMMAND DOCS names it.
     pub fn name(self) -> &'static str {
-        match self {
-            Self::Bitmap => "bitmap",
-            Self::Cluster => "cluster",
-            Self::Connection => "connection",
-            Self::Generic => "generic",
-            Self::Geo => "geo",
-            Self::Hash => "hash",
-            Self::Hyperloglog => "hyperloglog",
-            Self::List => "list",
-            Self::Pubsub => "pubsub",
-            Self::Scripting => "scripting",
-            Self::Server => "server",
-            Self::Set => "set",
-            Self::SortedSet => "sorted-set",
-            Self::Stream => "stream",
-            Self::String => "string",
-            Self::Transactions => "transactions",
-        }
+        self.into()
     }
 }
 

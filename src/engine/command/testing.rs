@@ -1,12 +1,12 @@
-//! A shell for tests of commands: a line in, the reply as text out.
+//! A shell for command tests: it runs a line and returns the reply as text.
 //!
-//! **Invariant**: every command that a test runs is also held against what must always hold. Its
-//! mutations are undone (the digest must be what it was), applied again, and applied to a follower;
-//! all digests must agree, the kept ones and those computed afresh.
+//! Invariant: every command that a test runs is also checked for consistency. Its mutations are
+//! undone (which must restore the digest), applied again, and applied to a standby. All digests,
+//! incremental and recomputed, must agree.
 //!
 //! Replies print on one line: `OK` a status, `-ERR …` an error, `5` an integer, `"text"` a bulk
-//! string, `nil`, `nil*` a null array, `[a, b]`, `{k: v}`, `~[…]` a set, `>[…]` a push, `,1.5` a double,
-//! `#t`, `(123` a big number, `=txt:"…"` verbatim text.
+//! string, `nil`, `nil*` a null array, `[a, b]`, `{k: v}`, `~[…]` a set, `>[…]` a push, `,1.5` a
+//! double, `#t`, `(123` a big number, `=txt:"…"` verbatim text.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

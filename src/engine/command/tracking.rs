@@ -1,9 +1,12 @@
-//! Client-side caching: which client may have which key in its cache, and whom a change concerns.
+//! Key tracking for client-side caching: which clients may have cached a key, and which must be
+//! notified of a change.
 //!
-//! A key is remembered with those who read it until it changes; then they are told, once. Clients in
-//! broadcasting mode are told of every change under their prefixes. As in Redis a key is its name,
-//! whatever the database. **Invariant**: what is in `pending` concerns changes made so far; whoever
-//! drains it releases it at the commit of these changes, and never before.
+//! The readers of a key are remembered until it changes, and are then notified once. Clients in
+//! broadcasting mode are notified of every change under their prefixes. As in Redis, keys are
+//! tracked by name regardless of the database.
+//!
+//! Invariant: `pending` holds the invalidations for the changes made so far. The code that drains
+//! it sends them when those changes commit, never earlier.
 
 use std::collections::{BTreeMap, BTreeSet};
 

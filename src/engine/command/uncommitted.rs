@@ -1,8 +1,9 @@
-//! Which commit a reply waits for: the keys that changed in batches not yet committed.
+//! The keys changed by uncommitted batches, which determine the commit that a reply waits for.
 //!
-//! A reply may leave when everything that its command looked at is committed. Keys are known here
-//! by hash: two keys of one hash wait for each other, which is harmless. Each batch has a set of its own,
-//! which its commit drops whole: requests wait for the engine meanwhile, and a batch of pipelines has a thousand keys.
+//! A reply may be sent once everything its command read is committed. Keys are tracked by hash; a
+//! collision only causes a harmless extra wait. Each batch has its own set, which is dropped as a
+//! whole at commit, because a pipelined batch has a thousand keys and requests wait for the engine
+//! meanwhile.
 
 use std::collections::VecDeque;
 

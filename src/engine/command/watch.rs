@@ -1,8 +1,8 @@
-//! Keys that sessions watch, and which changes count against a WATCH: those that Redis counts.
+//! The keys that sessions watch, and which changes abort a transaction. The rules are Redis's.
 //!
-//! A key that had expired, unnoticed, when it was watched is as good as absent: its deletion is no
-//! change, whatever comes after it is one. A flush or a swap changes only keys that are there before
-//! or after it.
+//! A key that had already expired when it was watched counts as absent: deleting it is not a
+//! change, but any later write is. A flush or swap changes only the keys that exist before or after
+//! it.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};

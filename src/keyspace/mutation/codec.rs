@@ -12,13 +12,13 @@ const SAME_KEY: u8 = 0x80;
 /// Bytes that are not a mutation this version knows.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
-    #[error("mutation kind {0} is not known to this version: upgrade this node")]
+    #[error("unknown mutation kind {0}; upgrade this node")]
     UnknownKind(u8),
-    #[error("the mutation ends before its last field")]
+    #[error("the mutation is truncated")]
     Short,
-    #[error("a number of the mutation is longer than 64 bits")]
+    #[error("a number in the mutation exceeds 64 bits")]
     Number,
-    #[error("a mutation refers to the key before it, and there is none")]
+    #[error("a mutation refers to the previous key, but there is none")]
     NoKeyBefore,
 }
 
@@ -33,6 +33,8 @@ pub struct Writer {
     cuts: Vec<usize>,
     /// The size of the batch at which the running request next asks the memory budget, if one runs.
     pub check_at: Option<usize>,
+    /// Set when a mutation was refused because it needs a newer cluster version.
+    pub version_refused: bool,
 }
 
 /// A part of a batch's mutations.

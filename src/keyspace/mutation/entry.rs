@@ -1,8 +1,8 @@
-//! What one log entry of ours says: an epoch begins, a batch of mutations happened in it, or, in the log of a restored service,
-//! keys expire later.
+//! The payload of a log entry: the start of an epoch, a batch of mutations within it or, in a
+//! restored service, a shift of expiry times.
 //!
-//! The first byte is the version of this encoding. Every node decides from the header alone
-//! whether an entry takes effect (`keyspace::Sequence`), so all decide alike.
+//! The first byte is the encoding's version. Whether an entry takes effect depends only on its
+//! header (`keyspace::Sequence`), so all nodes decide alike.
 
 use super::codec::{Error as CodecError, get_u64, put_u64};
 
@@ -16,9 +16,9 @@ const FLAG_CUT: u8 = 2;
 /// Bytes that are not an entry of ours.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the entry has version {0} and kind {1}; this node knows version 1: upgrade it")]
+    #[error("unknown log entry version {0} or kind {1}; this node supports version 1: upgrade it")]
     Unknown(u8, u8),
-    #[error("the entry is cut short or malformed: {0}")]
+    #[error("the log entry is truncated or malformed: {0}")]
     Malformed(#[from] CodecError),
 }
 

@@ -1,12 +1,13 @@
-//! The vocabulary of change: the one language that the log, the standbys and the store know.
+//! Mutations: the single representation of a change in the log, on standbys and in the store.
 //!
-//! A mutation says what happened, never what was asked: values are final, expiry times absolute,
-//! members chosen. Applying the same mutations in the same order to equal data gives equal data,
-//! without a clock, chance or a script. A node that meets a kind it does not know stops.
+//! A mutation records a result, not a request: values are final, expiry times absolute, and random
+//! members already chosen. Applying the same mutations in the same order to equal data gives equal
+//! data, with no clock, randomness or script involved. A node stops if it meets an unknown kind.
 //!
-//! To add one: a variant here, its arms in `codec.rs`, its application in `keyspace/apply.rs`
-//! (with its undo), and its version in `version.rs`: a new one where the newest was released. It is refused while a member
-//! does not know that version: what worked before must work without it until then.
+//! To add one: add a variant here, encode it in `codec.rs`, apply and undo it in `apply.rs`, and
+//! assign its cluster version in `version.rs` (a new version if the newest has been released). The
+//! mutation is refused until every member supports that version, so existing features must work
+//! without it until then.
 
 pub mod codec;
 pub mod entry;

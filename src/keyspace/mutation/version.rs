@@ -1,7 +1,9 @@
-//! The versions of the vocabulary: since which one a kind of mutation is there, and what a service says of the one in force.
+//! Cluster versions: the version that introduced each kind of mutation, and the record of the
+//! current version.
 //!
-//! Always: a kind is written only while a version is in force that has it, and a version comes into force only once
-//! every member knows it (`raft/vocabulary.rs`). A service that says nothing is at version 1.
+//! Invariants: a kind is written only if the current cluster version includes it, and the version
+//! is raised only when every member supports it (`raft/cluster_version.rs`). A service without the
+//! record is at version 1.
 
 use pontoon_common::fault_injection::staged;
 
@@ -53,8 +55,8 @@ pub fn of_entry(entry: &[u8]) -> u32 {
 /// A service whose version in force this node does not know: it must not start on its data, nor go on.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error(
-    "version {version} of the mutations is in force in this service, by build {build}; this build, {}, knows them up to version \
-     {}: start this node with that build or a later one",
+    "cluster version {version} was set by Pontoon {build}; this binary ({}) supports up to \
+     version {}: start this node with Pontoon {build} or later",
     env!("CARGO_PKG_VERSION"),
     known()
 )]
@@ -95,7 +97,7 @@ mod tests {
         assert_eq!(check(entry(known()).as_bytes()), Ok(()));
         let why = check(b"7 2.5.0").unwrap_err().to_string();
         assert!(
-            why.contains("version 7 ") && why.contains("build 2.5.0;"),
+            why.contains("version 7 ") && why.contains("Pontoon 2.5.0;"),
             "{why}"
         );
         assert!(check(b"?").is_err());

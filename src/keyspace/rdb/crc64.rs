@@ -1,6 +1,6 @@
-//! CRC-64 of Jones: the checksum of payloads and files.
+//! CRC-64/Jones, the checksum of DUMP payloads and RDB files.
 //!
-//! Polynomial 0xad93d23594c935a9, bits reflected, beginning at 0, nothing inverted.
+//! Polynomial 0xad93d23594c935a9, reflected, initial value 0, no final inversion.
 
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 

@@ -1,7 +1,8 @@
-//! Reading values in every encoding since RDB version 6.
+//! Decodes values in every encoding since RDB version 6.
 //!
-//! **Invariants.** A value is built whole, in the encoding that the limits in force give it, or there is an
-//! error. No collection is empty, no set, hash or sorted set has an element twice, no score is NaN.
+//! Invariants: decoding returns an error or a complete value, in the encoding that the current
+//! limits call for. No collection is empty, no set, hash or sorted set has duplicates, and no score
+//! is NaN.
 
 use std::io::Read;
 
@@ -13,9 +14,9 @@ use crate::types::{Hash, Limits, List, Set, Str, View, ZSet};
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
 
-const TWICE: Error = Error::Corrupt("an element is there twice");
-const ODD: Error = Error::Corrupt("a field without a value");
-const SCORE: Error = Error::Corrupt("a score");
+const TWICE: Error = Error::Corrupt("duplicate element");
+const ODD: Error = Error::Corrupt("field without a value");
+const SCORE: Error = Error::Corrupt("invalid score");
 
 /// Reads the value whose kind was read.
 pub fn value<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Value, Error> {
@@ -89,7 +90,7 @@ fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List
                 }
                 Ok(())
             }
-            _ => Err(Error::Corrupt("a list's node")),
+            _ => Err(Error::Corrupt("invalid list node")),
         })?,
     }
     Ok(list)
@@ -196,7 +197,7 @@ fn module_parts<R: Read>(input: &mut Input<R>) -> Result<(), Error> {
             3 => drop(input.array::<4>()?),
             4 => drop(input.array::<8>()?),
             5 => drop(input.string()?),
-            _ => return Err(Error::Corrupt("a module's value")),
+            _ => return Err(Error::Corrupt("invalid module value")),
         }
     }
 }

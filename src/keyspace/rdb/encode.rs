@@ -1,7 +1,7 @@
-//! Writing values as Redis 7.2 does.
+//! Encodes values as Redis 7.2 does.
 //!
-//! **Invariant.** A value that is small here by its encoding (OBJECT ENCODING) is written in the compact form
-//! of that name; what is read back by either side is the same value.
+//! Invariant: a value with a compact encoding (OBJECT ENCODING) is written in the compact format of
+//! the same name. Pontoon and Redis both read back the same value.
 
 use pontoon_resp::number;
 

@@ -1,7 +1,7 @@
-//! RDB files: what Redis writes to disk, and sends to a replica at first.
+//! RDB files, which Redis writes to disk and sends to a replica in a full sync.
 //!
-//! **Invariants.** A reader gives the parts in their order and, where the file has a checksum, its last part
-//! only if that is right. A writer's file has one.
+//! Invariants: a reader returns the records in order, and reports the end of the file only if the
+//! checksum, where present, is correct. A writer always adds a checksum.
 
 use std::io::{self, Read, Write};
 
@@ -117,7 +117,8 @@ impl<R: Read> Reader<R> {
                 }
                 kind::SELECT_DB => {
                     let db = self.input.count()?;
-                    self.db = u32::try_from(db).map_err(|_| Error::Corrupt("a database"))?;
+                    self.db =
+                        u32::try_from(db).map_err(|_| Error::Corrupt("invalid database number"))?;
                     continue;
                 }
                 kind::RESIZE_DB => Record::Size {

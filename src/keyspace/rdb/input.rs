@@ -1,7 +1,8 @@
-//! Reading the smallest parts: bytes, lengths, strings, doubles.
+//! Reads RDB primitives: bytes, lengths, strings and doubles.
 //!
-//! **Invariants.** The checksum and the count cover every byte that was taken. A string's memory grows with
-//! the bytes that came, whatever length was declared; all that is decompressed for one value is bounded.
+//! Invariants: the checksum and the byte count cover every byte consumed. A string's memory grows
+//! with the bytes received, not with its declared length. The decompressed size of one value is
+//! bounded.
 
 use std::io::Read;
 
@@ -98,7 +99,7 @@ impl<R: Read> Input<R> {
             (_, 0x80) => Length::Plain(u32::from_be_bytes(self.array()?).into()),
             (_, 0x81) => Length::Plain(u64::from_be_bytes(self.array()?)),
             (3, _) => Length::Special(first & 0x3f),
-            _ => return Err(Error::Corrupt("a length")),
+            _ => return Err(Error::Corrupt("invalid length")),
         })
     }
 
@@ -106,7 +107,7 @@ impl<R: Read> Input<R> {
     pub fn count(&mut self) -> Result<u64, Error> {
         match self.form()? {
             Length::Plain(len) => Ok(len),
-            Length::Special(_) => Err(Error::Corrupt("a string where a length belongs")),
+            Length::Special(_) => Err(Error::Corrupt("expected a length, found a string")),
         }
     }
 
@@ -118,7 +119,7 @@ impl<R: Read> Input<R> {
             Length::Special(1) => i16::from_le_bytes(self.array()?).into(),
             Length::Special(2) => i32::from_le_bytes(self.array()?).into(),
             Length::Special(3) => return self.compressed(),
-            Length::Special(_) => return Err(Error::Corrupt("a string's form")),
+            Length::Special(_) => return Err(Error::Corrupt("invalid string encoding")),
         };
         Ok(View::int(int).to_vec())
     }
@@ -149,7 +150,7 @@ impl<R: Read> Input<R> {
                 let text = self.bytes(len.into())?;
                 let text = std::str::from_utf8(&text).ok();
                 text.and_then(|t| t.parse().ok())
-                    .ok_or(Error::Corrupt("a score"))
+                    .ok_or(Error::Corrupt("invalid score"))
             }
         }
     }

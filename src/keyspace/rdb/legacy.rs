@@ -1,15 +1,15 @@
-//! What small collections lay in before listpacks: ziplists, zipmaps, and the intsets that there still are.
+//! Compact encodings older than listpacks: ziplists, zipmaps, and intsets (which are still in use).
 //!
-//! **Invariant.** An iteration gives what the blob holds, or an error.
+//! Invariant: an iterator yields the blob's contents or an error.
 
 use super::Error;
 use super::listpack::le_int;
 use crate::types::View;
 
 const END: u8 = 0xff;
-const ZIPLIST: Error = Error::Corrupt("a ziplist");
-const ZIPMAP: Error = Error::Corrupt("a zipmap");
-const INTSET: Error = Error::Corrupt("an intset");
+const ZIPLIST: Error = Error::Corrupt("invalid ziplist");
+const ZIPMAP: Error = Error::Corrupt("invalid zipmap");
+const INTSET: Error = Error::Corrupt("invalid intset");
 
 /// Takes `N` bytes off the front.
 fn take<'a>(rest: &mut &'a [u8], len: usize, wrong: Error) -> Result<&'a [u8], Error> {

@@ -1,7 +1,9 @@
-//! Listpacks: entries one behind the other, integers as such, each followed by its length for reading back.
+//! Listpacks: consecutive string or integer entries, each followed by its length for reading
+//! backwards.
 //!
-//! Six bytes stand before (the length of all, the count of entries or 65535), 0xff behind. **Invariant.** An
-//! iteration gives whole entries of the blob alone, or an error.
+//! A six-byte header holds the total length and the entry count (or 65535); 0xff marks the end.
+//!
+//! Invariant: an iterator yields only whole entries from within the blob, or an error.
 
 use super::Error;
 use crate::types::View;
@@ -11,7 +13,7 @@ const HEADER: usize = 6;
 const END: u8 = 0xff;
 /// The count says that nobody counted.
 const UNCOUNTED: u16 = u16::MAX;
-const WRONG: Error = Error::Corrupt("a listpack");
+const WRONG: Error = Error::Corrupt("invalid listpack");
 
 /// The entries of a listpack, checked on the way.
 pub struct Entries<'a> {

@@ -1,8 +1,9 @@
-//! LZF, the compression of strings in RDB: literal runs, and references up to 8 KiB back.
+//! LZF, the string compression of RDB: literal runs and back references of up to 8 KiB.
 //!
-//! A control byte below 32 is followed by that many literal bytes and one more. Any other holds a length in
-//! its upper three bits (7: a byte with more of it follows) and the upper five bits of a distance, whose
-//! lower eight follow: copy length + 2 bytes from distance + 1 back.
+//! A control byte `n` below 32 is followed by `n + 1` literal bytes. Any other holds a length in
+//! its upper three bits (7 means that another length byte follows) and the upper five bits of a
+//! distance, whose lower eight bits follow. It copies length + 2 bytes from distance + 1 bytes
+//! back.
 
 use super::Error;
 
@@ -13,7 +14,7 @@ const HASH_BITS: u32 = 13;
 
 /// Decompresses to exactly `len` bytes. Memory grows with what is written, at most 132 times the input.
 pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
-    const WRONG: Error = Error::Corrupt("a compressed string");
+    const WRONG: Error = Error::Corrupt("invalid compressed string");
     let mut out: Vec<u8> = Vec::with_capacity(len.min(input.len() * 2));
     let mut rest = input;
     while let Some((&control, after)) = rest.split_first() {

@@ -1,11 +1,12 @@
-//! Redis's serialization: values as DUMP and RDB files hold them, and the files themselves.
+//! Redis's serialization format, for DUMP payloads and RDB files.
 //!
-//! Reading order: [`input`] and [`output`] (lengths, strings, numbers), [`listpack`] and [`legacy`] (what
-//! small collections lie in), [`decode`] and [`encode`] (values), [`stream`], [`payload`] (DUMP), [`file`] (RDB files).
+//! Reading order: `input` and `output` (lengths, strings, numbers), `listpack` and `legacy`
+//! (compact encodings), `decode` and `encode` (values), `stream`, `payload` (DUMP), `file` (RDB
+//! files).
 //!
-//! **Invariants.** Everything that Redis wrote since RDB version 6 can be read; what is written is version
-//! 11, Redis 7.2's. Bytes may come from anybody: whatever is wrong with them is an [`Error`], and no memory
-//! is taken for a length before as many bytes came.
+//! Invariants: every format since RDB version 6 can be read, and version 11 (Redis 7.2) is written.
+//! Input is untrusted: malformed input returns an [`Error`], and no memory is allocated for a
+//! declared length before that many bytes have arrived.
 
 pub mod crc64;
 pub mod decode;
@@ -69,28 +70,28 @@ pub mod kind {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// They end too early.
-    #[error("cut short")]
+    #[error("the data is truncated")]
     Short,
     /// They contradict the format.
     #[error("corrupt: {0}")]
     Corrupt(&'static str),
     /// A collection without elements, which no key can hold.
-    #[error("a collection without elements")]
+    #[error("empty collection")]
     Empty,
     /// A value of a kind that Redis 7.2 does not have.
-    #[error("a value of the unknown type {0}: written by a newer Redis?")]
+    #[error("unknown value type {0}, possibly written by a newer Redis")]
     Unknown(u8),
     /// A module's value, which only that module can read.
-    #[error("a value of the module {0}")]
+    #[error("unsupported value of the module {0}")]
     Module(String),
     /// It would take more memory than a value may.
-    #[error("larger than a value may be")]
+    #[error("the value exceeds the size limit")]
     TooLarge,
     /// Not the bytes of an RDB file.
     #[error("not an RDB file")]
     NotRdb,
     /// The checksum is not that of the bytes.
-    #[error("the checksum is not that of the contents: the bytes were damaged")]
+    #[error("checksum mismatch: the data is corrupt")]
     Checksum,
     /// They could not be had.
     #[error(transparent)]

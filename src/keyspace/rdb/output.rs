@@ -1,4 +1,4 @@
-//! Writing the smallest parts, each in its shortest form.
+//! Writes RDB primitives, each in its shortest form.
 
 use super::lzf;
 use crate::types::View;

@@ -1,4 +1,4 @@
-//! What DUMP replies and RESTORE takes: a value, the version of its form, a checksum.
+//! The payload of DUMP and RESTORE: a value, the RDB version and a checksum.
 
 use super::input::Input;
 use super::{Error, VERSION, Value, ValueRef, crc64, decode, encode};

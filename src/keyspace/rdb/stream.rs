@@ -1,7 +1,8 @@
-//! Streams: entries in listpacks, each after a master entry's fields; then the groups of consumers.
+//! The RDB encoding of streams: listpacks of entries, each starting with a master entry's fields,
+//! followed by the consumer groups.
 //!
-//! **Invariants.** What is decoded is a sound stream: ids ascend and none is above the last, a pending entry's
-//! consumer exists and has it alone.
+//! Invariant: a decoded stream is valid. IDs ascend, none exceeds the last ID, and each pending
+//! entry belongs to exactly one existing consumer.
 
 use std::io::Read;
 
@@ -24,7 +25,7 @@ const UNKNOWN_READ: u64 = u64::MAX;
 /// The time of what never happened.
 const NEVER: u64 = u64::MAX;
 
-const WRONG: Error = Error::Corrupt("a stream");
+const WRONG: Error = Error::Corrupt("invalid stream");
 
 fn id(ms: u64, sequence: u64) -> Id {
     Id::from(ms) << 64 | Id::from(sequence)

@@ -1,4 +1,4 @@
-//! Values against what Redis wrote, and against damage.
+//! Tests with values that Redis wrote, and with corrupt input.
 
 use pontoon_resp::number;
 
@@ -341,9 +341,9 @@ fn parts_that_our_own_files_do_not_have_are_read() {
         "2 b 1 None None",
         "2 c 0 Some(300) None",
         "2 d 0 None Some(7)",
-        "2 e: a value of the module AAAAAAAAA",
+        "2 e: unsupported value of the module AAAAAAAAA",
         "ModuleAux(\"AAAAAAAAA\")",
-        "2 f: a collection without elements",
+        "2 f: empty collection",
         "2 g 0 None None",
     ];
     assert_eq!(found, wanted);

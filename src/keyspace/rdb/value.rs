@@ -1,4 +1,4 @@
-//! A value by itself: what a payload decodes to, and what is encoded.
+//! A value outside the keyspace: the result of decoding and the input of encoding.
 
 use sha2::{Digest, Sha256};
 

@@ -1,12 +1,11 @@
-//! The order of a large sorted set: a counted B+-tree of (score, id of the member's slot).
+//! The order of a large sorted set: a counted B+-tree of (score, ID of the member's slot).
 //!
-//! Leaves hold scores beside ids, so that most comparisons need no look at a member; inner nodes
-//! hold each child's first entry and how many entries it has, so that a rank is found, and an entry
-//! by its rank, in O(log n).
+//! Leaves store scores next to IDs, so most comparisons do not read the member. Inner nodes store
+//! each child's first entry and entry count, so finding a rank, or an entry by rank, is O(log n).
 //!
-//! **Invariants.** Entries ascend by score, then by the member's bytes; the two zeros are equal; no
-//! score is NaN. All leaves are equally deep. No node but the root is empty. `firsts` and `counts`
-//! are exact.
+//! Invariants: entries ascend by score, then by the member's bytes. Positive and negative zero are
+//! equal, and no score is NaN. All leaves have the same depth. Only the root may be empty. `firsts`
+//! and `counts` are exact.
 
 use std::cmp::Ordering;
 

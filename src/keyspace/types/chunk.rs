@@ -1,10 +1,11 @@
-//! A run of a list's elements in one vector.
+//! A run of list elements in one vector.
 //!
-//! An element is its length, its bytes, and the length of both written to be read backwards. At the
-//! front there may be a gap, so that adding and taking there moves nothing, as at the back.
+//! An element is stored as its length, its bytes, and a back length for reading in reverse. A gap
+//! may precede the first element, so that pushing and popping at the front, as at the back, moves
+//! nothing.
 //!
-//! **Invariants.** From `gap` on, `buf` holds `len` whole elements and nothing else. A chunk of
-//! several elements is at most `CHUNK_MAX` bytes, its gap included.
+//! Invariants: from `gap` on, `buf` holds exactly `len` whole elements. A chunk with several
+//! elements is at most `CHUNK_MAX` bytes, including the gap.
 
 use super::packed;
 use super::size::{reserve_class, shrink_class, vec_bytes};

@@ -1,9 +1,10 @@
-//! The value of a hash key: fields and their values.
+//! The value of a hash key.
 //!
-//! Small ones are entries in one vector, field and value by turns ("listpack"); large ones a table
-//! ("hashtable") with one block a pair. **Invariants.** A field is there once. A listpack holds no
-//! more and no longer entries than the limits allowed when it was last added to. A hash never goes
-//! back to a listpack.
+//! A small hash alternates fields and values in one vector ("listpack"). A large one is a hash
+//! table with one allocation per pair ("hashtable").
+//!
+//! Invariants: fields are unique. A listpack respects the limits on entry count and length that
+//! applied when it last grew. A hash never converts back to a listpack.
 
 use rand::RngCore;
 

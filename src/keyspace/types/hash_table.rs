@@ -1,18 +1,18 @@
-//! The hash table of everything large: extendible hashing over small buckets.
+//! The hash table of every large collection: extendible hashing over small buckets.
 //!
-//! A directory, indexed by the top bits of the hash, leads to buckets of at most [`BUCKET_MAX`]
-//! items. A full bucket is split in two; two small neighbours become one. So no insert ever pays
-//! for more than one bucket (and, rarely, for a copy of the directory, a four-byte word for about
-//! fifty items), and the items can be walked in the order of their hashes.
+//! A directory, indexed by the top bits of the hash, points to buckets of at most [`BUCKET_MAX`]
+//! items. A full bucket is split in two, and two small neighbours are merged. An insert therefore
+//! touches at most one bucket (and rarely copies the directory, four bytes per fifty items or so),
+//! and the items can be scanned in hash order.
 //!
-//! **Invariants.** A bucket of depth `d` and prefix `p` holds exactly the items whose top `d` bits
-//! are `p`; the directory of depth `g >= d` has `2^(g-d)` neighbouring slots for it. `tags[i]` is
-//! the low half-word of the hash of `items[i]`. A *position* is the top 31 bits of a hash, so a
-//! cursor fits a signed 32-bit integer and survives Lua's `tostring(tonumber(cursor))`.
+//! Invariants: a bucket of depth `d` and prefix `p` holds exactly the items whose top `d` bits are
+//! `p`, and the directory of depth `g >= d` has `2^(g-d)` adjacent slots for it. `tags[i]` is the
+//! low half-word of the hash of `items[i]`. A *position* is the top 31 bits of a hash, so a cursor
+//! fits a signed 32-bit integer and survives Lua's `tostring(tonumber(cursor))`.
 //!
-//! A walk that goes on from its last position meets every item that is there from its beginning to
-//! its end, whatever is inserted, removed, split or merged between two steps, and at whichever
-//! replica: the order depends on the replicated seed alone.
+//! A scan that resumes from its last position returns every item that was present throughout the
+//! scan. That holds whatever is inserted, removed, split or merged between two steps, and on any
+//! node, because the order depends only on the replicated seed.
 
 use rand::RngCore;
 use smallvec::SmallVec;

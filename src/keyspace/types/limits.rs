@@ -1,4 +1,4 @@
-//! What a structure has to know of its surroundings when it changes.
+//! The settings that a data structure needs when it is modified.
 
 use super::Seed;
 

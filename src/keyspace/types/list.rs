@@ -1,11 +1,11 @@
 //! The value of a list key: a deque of chunks, each a run of elements in one vector.
 //!
-//! Every element has a *position*, a number that stays the same while elements come and go at the
-//! ends and, when one comes or goes within, on the longer side of it. So what a mutation costs
-//! follows the mutation, where elements are stored by position.
+//! Every element has a *position*. Positions do not change when elements are pushed or popped at
+//! the ends, and an insertion or removal in the middle renumbers only the shorter side. The store
+//! keys elements by position, so the cost of a mutation is proportional to the change.
 //!
-//! **Invariants.** Element `i` has position `first_pos() + i`. No chunk is empty. A chunk is at most
-//! `CHUNK_MAX` bytes unless it has one element alone.
+//! Invariants: element `i` has position `first_pos() + i`. No chunk is empty. A chunk is at most
+//! `CHUNK_MAX` bytes unless it holds a single element.
 
 use std::collections::VecDeque;
 

@@ -1,12 +1,12 @@
-//! The data structures behind Redis's types, as they lie in memory at a node.
+//! The in-memory data structures behind Redis's types.
 //!
-//! Reading order: [`seed`] and [`size`], [`table`] (the hash table of everything large), [`view`],
-//! [`bytes`], then one file a type: [`string`], [`hash`], [`set`], [`zset`], [`list`], [`stream`].
+//! Reading order: `seed` and `size`, `hash_table` (used by every large collection), `view`,
+//! `bytes`, then one file per type: `string`, `hash`, `set`, `zset`, `list`, `stream`.
 //!
-//! **Invariants.** Given the same seed and the same operations every structure gives the same
-//! answers. Compact encodings only ever grow into large ones (a list alone also returns). Growth
-//! never moves more than a bounded piece at once. `heap_bytes` costs O(1) everywhere. Nothing here
-//! knows of keys, clocks, expiry or the log.
+//! Invariants: with the same seed and the same operations, every structure gives the same results.
+//! Compact encodings only convert to large ones, except that a list also converts back. Growth
+//! never moves more than a bounded amount of data at once. `heap_bytes` is O(1) everywhere. This
+//! module knows nothing of keys, clocks, expiry or the log.
 
 mod btree;
 pub mod bytes;

@@ -1,8 +1,10 @@
-//! Entries one behind the other in one byte vector: what small hashes, sets and sorted sets lie in.
+//! The packed encoding of small hashes, sets and sorted sets: consecutive entries in one byte
+//! vector.
 //!
-//! An entry is its length (LEB128: seven bits to a byte, low first, the top bit says "more") and its
-//! bytes. **Invariant.** A vector holds whole entries only; it is written by this process alone, so
-//! reading does not check.
+//! An entry is its length in LEB128, followed by its bytes.
+//!
+//! Invariant: a vector holds only whole entries. Only this process writes it, so reads do not
+//! validate it.
 
 use super::size::{reserve_class, shrink_class};
 

@@ -1,7 +1,7 @@
-//! The secret that hashing starts from.
+//! The secret seed of the hash functions.
 //!
-//! **Invariant.** It is chosen once for a service and replicated, so that every node hashes alike
-//! and a cursor given by one node is good at another.
+//! Invariant: the seed is chosen once per service and replicated, so every node hashes identically
+//! and a cursor from one node is valid on another.
 
 use std::hash::Hasher;
 

@@ -1,7 +1,7 @@
-//! A stream: entries in the order of their ids, in chunks; and the groups of consumers that read it.
+//! A stream: its entries in ID order, stored in chunks, and its consumer groups.
 //!
-//! **Invariants.** No entry has an id above `last`. A chunk holds at least one entry; how many it is
-//! given, [`Limits`] say. A pending entry's consumer exists, and has it in its own set.
+//! Invariants: no entry has an ID above `last`. A chunk holds at least one entry, and [`Limits`]
+//! sets how many it receives. A pending entry's consumer exists and has the entry in its own set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

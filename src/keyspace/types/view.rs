@@ -1,7 +1,7 @@
-//! Bytes to look at, whether they are stored as such or are the text of an integer; and when a
-//! text is an integer's.
+//! A borrowed view of a value that is stored as bytes or as an integer, and the test for canonical
+//! integers.
 //!
-//! **Invariant.** `parse_int(t) == Some(i)` exactly when `i` written in decimal is `t`.
+//! Invariant: `parse_int(t) == Some(i)` exactly when `t` is `i` written in decimal.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,7 +1,7 @@
-//! ACL: users and what they may do.
+//! The ACL command: users and their permissions.
 //!
-//! Users are replicated state: what changes them is a mutation of the table `Users`, and every node
-//! derives the rest from there. The log of refusals is this node's own.
+//! Users are replicated: each change is a mutation of the system table `Users`, from which every
+//! node derives its state. The log of denied requests is local to the node.
 
 use bytes::Bytes;
 use rand::RngCore;
@@ -131,7 +131,7 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     }
     if name.len() > USER_NAME_LEN_MAX {
         return Err(CommandError::text(format!(
-            "ERR a user's name has at most {USER_NAME_LEN_MAX} bytes"
+            "ERR a user name cannot be longer than {USER_NAME_LEN_MAX} bytes"
         )));
     }
     x.core.refresh_users();
@@ -140,7 +140,7 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     let known = x.core.users.get(name);
     if known.is_none() && x.core.users.iter().len() >= USERS_MAX {
         return Err(CommandError::text(format!(
-            "ERR a service has at most {USERS_MAX} users"
+            "ERR the limit of {USERS_MAX} users is reached; delete a user first"
         )));
     }
     let mut user = known.map_or_else(|| User::new(name, all_channels), |user| (**user).clone());
@@ -304,31 +304,31 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         &[
             (
                 "CAT [<category>]",
-                "The categories, or the commands of one.",
+                "List the command categories, or the commands in one category.",
             ),
             (
                 "DELUSER <username> [<username> ...]",
-                "Delete users; their clients are disconnected.",
+                "Delete users and disconnect their clients.",
             ),
             (
                 "DRYRUN <username> <command> [<arg> ...]",
-                "Whether a user may run a command; it is not run.",
+                "Check whether a user may run a command, without running it.",
             ),
-            ("GETUSER <username>", "What a user may do."),
-            ("GENPASS [<bits>]", "A random password."),
-            ("LIST", "The users and their rules."),
-            ("LOAD", "Refused: users are in no file."),
+            ("GETUSER <username>", "Show a user's rules."),
+            ("GENPASS [<bits>]", "Generate a random password."),
+            ("LIST", "List all users with their rules."),
+            ("LOAD", "Not supported: there is no ACL file."),
             (
                 "LOG [<count> | RESET]",
-                "What was refused lately, and to whom.",
+                "Show or clear the log of recently denied requests.",
             ),
-            ("SAVE", "Refused: users are kept with the data."),
+            ("SAVE", "Not supported: users are stored with the data."),
             (
                 "SETUSER <username> <attribute> [<attribute> ...]",
-                "Make a user, or change its rules.",
+                "Create a user or change its rules.",
             ),
-            ("USERS", "The users' names."),
-            ("WHOAMI", "This connection's user."),
+            ("USERS", "List the user names."),
+            ("WHOAMI", "Show the user of this connection."),
         ],
     );
     Ok(())

@@ -1,7 +1,7 @@
-//! CLIENT: what a connection is called, what others see of it, and how it is ended or held back.
+//! The CLIENT command: naming, listing, pausing and closing connections.
 //!
-//! At a standby these commands are about the standby's own connections; a session that is relayed
-//! is a client of the primary.
+//! On a standby these commands concern the standby's own connections. A forwarded session is a
+//! client of the primary.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,7 +39,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     if name.len() > CLIENT_NAME_LEN_MAX {
         return Err(CommandError::text(format!(
-            "ERR a name has at most {CLIENT_NAME_LEN_MAX} bytes"
+            "ERR a name cannot be longer than {CLIENT_NAME_LEN_MAX} bytes"
         )));
     }
     if name.iter().all(|b| (b'!'..=b'~').contains(b)) {
@@ -452,54 +452,57 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         &[
             (
                 "CACHING (YES|NO)",
-                "Whether the keys of the next command are tracked.",
+                "Choose whether the keys of the next command are tracked.",
             ),
             (
                 "GETREDIR",
-                "The client that invalidations are redirected to.",
+                "Show the ID of the client that receives this connection's invalidations.",
             ),
-            ("GETNAME", "This connection's name."),
-            ("ID", "This connection's number."),
-            ("INFO", "What CLIENT LIST says of this connection."),
+            ("GETNAME", "Show the name of this connection."),
+            ("ID", "Show the ID of this connection."),
+            ("INFO", "Show this connection's line of CLIENT LIST."),
             ("KILL <ip:port>", "Disconnect the client at that address."),
             (
                 "KILL <option> <value> [<option> <value> [...]]",
-                "Disconnect clients by ID, ADDR, LADDR, TYPE, USER; SKIPME (YES|NO) spares this one.",
+                "Disconnect clients by ID, ADDR, LADDR, TYPE or USER. SKIPME YES excludes the caller.",
             ),
             (
                 "LIST [options ...]",
-                "One line a client; TYPE or ID choose some.",
+                "List the clients, one per line. Filter them with TYPE or ID.",
             ),
-            ("UNPAUSE", "End a pause."),
+            ("UNPAUSE", "Resume paused clients."),
             (
                 "PAUSE <timeout> [WRITE|ALL]",
-                "Hold back commands, or those that write, for so many milliseconds.",
+                "Pause all commands, or only writes, for <timeout> milliseconds.",
             ),
             (
                 "REPLY (ON|OFF|SKIP)",
-                "Whether this connection gets replies.",
+                "Turn replies to this connection on or off, or skip the next one.",
             ),
             ("SETNAME <name>", "Name this connection."),
             (
                 "SETINFO <option> <value>",
-                "Say which library this is: LIB-NAME, LIB-VER.",
+                "Record the client library's name (LIB-NAME) or version (LIB-VER).",
             ),
             (
                 "UNBLOCK <clientid> [TIMEOUT|ERROR]",
-                "Have a blocked client's command end.",
+                "Interrupt the blocking command of another client.",
             ),
             (
                 "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]] [OPTIN] [OPTOUT] [NOLOOP]",
-                "Client-side caching.",
+                "Turn key tracking for client-side caching on or off.",
             ),
-            ("TRACKINGINFO", "This connection's tracking."),
+            (
+                "TRACKINGINFO",
+                "Show the tracking settings of this connection.",
+            ),
             (
                 "NO-EVICT (ON|OFF)",
-                "Never disconnect this client to save memory.",
+                "Exempt this connection from eviction by maxmemory-clients.",
             ),
             (
                 "NO-TOUCH (ON|OFF)",
-                "Do not count this client's reads as uses of keys.",
+                "Keep this connection's commands from updating LRU and LFU data.",
             ),
         ],
     );

@@ -16,7 +16,7 @@ const SLOTS: i64 = 16384;
 
 const DISABLED: CommandError = CommandError::new("ERR This instance has cluster support disabled");
 const FIXED: CommandError = CommandError::new(
-    "ERR the cluster has one shard, and its members are the operator's to change (pontoon admin)",
+    "ERR the cluster has a single shard; use pontoon admin to change its members",
 );
 /// Told of no slots some drivers forget all nodes for good; told of an error they ask another, or again.
 const NO_MASTER: CommandError =
@@ -379,17 +379,20 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         out,
         "CLUSTER",
         &[
-            ("COUNTKEYSINSLOT <slot>", "How many keys a slot has."),
-            ("GETKEYSINSLOT <slot> <count>", "Some keys of a slot."),
-            ("INFO", "The state of the cluster."),
-            ("KEYSLOT <key>", "The slot of a key."),
-            ("LINKS", "None: there is no cluster bus."),
-            ("MYID", "This node's id."),
-            ("MYSHARDID", "The shard's id."),
-            ("NODES", "The members, one a line."),
-            ("REPLICAS <node-id>", "The standbys."),
-            ("SHARDS", "The shard and its members."),
-            ("SLOTS", "Which nodes serve the slots."),
+            ("COUNTKEYSINSLOT <slot>", "Count the keys in a slot."),
+            (
+                "GETKEYSINSLOT <slot> <count>",
+                "List up to <count> keys of a slot.",
+            ),
+            ("INFO", "Show the state of the cluster."),
+            ("KEYSLOT <key>", "Show the hash slot of a key."),
+            ("LINKS", "Always empty: there is no cluster bus."),
+            ("MYID", "Show the ID of this node."),
+            ("MYSHARDID", "Show the ID of the shard."),
+            ("NODES", "List the nodes, one per line."),
+            ("REPLICAS <node-id>", "List the standbys."),
+            ("SHARDS", "Show the shard and its nodes."),
+            ("SLOTS", "Show which nodes serve the slots."),
         ],
     );
     Ok(())

@@ -1,4 +1,4 @@
-//! COMMAND: what the table knows of commands, as tools, drivers and proxies ask for it.
+//! The COMMAND command: reports the command table to tools, drivers and proxies.
 
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::help;
@@ -301,18 +301,27 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         out,
         "COMMAND",
         &[
-            ("(no subcommand)", "All commands."),
-            ("COUNT", "How many there are."),
+            ("(no subcommand)", "Describe all commands."),
+            ("COUNT", "Count the commands."),
             (
                 "LIST",
-                "Their names; FILTERBY MODULE, ACLCAT or PATTERN chooses.",
+                "List the command names. Filter them with FILTERBY MODULE, ACLCAT or PATTERN.",
             ),
-            ("INFO [<command-name> ...]", "Details of these, or of all."),
-            ("DOCS [<command-name> ...]", "What these are for, or all."),
-            ("GETKEYS <full-command>", "The keys in a command."),
+            (
+                "INFO [<command-name> ...]",
+                "Describe the given commands, or all commands.",
+            ),
+            (
+                "DOCS [<command-name> ...]",
+                "Show the documentation of the given commands, or of all commands.",
+            ),
+            (
+                "GETKEYS <full-command>",
+                "List the keys that a command names.",
+            ),
             (
                 "GETKEYSANDFLAGS <full-command>",
-                "The keys in a command, and what it does with them.",
+                "List the keys that a command names, with their access flags.",
             ),
         ],
     );

@@ -1,7 +1,7 @@
-//! DEBUG: what test suites use to look inside, to wait and to reload. Restricted unless a node was
-//! started for development.
+//! The DEBUG command, which test suites use to inspect, sleep and reload. It is restricted unless
+//! the node was started for development.
 //!
-//! Switches of Redis's own machinery that has no counterpart here are accepted and do nothing.
+//! Switches for Redis internals that Pontoon does not have are accepted and ignored.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -153,7 +153,7 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
             _,
         ) => {
             return Err(CommandError::text(format!(
-                "ERR DEBUG {} is not available here",
+                "ERR DEBUG {} is not supported",
                 sub.to_ascii_uppercase()
             )));
         }
@@ -468,36 +468,57 @@ fn help(out: &mut ReplyBuffer) {
         out,
         "DEBUG",
         &[
-            ("CHANGE-REPL-ID", "Nothing: the log is not followed by id."),
-            ("DIGEST", "A digest of all data."),
-            ("DIGEST-VALUE <key> [<key> ...]", "Digests of these values."),
-            ("ERROR <string>", "That error."),
-            ("HTSTATS <dbid> [full]", "Sizes of a database's tables."),
-            ("HTSTATS-KEY <key> [full]", "The size of a value's table."),
-            ("LISTPACK <key>", "Whether the value is compact."),
-            ("LOADAOF", "As RELOAD."),
+            (
+                "CHANGE-REPL-ID",
+                "Accepted for compatibility; has no effect.",
+            ),
+            ("DIGEST", "Show a digest of the whole data set."),
+            (
+                "DIGEST-VALUE <key> [<key> ...]",
+                "Show a digest of each key's value.",
+            ),
+            ("ERROR <string>", "Reply with <string> as an error."),
+            (
+                "HTSTATS <dbid> [full]",
+                "Show the sizes of a database's hash tables.",
+            ),
+            (
+                "HTSTATS-KEY <key> [full]",
+                "Show the size of a value's hash table.",
+            ),
+            (
+                "LISTPACK <key>",
+                "Check that the value is encoded as a listpack.",
+            ),
+            ("LOADAOF", "Same as RELOAD."),
             ("LOG <message>", "Write to the node's log."),
-            ("OBJECT <key>", "How a value is kept."),
+            ("OBJECT <key>", "Show how a value is stored."),
             (
                 "POPULATE <count> [<prefix>] [<size>]",
-                "Make that many strings.",
+                "Create <count> string keys.",
             ),
-            ("PROTOCOL <type>", "A reply of that type."),
+            ("PROTOCOL <type>", "Send a sample reply of the given type."),
             (
                 "QUICKLIST <key> [<0|1>]",
-                "Whether the value is a chunked list.",
+                "Check that the value is encoded as a quicklist.",
             ),
-            ("QUICKLIST-PACKED-THRESHOLD <size>", "Nothing."),
+            (
+                "QUICKLIST-PACKED-THRESHOLD <size>",
+                "Accepted for compatibility; has no effect.",
+            ),
             (
                 "RELOAD [option ...]",
-                "Drop memory and load it from store and log.",
+                "Discard the data in memory and reload it from the store and the log.",
             ),
-            ("SDSLEN <key>", "Lengths of a key and its string."),
+            (
+                "SDSLEN <key>",
+                "Show the lengths of a key and its string value.",
+            ),
             (
                 "SET-ACTIVE-EXPIRE <0|1>",
-                "Whether expired keys are deleted unasked.",
+                "Turn background deletion of expired keys off or on.",
             ),
-            ("SLEEP <seconds>", "Serve no client for so long."),
+            ("SLEEP <seconds>", "Stop serving clients for <seconds>."),
         ],
     );
 }

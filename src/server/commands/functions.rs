@@ -94,7 +94,9 @@ fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Comma
         bytes = bytes + library.code.len() - old.map_or(0, |old| old.len());
     }
     if count > LIBRARIES_MAX || bytes > LIBRARIES_BYTES_MAX {
-        return Err(CommandError::new("ERR too many libraries, or too large"));
+        return Err(CommandError::new(
+            "ERR the number or total size of function libraries exceeds the limit",
+        ));
     }
     let mut ctx = x.core.ctx(0);
     for (name, library) in &libraries {
@@ -330,7 +332,7 @@ fn libraries_of(machine: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Librar
             return fail("ERR Failed loading library payload");
         };
         if libraries.len() >= LIBRARIES_MAX {
-            return fail("ERR too many libraries, or too large");
+            return fail("ERR the number or total size of function libraries exceeds the limit");
         }
         let left = until.saturating_duration_since(Instant::now());
         let known = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
@@ -405,14 +407,14 @@ fn function_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result
             ),
             (
                 "STATS",
-                "Show the function that runs, and how many there are.",
+                "Show the running function and the number of libraries and functions.",
             ),
-            ("KILL", "End the function that is running."),
+            ("KILL", "Stop the running function."),
             ("FLUSH [ASYNC|SYNC]", "Delete all libraries."),
-            ("DUMP", "All libraries as one value, for FUNCTION RESTORE."),
+            ("DUMP", "Serialize all libraries for FUNCTION RESTORE."),
             (
                 "RESTORE <PAYLOAD> [FLUSH|APPEND|REPLACE]",
-                "Load the libraries of such a value: instead of all others, beside them, or instead of those of their names.",
+                "Load serialized libraries. FLUSH first deletes all others, APPEND only adds, and REPLACE overwrites those of the same name.",
             ),
         ],
     );

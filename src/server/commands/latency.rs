@@ -111,7 +111,7 @@ fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
     if x.core.settings.latency_monitor_ms == 0 {
         text += "Latency monitoring is off. CONFIG SET latency-monitor-threshold <milliseconds> turns it on.\n";
     } else if events.is_empty() {
-        text += "No latency event was seen since the last reset.\n";
+        text += "No latency events were recorded since the last reset.\n";
     }
     for (name, series) in &events {
         let n = series.samples.len() as u64;
@@ -123,8 +123,7 @@ fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
         );
     }
     if !events.is_empty() {
-        text +=
-            "SLOWLOG GET names the commands; INFO pontoon tells how long the log's syncs take.\n";
+        text += "SLOWLOG GET lists the slow commands. INFO pontoon reports the log's sync times.\n";
     }
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
@@ -186,20 +185,23 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         out,
         "LATENCY",
         &[
-            ("DOCTOR", "Say in words what was slow."),
+            ("DOCTOR", "Summarize the recorded latency spikes."),
             ("GRAPH <event>", "Draw an event's latencies."),
             (
                 "HISTORY <event>",
-                "An event's samples: time and milliseconds.",
+                "List an event's samples as timestamp and milliseconds.",
             ),
-            ("LATEST", "The last sample of each event, and its worst."),
+            (
+                "LATEST",
+                "Show the latest and the highest latency of each event.",
+            ),
             (
                 "RESET [<event> ...]",
-                "Forget the samples of these events, or of all.",
+                "Delete the samples of the given events, or of all events.",
             ),
             (
                 "HISTOGRAM [COMMAND ...]",
-                "How often commands took at most how many microseconds.",
+                "Show a cumulative histogram of each command's latency in microseconds.",
             ),
         ],
     );

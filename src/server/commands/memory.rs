@@ -1,4 +1,5 @@
-//! MEMORY: what the process takes and why. MEMORY USAGE is about a key: `command/generic`.
+//! The MEMORY command: the process's memory use. MEMORY USAGE concerns a key and is in
+//! `command/generic`.
 
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_engine::command::help;
@@ -20,21 +21,21 @@ fn doctor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
     let m = Memory::now(x);
     let max = x.core.settings.maxmemory;
     let mut text = format!(
-        "The data takes {}, the process {}.\n",
+        "The data set uses {} and the process uses {}.\n",
         human(m.data),
         human(m.rss)
     );
     if max > 0 && m.data > max / 10 * 9 {
         text += &format!(
-            "The data is within a tenth of maxmemory ({}).\n",
+            "The data set uses more than 90% of maxmemory ({}).\n",
             human(max)
         );
     }
     if m.resident > m.allocated * 3 / 2 && m.resident > 64 << 20 {
-        text += "A third of the allocator's pages is unused: MEMORY PURGE gives some back.\n";
+        text += "Over a third of the allocator's memory is unused. MEMORY PURGE releases some.\n";
     }
     if m.peak > m.data * 3 / 2 {
-        text += &format!("At its peak the data took {}.\n", human(m.peak));
+        text += &format!("At its peak the data set used {}.\n", human(m.peak));
     }
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
@@ -162,13 +163,13 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         out,
         "MEMORY",
         &[
-            ("DOCTOR", "Say in words what takes memory."),
-            ("MALLOC-STATS", "What the allocator tells of itself."),
-            ("PURGE", "Give unused pages back to the system."),
-            ("STATS", "What takes how much."),
+            ("DOCTOR", "Summarize memory use and point out problems."),
+            ("MALLOC-STATS", "Show the allocator's statistics."),
+            ("PURGE", "Release unused memory to the operating system."),
+            ("STATS", "Show a breakdown of memory use."),
             (
                 "USAGE <key> [SAMPLES <count>]",
-                "What a key and its value take.",
+                "Estimate the bytes used by a key and its value.",
             ),
         ],
     );

@@ -1,10 +1,11 @@
-//! MIGRATE: keys to another Redis, over plain TCP.
+//! MIGRATE: moves keys to a Redis server over plain TCP.
 //!
-//! The engine's lock is held to read the keys and again to delete them; in between a task talks to the target, and
-//! the client waits as one that waits for a key does.
+//! The engine lock is held to read the keys and again to delete them. In between, a task talks to
+//! the target while the client waits like a blocked client.
 //!
-//! **Invariants.** Nothing uncommitted leaves. A key is deleted here only if the target acknowledged it and it is
-//! still what was sent. Each of the tasks, of which there are few, ends by the timeout.
+//! Invariants: no uncommitted data is sent. A key is deleted only if the target acknowledged it and
+//! it has not changed since it was sent. The number of tasks is limited, and each is bounded by the
+//! timeout.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -46,10 +47,12 @@ const KEYS_AND_KEY: CommandError = CommandError::new(
     "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
 );
 const NOT_IN_MULTI: CommandError =
-    CommandError::new("ERR MIGRATE cannot be part of a transaction here");
-const TOO_MANY: CommandError = CommandError::new("ERR too many MIGRATE at once: try again");
-const TOO_LARGE: CommandError =
-    CommandError::new("ERR the keys are larger than one MIGRATE may be: name fewer of them");
+    CommandError::new("ERR MIGRATE is not supported inside a transaction");
+const TOO_MANY: CommandError =
+    CommandError::new("ERR too many MIGRATE commands are running; try again");
+const TOO_LARGE: CommandError = CommandError::new(
+    "ERR the keys exceed the size limit of one MIGRATE; migrate fewer keys at a time",
+);
 const CONNECTING: CommandError =
     CommandError::new("IOERR error or timeout connecting to the client");
 const WRITING: CommandError =
@@ -57,7 +60,7 @@ const WRITING: CommandError =
 const READING: CommandError =
     CommandError::new("IOERR error or timeout reading to target instance");
 const CHANGED: CommandError = CommandError::new(
-    "ERR a key changed here while it was on its way: the target has the earlier value; migrate it again with REPLACE",
+    "ERR a key was modified during MIGRATE and the target has its earlier value; migrate it again with REPLACE",
 );
 
 /// What MIGRATE was told.
@@ -211,9 +214,10 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
                 reply.error(fail.as_str());
                 // After a failover the reply waits for a batch that the old era never committed,
                 // which closes the connection, as it does for any other write in flight.
-                match fail.as_str() == CommandError::UNKNOWN_OUTCOME.as_str() {
-                    true => (era, u64::MAX),
-                    false => (0, 0),
+                if fail == CommandError::UNKNOWN_OUTCOME {
+                    (era, u64::MAX)
+                } else {
+                    (0, 0)
                 }
             }
         };

@@ -1,4 +1,4 @@
-//! PUBLISH, SUBSCRIBE and their kin, PUBSUB.
+//! PUBLISH, the SUBSCRIBE family, and PUBSUB.
 
 use bytes::Bytes;
 
@@ -164,20 +164,20 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         &[
             (
                 "CHANNELS [<pattern>]",
-                "Channels with subscribers, those that match the pattern.",
+                "List the channels that have subscribers and match the pattern.",
             ),
-            ("NUMPAT", "How many patterns are subscribed to."),
+            ("NUMPAT", "Count the patterns that have subscribers."),
             (
                 "NUMSUB [<channel> ...]",
-                "How many clients are subscribed to each of the channels.",
+                "Count the subscribers of each channel.",
             ),
             (
                 "SHARDCHANNELS [<pattern>]",
-                "Sharded channels with subscribers, those that match the pattern.",
+                "List the shard channels that have subscribers and match the pattern.",
             ),
             (
                 "SHARDNUMSUB [<shardchannel> ...]",
-                "How many clients are subscribed to each of the sharded channels.",
+                "Count the subscribers of each shard channel.",
             ),
         ],
     );

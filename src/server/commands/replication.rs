@@ -50,7 +50,7 @@ fn attach(
     }
     if x.session.only.is_none() && x.core.memory() > REPLICA_DATA_MAX {
         return Err(CommandError::new(
-            "ERR the data is too large to be copied while the service waits: use pontoon export",
+            "ERR the data set is too large for a full sync, which blocks the service; use pontoon export",
         ));
     }
     let failed = |e| CommandError::text(format!("ERR the data could not be copied: {e}"));
@@ -62,7 +62,7 @@ fn attach(
         x.session.replica = true;
     } else {
         return Err(CommandError::new(
-            "ERR too many clients read the replication stream",
+            "ERR too many clients are reading the replication stream",
         ));
     }
     let counters = &x.server.counters;
@@ -151,7 +151,7 @@ fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
             x.change_system(Mutation::SystemDel { table, name })?;
             replicaof::end(x.core)?;
             x.core.take_settings();
-            tracing::info!("the service follows nobody any more");
+            tracing::info!("replication from the source turned off");
         }
         out.ok();
         return Ok(());
@@ -181,7 +181,7 @@ fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     x.core.take_settings();
     // What they wait for would change data that are the source's from now on.
     x.core.unblock_all();
-    tracing::info!(source = value, "the service follows a Redis from now on");
+    tracing::info!(source = value, "replication from a source turned on");
     out.ok();
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! EVAL and its kin, SCRIPT.
+//! The EVAL family and SCRIPT.
 //!
-//! Scripts are kept for EVALSHA in the table of scripts, which is replicated; what is compiled of them is derived from it.
+//! Scripts for EVALSHA are stored in a replicated system table, from which the compiled cache is
+//! derived.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -207,9 +208,7 @@ fn debug(_: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         return Ok(());
     }
     if is(args[2], "yes") || is(args[2], "sync") {
-        return Err(CommandError::new(
-            "ERR scripts cannot be debugged on a service that others use",
-        ));
+        return Err(CommandError::new("ERR the Lua debugger is not supported"));
     }
     Err(CommandError::new("ERR Use SCRIPT DEBUG YES/SYNC/NO"))
 }
@@ -230,14 +229,17 @@ fn script_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         &[
             (
                 "DEBUG (YES|SYNC|NO)",
-                "Turn the debugger on or off; only NO is possible here.",
+                "Only NO is accepted: the Lua debugger is not supported.",
             ),
-            ("EXISTS <sha1> [<sha1> ...]", "Tell which scripts are kept."),
-            ("FLUSH [ASYNC|SYNC]", "Forget all scripts."),
-            ("KILL", "End the script that is running."),
+            (
+                "EXISTS <sha1> [<sha1> ...]",
+                "Check which of the scripts are cached.",
+            ),
+            ("FLUSH [ASYNC|SYNC]", "Delete all cached scripts."),
+            ("KILL", "Stop the running script."),
             (
                 "LOAD <script>",
-                "Keep a script for EVALSHA without running it.",
+                "Cache a script for EVALSHA without running it.",
             ),
         ],
     );

@@ -1,5 +1,5 @@
-//! TIME, ROLE, WAIT, MONITOR and the like; and refusals of commands of Redis's own persistence, each with what to do
-//! instead.
+//! TIME, ROLE, WAIT, MONITOR and other server commands. Commands that Pontoon does not support are
+//! refused with an alternative.
 
 use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
@@ -40,12 +40,12 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     }),
     ("shutdown", |_, _, _| {
         Err(CommandError::new(
-            "ERR a node is stopped by its operator (SIGTERM), not by a client",
+            "ERR SHUTDOWN is not supported; stop a node by sending it SIGTERM",
         ))
     }),
     ("failover", |_, _, _| {
         Err(CommandError::new(
-            "ERR a failover is the operator's to ask for (pontoon admin)",
+            "ERR FAILOVER is not supported; use pontoon admin switchover",
         ))
     }),
 ];
@@ -75,11 +75,15 @@ fn bgsave(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
 }
 
 fn no_modules(_: &mut Exec<'_>, _: Args<'_>, _: &mut ReplyBuffer) -> Result<(), CommandError> {
-    Err(CommandError::new("ERR modules are not available here"))
+    Err(CommandError::new("ERR modules are not supported"))
 }
 
 fn module_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    help::reply(out, "MODULE", &[("LIST", "Empty: there are no modules.")]);
+    help::reply(
+        out,
+        "MODULE",
+        &[("LIST", "Always empty: modules are not supported.")],
+    );
     Ok(())
 }
 
@@ -244,7 +248,9 @@ fn monitor(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         return Ok(());
     }
     if !x.server.monitors.add(&x.session.client) {
-        return Err(CommandError::new("ERR too many clients monitor already"));
+        return Err(CommandError::new(
+            "ERR too many clients are running MONITOR",
+        ));
     }
     x.session.monitor = true;
     out.ok();

@@ -133,10 +133,10 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         &[
             (
                 "GET [<count>]",
-                "The latest slow commands, 10 unless told, -1 for all: number, time, microseconds, arguments, address, name.",
+                "List the latest slow commands (default 10, -1 for all): ID, timestamp, microseconds, arguments, client address and name.",
             ),
-            ("LEN", "How many are kept."),
-            ("RESET", "Forget all."),
+            ("LEN", "Count the entries of the slow log."),
+            ("RESET", "Clear the slow log."),
         ],
     );
     Ok(())

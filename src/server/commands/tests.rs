@@ -53,7 +53,7 @@ fn clients_show_themselves() {
 fn names_of_clients_are_bounded() {
     let mut s = Shell::new();
     let longest = "n".repeat(CLIENT_NAME_LEN_MAX);
-    let refusal = "-ERR a name has at most 16384 bytes";
+    let refusal = "-ERR a name cannot be longer than 16384 bytes";
     for command in ["client setname ", "client setinfo lib-name "] {
         assert_eq!(s.run(&format!("{command}{longest}")), "OK");
         assert_eq!(s.run(&format!("{command}{longest}n")), refusal);
@@ -146,7 +146,7 @@ fn the_number_of_databases_is_a_setting() {
         ("copy k k db 18", "1"),
         ("swapdb 18 17", "OK"),
         ("move k 16", "1"),
-        ("config set databases 17", "-ERR CONFIG SET failed (possibly related to argument 'databases') - database 17 has keys: FLUSHDB it first"),
+        ("config set databases 17", "-ERR CONFIG SET failed (possibly related to argument 'databases') - database 17 is not empty; run FLUSHDB on it first"),
         ("config set databases 18", "OK"),
         ("select 18", "-ERR DB index is out of range"),
         ("select 17", "OK"),
@@ -217,7 +217,7 @@ fn config_is_atomic_and_takes_effect() {
         ("config get maxmemory", "[\"maxmemory\", \"10485760\"]"),
         ("config set foo 1", "-ERR Unknown option or number of arguments for CONFIG SET - 'foo'"),
         ("config set hz 1 hz 2", "-ERR CONFIG SET failed (possibly related to argument 'hz') - duplicate parameter"),
-        ("config set tls-cert-file x", "-ERR CONFIG SET failed (possibly related to argument 'tls-cert-file') - Unable to update TLS configuration: the node's configuration names the files"),
+        ("config set tls-cert-file x", "-ERR CONFIG SET failed (possibly related to argument 'tls-cert-file') - Unable to update TLS configuration: the files are set in the node's configuration"),
         ("config set io-threads 1", "-ERR CONFIG SET failed (possibly related to argument 'io-threads') - can't set immutable config"),
         ("config set maxmemory 1x", "-ERR CONFIG SET failed (possibly related to argument 'maxmemory') - argument must be a memory value"),
         ("config set slave-priority x", "-ERR CONFIG SET failed (possibly related to argument 'slave-priority') - argument couldn't be parsed into an integer"),
@@ -422,11 +422,11 @@ fn commands_describe_themselves() {
         ("command docs foo", "[]"),
         (
             "command docs blpop",
-            "[\"blpop\", [\"summary\", \"Takes the first element of the first list that is not empty, or waits for one.\", \"since\", \"2.0.0\", \"group\", \"list\", \"arguments\", [[\"name\", \"key\", \"type\", \"key\", \"display_text\", \"key\", \"key_spec_index\", 0, \"flags\", [multiple]], [\"name\", \"timeout\", \"type\", \"double\", \"display_text\", \"timeout\"]]]]",
+            "[\"blpop\", [\"summary\", \"Pops the first element of the first non-empty list, blocking until there is one.\", \"since\", \"2.0.0\", \"group\", \"list\", \"arguments\", [[\"name\", \"key\", \"type\", \"key\", \"display_text\", \"key\", \"key_spec_index\", 0, \"flags\", [multiple]], [\"name\", \"timeout\", \"type\", \"double\", \"display_text\", \"timeout\"]]]]",
         ),
         (
             "command docs acl|log",
-            "[\"acl|log\", [\"summary\", \"Shows what was refused lately, and to whom.\", \"since\", \"6.0.0\", \"group\", \"server\", \"arguments\", [[\"name\", \"count\", \"type\", \"oneof\", \"flags\", [optional], \"arguments\", [[\"name\", \"count\", \"type\", \"integer\", \"display_text\", \"count\"], [\"name\", \"reset\", \"type\", \"pure-token\", \"display_text\", \"reset\", \"token\", \"RESET\"]]]]]]",
+            "[\"acl|log\", [\"summary\", \"Shows or clears the log of recently denied requests.\", \"since\", \"6.0.0\", \"group\", \"server\", \"arguments\", [[\"name\", \"count\", \"type\", \"oneof\", \"flags\", [optional], \"arguments\", [[\"name\", \"count\", \"type\", \"integer\", \"display_text\", \"count\"], [\"name\", \"reset\", \"type\", \"pure-token\", \"display_text\", \"reset\", \"token\", \"RESET\"]]]]]]",
         ),
     ]);
     assert!(s.text("command docs").contains("\"STOREDIST\""));
@@ -614,16 +614,13 @@ fn nodes_and_their_log_are_the_operators() {
     s.check(&[
         (
             "failover",
-            "-ERR a failover is the operator's to ask for (pontoon admin)",
+            "-ERR FAILOVER is not supported; use pontoon admin switchover",
         ),
         (
             "shutdown nosave",
-            "-ERR a node is stopped by its operator (SIGTERM), not by a client",
+            "-ERR SHUTDOWN is not supported; stop a node by sending it SIGTERM",
         ),
-        (
-            "debug segfault",
-            "-ERR DEBUG SEGFAULT is not available here",
-        ),
+        ("debug segfault", "-ERR DEBUG SEGFAULT is not supported"),
         ("config set appendonly no appendfsync no", "OK"),
         ("config get appendonly", "[\"appendonly\", \"yes\"]"),
         ("set a 1", "OK"),

@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and its kin: a client keeps what it reads and is told when to forget it.
+//! CLIENT TRACKING and related subcommands, for client-side caching.
 
 use std::collections::BTreeSet;
 
@@ -111,7 +111,7 @@ fn overlaps(prefixes: &[&[u8]], before: &BTreeSet<Vec<u8>>) -> Result<(), Comman
     let len: usize = given.chain(before.iter().map(Vec::len)).sum();
     if len > TRACKING_PREFIXES_LEN_MAX {
         return Err(CommandError::text(format!(
-            "ERR the prefixes of a client have at most {TRACKING_PREFIXES_LEN_MAX} bytes"
+            "ERR the tracking prefixes of a client cannot exceed {TRACKING_PREFIXES_LEN_MAX} bytes in total"
         )));
     }
     Ok(())

@@ -129,7 +129,7 @@ fn exec(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         core.rollback(start);
         session.db = db;
         return Err(CommandError::new(
-            "EXECABORT the transaction changes more than one batch may hold; nothing was changed: split it",
+            "EXECABORT the transaction's changes exceed the batch size limit; nothing was changed: split it",
         ));
     }
     Ok(())

@@ -1,6 +1,8 @@
-//! How much a connection holds for its client: requests that cannot run yet, and replies that are not read.
+//! Limits on a connection's buffers: requests that cannot run yet, and replies that the client has
+//! not read.
 //!
-//! Always: little for who has not logged in, and not for long. Anybody can open as many connections as there may be.
+//! Invariant: an unauthenticated client can hold only a little memory, and only briefly, because
+//! anyone can open connections up to the limit.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;

@@ -1,6 +1,7 @@
-//! A connection while a script has the engine for long: its own, which another thread runs, or another's.
+//! A connection while a slow script holds the engine, whether that is its own script on the worker
+//! thread or another client's.
 //!
-//! Always: a request that cannot be answered without the engine stays in the buffer.
+//! Invariant: a request that needs the engine stays in the input buffer.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -1,8 +1,11 @@
-//! Requests that are read ahead of being run, so that the memory of their keys is fetched together.
+//! Pipeline prefetch: parses requests ahead of execution so that their keys' memory is fetched
+//! together.
 //!
-//! A pipeline's keys lie anywhere in memory, and one request after the other would wait for each of them by itself.
+//! The keys of a pipeline are scattered in memory, and each request would otherwise wait for its
+//! own cache miss.
 //!
-//! Always: what was read and not run is read anew, by the rules of then.
+//! Invariant: a request that was parsed but not run is parsed again later, under the rules that
+//! apply then.
 
 use std::ops::Range;
 

@@ -1,7 +1,8 @@
-//! Running a command that passed all gates, and counting it: one of a client, of a transaction, of a script, or of the Redis that the
-//! service follows.
+//! Runs a command that passed dispatch, and records its statistics. The command may come from a
+//! client, a transaction, a script or a replication source.
 //!
-//! Always: a command that turns out to be too large, or to take too long, is taken back whole before anybody is told.
+//! Invariant: a command that turns out to be too large or too slow is rolled back completely before
+//! any reply or notification is sent.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -49,11 +50,14 @@ pub fn execute(
     // What EXEC and scripts run is recorded by itself, in between.
     let record = core.begin_record();
     let nested = session.in_exec;
+    // Discard a refusal from outside any command, such as one met while serving a blocked client.
+    core.take_version_refused();
     let mut run = |core: &mut EngineState| handle(server, core, session, spec, args, out);
     let mut ran = match nested {
         true => run(core),
         false => core.within_budget(run),
     };
+    let version_refused = core.take_version_refused();
     let overflow = CommandError::of_overflow(out);
     // A transaction or script is refused as a whole if one of its writes does not fit in memory.
     let refused = ran.result == Err(CommandError::NO_MEMORY);
@@ -104,7 +108,7 @@ pub fn execute(
         out.error(fail.as_str());
         ran.wait = 0;
     } else if let Err(fail) = &ran.result {
-        if fail.is_vocabulary() {
+        if version_refused {
             core.rollback(mark);
             ran.wait = 0;
         }
@@ -220,7 +224,7 @@ fn handle(
             ..Ran::new(exec.wait, result)
         };
     }
-    let text = format!("ERR the command '{}' is not available here", spec.full_name);
+    let text = format!("ERR the command '{}' is not supported", spec.full_name);
     Ran::new(0, Err(CommandError::text(text)))
 }
 

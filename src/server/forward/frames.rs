@@ -1,8 +1,10 @@
-//! What a primary sends back for a session that is relayed to it: its replies, and between them what the session has
-//! become and how much of its input is answered. With that another primary can take the session over.
+//! The frames that a primary sends for a forwarded session. They carry replies and, between them,
+//! the session's state and how much input has been answered. With these, another primary can take
+//! the session over.
 //!
-//! Always: a note stands behind every reply to the input that it counts, and before any reply to what follows; who reads
-//! the stream knows at each note that nothing is half sent. Towards the primary the client's bytes pass as they are.
+//! Invariant: a state update follows all replies to the input that it counts and precedes any reply
+//! to later input, so at each update no reply is partially sent. Towards the primary, the client's
+//! bytes pass unchanged.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -290,7 +292,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             };
             if len > max || kind > BACK {
                 return Err(std::io::Error::other(format!(
-                    "a relayed frame of kind {kind} with {len} bytes: at most {max}, and kinds 0 to {BACK}"
+                    "invalid forwarding frame of kind {kind} and {len} bytes; expected kind 0 to {BACK} and at most {max} bytes"
                 )));
             }
             if kind == DATA {
@@ -321,7 +323,11 @@ fn told(kind: u8, payload: &[u8]) -> std::io::Result<Frame> {
             Some((consumed, [blocked])) => {
                 Frame::Answered(u64::from_be_bytes(*consumed), *blocked != 0)
             }
-            _ => return Err(std::io::Error::other("a relayed count of a wrong length")),
+            _ => {
+                return Err(std::io::Error::other(
+                    "invalid length of an acknowledgement frame",
+                ));
+            }
         },
         BYE => Frame::Bye,
         _ => Frame::Back(Bytes::copy_from_slice(payload)),

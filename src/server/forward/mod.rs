@@ -1,10 +1,10 @@
-//! Relaying: a standby passes a client's session on to the primary.
+//! Forwarding: a standby passes a client's session on to the primary.
 //!
-//! The standby authenticated the client; the connection between the nodes is mutual TLS and
-//! carries, ahead of the client's bytes, who the client is and what its session had set. The primary's
-//! replies come back with notes of what the session has become (`frames`), so that it goes on with the
-//! next primary when this one is lost (`carry`). Reads that were in flight are run again (`retry`);
-//! a write that may have run is never sent a second time.
+//! The standby authenticates the client. It connects to the primary with mutual TLS and sends the
+//! client's identity and session state ahead of the client's bytes. The primary's replies come back
+//! with updates of the session state (`frames`), so the session can continue on the next primary if
+//! this one is lost (`proxy`). Reads that were in flight are retried (`retry`); a write that may
+//! have run is never sent twice.
 
 mod close;
 mod frames;
@@ -250,7 +250,7 @@ async fn read_preamble(server: &Server, stream: &mut Stream) -> std::io::Result<
     let len = stream.read_u32().await?;
     if len > PREAMBLE_MAX {
         return Err(std::io::Error::other(format!(
-            "a relay preamble of {len} bytes: at most {PREAMBLE_MAX}"
+            "the forwarding preamble has {len} bytes; the limit is {PREAMBLE_MAX}"
         )));
     }
     let mut json = vec![0; len as usize];
@@ -275,7 +275,7 @@ async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
 /// Serves an operator, known by certificate: as the user `default`, and policy refuses it nothing.
 pub async fn operate(server: Arc<Server>, stream: Stream, addr: std::net::SocketAddr) {
     let Some(client) = server.clients.add_operator(addr.to_string()) else {
-        return tracing::warn!("there are too many operators");
+        return tracing::warn!(%addr, "admin connection refused: too many admin connections");
     };
     client.about.lock().name = "operator".into();
     let mut session = Session::new(client);
@@ -293,8 +293,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let preamble = match read {
         Ok(Ok(Some(preamble))) => preamble,
         Ok(Ok(None)) => return,
-        Ok(Err(e)) => return tracing::warn!("a relayed connection was refused: {e}"),
-        Err(_) => return tracing::warn!("a relayed connection sent no preamble in time"),
+        Ok(Err(e)) => return tracing::warn!(error = %e, "forwarded connection refused"),
+        Err(_) => return tracing::warn!("forwarded connection timed out before its preamble"),
     };
     let max = server.live.maxclients.load(Relaxed);
     let (addr, laddr) = (preamble.addr.clone(), preamble.laddr.clone());
@@ -310,8 +310,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     if !server.live.allow.load().holds_client(&client.addr) {
         clients.remove(client.id);
         tracing::debug!(
-            "{}, which is relayed, is not on the allow-list",
-            client.addr
+            addr = client.addr,
+            "forwarded connection refused: not on the allow-list"
         );
         return refuse(stream, preamble.framed, b"").await;
     }

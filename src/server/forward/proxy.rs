@@ -1,8 +1,9 @@
-//! The standby's side of a relayed session: passes bytes both ways, and knows what of them is answered.
+//! The standby's side of a forwarded session: copies bytes in both directions and tracks which
+//! requests have been answered.
 //!
-//! Always: a request that a primary may have run is sent to another only if it is a read (`retry`),
-//! or if that primary hands it back unserved. Otherwise the connection closes with its primary, as
-//! a direct one does. This node never makes up a reply.
+//! Invariants: a request that one primary may have run is sent to another only if it is a read
+//! (`retry`) or the first primary returned it unserved. Otherwise the connection closes when its
+//! primary is lost, as a direct one would. This node never invents a reply.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -97,7 +98,7 @@ impl Pipe {
             .filter(|_| consumed <= self.sent);
         let Some(more) = more else {
             return Err(std::io::Error::other(format!(
-                "the primary counts {consumed} bytes of input after {}, and {} were sent",
+                "the primary acknowledged {consumed} bytes of input; expected between {} and {}",
                 self.note.consumed, self.sent
             )));
         };
@@ -266,7 +267,7 @@ async fn down<C: AsyncRead + AsyncWrite + Unpin>(
             Ok(Some(frame)) => frame,
             Ok(None) => return Ended::Lost,
             Err(e) => {
-                tracing::debug!("a relayed session's primary was lost: {e}");
+                tracing::debug!(error = %e, "forwarded session lost its primary");
                 return Ended::Lost;
             }
         };
@@ -294,7 +295,7 @@ async fn down<C: AsyncRead + AsyncWrite + Unpin>(
             Frame::Back(waits) => return Ended::Back(waits),
         };
         if let Err(e) = said {
-            tracing::warn!("a relayed session ends: {e}");
+            tracing::warn!(error = %e, "forwarded session closed");
             return Ended::Session;
         }
     }

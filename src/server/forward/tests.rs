@@ -1,4 +1,4 @@
-//! What of a relayed session survives its primary, and what never does.
+//! Tests of which parts of a forwarded session survive the loss of its primary.
 
 use std::time::{Duration, Instant};
 

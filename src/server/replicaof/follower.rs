@@ -1,5 +1,6 @@
-//! The thread that follows a source for as long as its node leads: connects, goes on where the data are or takes a copy,
-//! and applies each change. Whatever fails is tried again after a pause.
+//! The replication thread, which runs while its node is the primary. It connects to the source,
+//! resumes from the saved offset or does a full sync, and applies each change. After a failure it
+//! waits and retries.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use smallvec::SmallVec;
 
+use pontoon_common::backoff;
 use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{self, Flags, Spec};
@@ -57,7 +59,7 @@ impl Follower {
 
     /// Follows until it is halted.
     pub fn run(mut self) {
-        let (mut pause, mut told) = (FOLLOW_PAUSE, String::new());
+        let (mut failed_syncs, mut told) = (0u32, String::new());
         while !self.hold.halted() {
             let Err(error) = self.follow();
             let error = format!("{error:#}");
@@ -72,13 +74,17 @@ impl Follower {
                 break;
             }
             if told != error {
-                tracing::warn!("the Redis that the service follows: {error}");
+                tracing::warn!(error, "replication from the source failed; retrying");
                 told = error;
             }
-            pause = match std::mem::take(&mut self.copied) {
-                true => (pause * 2).min(FOLLOW_PAUSE_MAX),
-                false => FOLLOW_PAUSE,
+            // Only a full sync is costly for the source, so only repeated full syncs back off.
+            let synced = std::mem::take(&mut self.copied);
+            failed_syncs = if synced {
+                failed_syncs.saturating_add(1)
+            } else {
+                0
             };
+            let pause = backoff::doubling(FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, failed_syncs);
             let until = Instant::now() + pause;
             while !self.hold.halted() && Instant::now() < until {
                 thread::park_timeout(until.saturating_duration_since(Instant::now()));
@@ -102,7 +108,7 @@ impl Follower {
             source = uri.shown(),
             offset = source.place().offset,
             whole = begun == SyncReply::Copies,
-            "the service follows a Redis"
+            "replicating from the source"
         );
         self.copied = false;
         self.hold.note(|link| {
@@ -126,7 +132,12 @@ impl Follower {
             super::empty(&mut core.ctx(0)).map_err(failed)?;
         }
         let shown = |name: &str| core.settings.shown.get(name).cloned().unwrap_or_default();
-        let (host, port) = self.hold.aim.source.clone().context("there is no source")?;
+        let (host, port) = self
+            .hold
+            .aim
+            .source
+            .clone()
+            .context("no source is configured")?;
         let uri = Uri {
             tls: core.settings.is_on("tls-replication"),
             user: shown("masteruser"),
@@ -151,12 +162,12 @@ impl Follower {
         loop {
             ensure!(
                 !self.session.client.killed(),
-                "its connection was ended by CLIENT KILL"
+                "the connection to the source was closed by CLIENT KILL"
             );
             if source.wait()? {
                 heard = Instant::now();
             }
-            ensure!(heard.elapsed() < self.patience, "it fell silent");
+            ensure!(heard.elapsed() < self.patience, "the source timed out");
             loop {
                 let mut next = source.next_told()?;
                 let over = next.is_none();
@@ -168,7 +179,7 @@ impl Follower {
                 told.extend(next.map(|next| (next, behind)));
                 ensure!(
                     len <= QUEUED_BYTES_MAX,
-                    "a transaction of it is larger than {QUEUED_BYTES_MAX} bytes"
+                    "a transaction from the source is larger than {QUEUED_BYTES_MAX} bytes"
                 );
                 let full = told.len() >= FOLLOW_BATCH_CHANGES || len >= FOLLOW_BATCH_LEN;
                 if (over || full) && !source.within() {
@@ -233,7 +244,7 @@ impl Follower {
             if let ReplEvent::Change(change) = one {
                 ensure!(
                     change.db < databases,
-                    "it has a database {}, and the service has {databases}: CONFIG SET databases",
+                    "the source uses database {}, but the service has only {databases}; raise that with CONFIG SET databases",
                     change.db
                 );
             }
@@ -257,7 +268,7 @@ impl Follower {
                 core.rollback(unit);
                 ensure!(
                     count > 0,
-                    "a transaction of it changes more than one batch may hold"
+                    "a transaction from the source exceeds the batch size limit"
                 );
                 break;
             }

@@ -1,8 +1,9 @@
-//! The copy of a source's data: received whole and read through first, then loaded in place of what the service has.
+//! The full sync of REPLICAOF: the source's data is received and validated completely, and only
+//! then replaces the service's data.
 //!
-//! **Invariants.** What cannot be kept here, or is damaged, is found before anything is given up for it. While the data
-//! are loaded they are marked as a part, which the last batch ends together with the place in the source's history: who
-//! leads next, should this node not come to that, begins anew.
+//! Invariants: unsupported or corrupt data is detected before any existing data is deleted. During
+//! the load the data is marked as partial. The last batch clears that mark and records the
+//! replication offset. If this node fails before then, the next primary starts the sync again.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
@@ -27,7 +28,7 @@ use crate::limits::FOLLOW_PIECE_LEN;
 /// Bytes between disk and reader.
 const BUFFER: usize = 1024 * 1024;
 /// Bytes of a copy after which is told how far it is, and looked whether there is room for more.
-const LOOK_EVERY: u64 = 256 * 1024;
+const PROGRESS_INTERVAL_BYTES: u64 = 256 * 1024;
 
 impl Follower {
     /// Takes a copy of the source's data, which are about to come, in place of the service's.
@@ -38,9 +39,13 @@ impl Follower {
             link.copy = (copy.len, 0);
         });
         // It has no name: whatever becomes of this process, nothing of it stays.
-        let mut file = tempfile::tempfile_in(&self.folder)
-            .with_context(|| format!("a file in {}", self.folder.display()))?;
-        let db = receive(&self.hold, source, &file).context("its copy")?;
+        let mut file = tempfile::tempfile_in(&self.folder).with_context(|| {
+            format!(
+                "cannot create a temporary file in {}",
+                self.folder.display()
+            )
+        })?;
+        let db = receive(&self.hold, source, &file).context("full sync failed")?;
         file.rewind()?;
         source.copy_ends(&copy, db)?;
         if let Err(error) = self.load(source, &file) {
@@ -48,7 +53,7 @@ impl Follower {
             if let Ok(mut core) = self.hold.engine() {
                 super::empty(&mut core.ctx(0)).map_err(failed)?;
             }
-            return Err(error.context("its copy could not be loaded"));
+            return Err(error.context("cannot load the source's data"));
         }
         source.applied()
     }
@@ -115,14 +120,17 @@ fn receive(hold: &Hold, source: &mut Source, file: &File) -> anyhow::Result<u32>
         match record {
             Record::Key(key) => ensure!(
                 key.db < databases,
-                "it has a database {}, and the service has {databases}: CONFIG SET databases",
+                "the source uses database {}, but the service has only {databases}; raise that with CONFIG SET databases",
                 key.db
             ),
             Record::Skipped { db, key, why } => {
-                bail!("the key {} of database {db}: {why}", key.escape_ascii())
+                bail!(
+                    "cannot load key {} of database {db}: {why}",
+                    key.escape_ascii()
+                )
             }
             Record::ModuleAux(name) => {
-                tracing::warn!("what the module {name} wrote beside the keys is left out");
+                tracing::warn!(module = %name, "skipped a module's auxiliary data");
             }
             Record::About { .. } | Record::Size { .. } | Record::Function(_) => {}
         }
@@ -148,7 +156,7 @@ impl Read for Tee<'_> {
         self.len += count as u64;
         let counters = &self.hold.server.counters;
         counters.source_bytes.fetch_add(count as u64, Relaxed);
-        if self.len - self.looked >= LOOK_EVERY {
+        if self.len - self.looked >= PROGRESS_INTERVAL_BYTES {
             self.looked = self.len;
             let disk = self.hold.disk();
             disk.map_err(io::Error::other)?;
@@ -186,7 +194,10 @@ impl<'a> Pen<'a> {
             let mark = core.mark();
             self.core = Some((core, mark));
         }
-        let (core, _) = self.core.as_mut().ok_or_else(|| anyhow!("it was taken"))?;
+        let (core, _) = self
+            .core
+            .as_mut()
+            .ok_or_else(|| anyhow!("the engine lock is not held"))?;
         Ok(core)
     }
 

@@ -1,7 +1,7 @@
-//! What a thread that follows a source may do with the service, and for how long.
+//! Guards the replication thread's access to the engine.
 //!
-//! **Invariant**: the engine is given only while this node leads in the same era, and the service follows the same source,
-//! as when the attempt began. Both change under the engine's lock.
+//! Invariant: the thread gets the engine only while this node is still the primary in the same era,
+//! and the source is the same, as when the attempt started. Both change only under the engine lock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -72,7 +72,7 @@ impl Hold {
                 core.leading_role()
                     && core.era() == self.era
                     && self.server.follow.aims_at(&self.aim),
-                "it is this node's to follow no more"
+                "this node is no longer the primary, or the source has changed"
             );
             core.tick();
             let asleep = self.server.live.asleep();
@@ -94,7 +94,7 @@ impl Hold {
         let most = max.saturating_add(max / 100 * FOLLOW_EXCESS_PERCENT);
         ensure!(
             max == 0 || core.memory() <= most,
-            "its data take {} bytes here, far more than maxmemory ({max}): raise that",
+            "the source's data uses {} bytes here, far more than maxmemory ({max}); raise maxmemory",
             core.memory()
         );
         self.disk()
@@ -120,7 +120,7 @@ impl Hold {
         loop {
             match engine.outcome(self.era, batch) {
                 Outcome::Committed => return Ok(()),
-                Outcome::Unknown => bail!("this node leads no more"),
+                Outcome::Unknown => bail!("this node is no longer the primary"),
                 Outcome::Pending => {}
             }
             ensure!(!self.halted(), "halted");

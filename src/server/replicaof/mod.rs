@@ -1,12 +1,13 @@
-//! REPLICAOF: the service follows a Redis as that one's replica does.
+//! REPLICAOF: the service acts as a replica of a Redis server.
 //!
-//! Whom it follows is a setting of the service, so it is there after a failover and a restart. The node that leads
-//! connects to the source (`follower`), takes a copy of its data (`copy`) and then each change, through the engine as any
-//! client's command. What is known of the source is a table beside the databases ([`Table::Source`]).
+//! The source is a service setting, so it survives failovers and restarts. The primary connects to
+//! it (`follower`), copies its data (`full_sync`), and applies each later change through the engine
+//! like a client's command. The replication state is kept in a system table ([`Table::Source`]).
 //!
-//! **Invariants.** A change and the place in the source's history behind it are in one batch, so each is applied once,
-//! whichever node leads. While the service follows, nothing else changes its data: clients' writes are refused, and keys
-//! neither expire nor are evicted but by the source. A copy that is not whole is seen by nobody.
+//! Invariants: a change and the offset after it are in the same batch, so each change is applied
+//! exactly once, whichever node is the primary. While the service replicates, only the source
+//! changes its data: client writes are refused, and keys are neither expired nor evicted locally. A
+//! partial copy is never visible.
 
 mod follower;
 mod full_sync;
@@ -60,7 +61,8 @@ pub struct Upstream {
 }
 
 /// How far the connection to the source is, in Redis's words.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum State {
     #[default]
     Connect,
@@ -73,13 +75,7 @@ pub enum State {
 impl State {
     /// As ROLE says it.
     pub fn name(self) -> &'static str {
-        match self {
-            State::Connect => "connect",
-            State::Connecting => "connecting",
-            State::Handshake => "handshake",
-            State::Sync => "sync",
-            State::Connected => "connected",
-        }
+        self.into()
     }
 }
 
@@ -338,7 +334,7 @@ pub async fn run(server: Weak<Server>, folder: PathBuf) {
                     let thread = started.thread().clone();
                     running = Some(Running { halt, thread });
                 }
-                Err(e) => tracing::error!("no thread to follow a Redis with: {e}"),
+                Err(e) => tracing::error!(error = %e, "cannot start the replication thread"),
             }
         }
         let changed = tokio::select! {

@@ -1,6 +1,7 @@
-//! A service that follows: what its clients are answered, and what becomes of its data, whatever the source does.
+//! Tests of REPLICAOF: the replies to clients and the resulting data, whatever the source does.
 //!
-//! The source here is a thread that speaks the protocol of replicas by a script; `tests/carry` has real ones.
+//! The source is a scripted thread that speaks the replication protocol. The end-to-end tests use
+//! real servers.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};

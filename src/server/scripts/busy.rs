@@ -1,4 +1,4 @@
-//! What requests get while a script has the engine for long.
+//! The replies to other requests while a slow script holds the engine.
 
 use std::time::{Duration, Instant};
 

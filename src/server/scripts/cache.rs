@@ -1,6 +1,7 @@
-//! The machine with what it has compiled: scripts by their SHA-1, libraries as their table has them.
+//! The Lua VM with its cache of compiled scripts (by SHA-1) and function libraries.
 //!
-//! **Invariant**: derived from the replicated tables; what it lacks or has too much is found by comparing with them.
+//! Invariant: the cache is derived from the replicated system tables. Missing and stale entries are
+//! found by comparing it with them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -172,7 +173,7 @@ impl CachedVm {
                     },
                     Err(e) => {
                         let name = String::from_utf8_lossy(name);
-                        tracing::error!("the library {name} cannot be loaded: {}", e.as_str());
+                        tracing::error!(library = %name, error = e.as_str(), "cannot load a function library");
                         continue;
                     }
                 },

@@ -24,9 +24,9 @@ const NO_CLUSTER: CommandError =
 const WRITES_IN_RO: CommandError =
     CommandError::new("ERR Can not execute a script with write flag using *_ro command.");
 const TOO_LONG: CommandError =
-    CommandError::new("ERR the script ran too long and was ended; nothing was changed");
+    CommandError::new("ERR the script ran too long and was stopped; nothing was changed");
 const DEPOSED: CommandError = CommandError::new(
-    "ERR the script was ended since its primary is none any more; nothing was changed",
+    "ERR the script was stopped because this node is no longer the primary; nothing was changed",
 );
 const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
 

@@ -1,9 +1,11 @@
-//! Scripts and functions at work: what is compiled of them, how one runs, and what others get meanwhile.
+//! Runs scripts and functions, caches their compiled form, and handles other clients meanwhile.
 //!
-//! A script runs within the command that called it, under the hold of the engine's lock that the connection has: what
-//! it changes is one piece of one batch. **Invariant**: one that takes long does not run on a connection's thread. It
-//! is ended there, what it did is taken back, and it is begun anew on a thread of its own (`long`); until that ends,
-//! no other command runs, and after a while they are answered BUSY (`busy`).
+//! A script runs inside the command that called it, under the connection's hold of the engine lock,
+//! so all its changes are in one batch.
+//!
+//! Invariant: a slow script does not run on a connection's thread. It is stopped there, rolled
+//! back, and restarted on a dedicated thread (`worker`). No other command runs until it finishes,
+//! and after a delay other clients get BUSY (`busy`).
 
 pub mod busy;
 mod cache;

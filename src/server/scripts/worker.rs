@@ -1,4 +1,4 @@
-//! The thread of those scripts that take long, and how a connection hands its command to it.
+//! The worker thread for slow scripts, and how a connection passes its command to that thread.
 
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
@@ -53,7 +53,7 @@ pub fn hand(
             .stack_size(THREAD_STACK_LEN)
             .spawn(move || queue.iter().for_each(serve));
         if let Err(e) = started {
-            tracing::error!("no thread for long scripts: {e}");
+            tracing::error!(error = %e, "cannot start the thread for slow scripts");
         }
         jobs
     });

@@ -1,9 +1,10 @@
-//! Access control: users, what each may do, and the check of a request against it.
+//! Access control: users, their permissions, and the check of a request against them.
 //!
-//! A user is written as the rules of ACL SETUSER: in the table `Users` beside the databases
-//! (`keyspace::system`), in replies, and between nodes. **Invariant**: whatever is known of users here is
-//! derived from that table and from the configured password of `default`; a row that this node
-//! cannot read is a user that may do nothing.
+//! A user is represented as ACL SETUSER rules: in the system table `Users` (`keyspace::system`), in
+//! replies, and between nodes.
+//!
+//! Invariant: all user state here is derived from that table and from the configured password of
+//! `default`. A user whose row this node cannot parse is denied everything.
 
 mod check;
 mod selector;

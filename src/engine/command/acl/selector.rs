@@ -1,7 +1,7 @@
-//! A selector: commands, keys and channels that may be used together. Every user has one, its
-//! root, and may have more.
+//! A selector: a set of commands, keys and channels that may be used together. Every user has a
+//! root selector and may have more.
 //!
-//! **Invariant**: the rules that a selector writes of itself, read anew, give the same selector.
+//! Invariant: parsing the rules that a selector prints yields the same selector.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Rules, what they are shown as, and what they allow; replies of Redis 7.2.6 to the same rules.
+//! Tests of parsing, printing and enforcing ACL rules, compared with the replies of Redis 7.2.6.
 
 use super::*;
 use crate::command::table;

@@ -1,4 +1,4 @@
-//! All users, derived from the table beside the databases.
+//! All users, derived from the system table `Users`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -77,7 +77,7 @@ impl Users {
         User::parse(name, row, &self.operator).unwrap_or_else(|why| {
             tracing::error!(
                 user = %String::from_utf8_lossy(name),
-                "the user's rules cannot be read here, so it may do nothing: {}",
+                "cannot parse an ACL user's rules; denying it all commands: {}",
                 why.text()
             );
             User::new(name, false)

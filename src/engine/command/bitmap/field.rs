@@ -1,7 +1,7 @@
-//! BITFIELD and BITFIELD_RO: integers of any width at any place.
+//! BITFIELD and BITFIELD_RO: integers of any width at any bit offset.
 //!
-//! Always: all operations are parsed before the first one runs, and none fails after that. What they
-//! changed is written at the end, bytes that lie near each other by one mutation.
+//! Invariant: all operations are parsed before the first one runs, and none can fail after that.
+//! The changes are written at the end, with one mutation for each group of nearby bytes.
 
 use std::collections::BTreeMap;
 

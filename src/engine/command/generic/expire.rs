@@ -1,6 +1,6 @@
-//! EXPIRE and its kin, TTL and its kin, PERSIST.
+//! The EXPIRE and TTL command families, and PERSIST.
 //!
-//! Times become absolute here, from the service time: what is logged is when, never how long.
+//! Relative times are converted here using the cluster time, so the log holds only absolute times.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;

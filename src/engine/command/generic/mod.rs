@@ -1,4 +1,4 @@
-//! The commands about keys whatever they hold, and about whole databases.
+//! Commands that apply to keys of any type, and to whole databases.
 
 mod databases;
 mod dump;

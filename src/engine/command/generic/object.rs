@@ -1,4 +1,4 @@
-//! OBJECT: what is known of a key besides its value.
+//! OBJECT: a key's metadata.
 
 use pontoon_keyspace::{Entry, Value, evict};
 use pontoon_resp::ReplyBuffer;
@@ -118,13 +118,16 @@ pub(super) fn help(
         out,
         "OBJECT",
         &[
-            ("ENCODING <key>", "How the value is kept in memory."),
+            ("ENCODING <key>", "Show how the value is encoded in memory."),
             (
                 "FREQ <key>",
-                "How often the key was used lately, on a logarithmic scale (LFU policies).",
+                "Show the key's logarithmic access counter (LFU policies only).",
             ),
-            ("IDLETIME <key>", "Seconds since the key was last used."),
-            ("REFCOUNT <key>", "How many hold the value."),
+            (
+                "IDLETIME <key>",
+                "Show the seconds since the key was last used.",
+            ),
+            ("REFCOUNT <key>", "Show the value's reference count."),
         ],
     );
     Ok(())

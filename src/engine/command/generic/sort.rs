@@ -1,7 +1,7 @@
 //! SORT and SORT_RO.
 //!
-//! Every key that BY and GET name is looked at through the context, so that the reply waits for what
-//! changed it. What they find is not copied: many elements may name one large value.
+//! Every key that BY and GET name is read through the context, so the reply waits for uncommitted
+//! changes to it. The values are not copied, because many elements may refer to one large value.
 
 use std::cmp::Ordering;
 

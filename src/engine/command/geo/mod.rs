@@ -1,7 +1,7 @@
-//! The geo commands: positions as scores of sorted sets.
+//! The geospatial commands, which store positions as sorted set scores.
 //!
-//! Reading order: [`cell`] (positions and scores), [`shape`] (distances and areas), [`search`], and
-//! here what asks for single members.
+//! Reading order: `cell` (positions and scores), `shape` (distances and areas), `search`, and this
+//! file for the commands on individual members.
 
 mod cell;
 mod search;

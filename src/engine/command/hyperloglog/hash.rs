@@ -1,6 +1,6 @@
-//! Where an element goes: MurmurHash64A, of which 14 bits choose a register and the others are looked at.
+//! Hashes an element with MurmurHash64A: 14 bits select a register and the rest give its value.
 //!
-//! Always: the same as in Redis, or values of the two could not be merged.
+//! Invariant: the result is the same as in Redis, so that HyperLogLogs from both can be merged.
 
 use super::sketch::REGISTERS;
 

@@ -1,8 +1,9 @@
-//! The HyperLogLog commands: counting distinct elements approximately, in at most 12 KiB.
+//! The HyperLogLog commands: approximate counts of distinct elements in at most 12 KiB.
 //!
-//! A HyperLogLog is a string in Redis's own format, so that values move between the two byte for
-//! byte. Always: a string is judged before it is used; whatever it holds, a command replies an
-//! error or a number and never panics.
+//! A HyperLogLog is a string in Redis's own format, so values can be exchanged byte for byte.
+//!
+//! Invariant: a string is validated before use. Whatever it holds, a command replies with an error
+//! or a number and never panics.
 
 mod debug;
 mod dense;

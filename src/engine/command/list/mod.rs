@@ -1,4 +1,5 @@
-//! The list commands. [`pop`] has what those that wait ([`waiting`]) share with the others.
+//! The list commands. `pop` has the code that the blocking commands (`waiting`) share with the
+//! others.
 
 mod edit;
 pub mod pop;

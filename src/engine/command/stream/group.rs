@@ -1,4 +1,4 @@
-//! Groups of consumers and where they stand: XGROUP.
+//! XGROUP: consumer groups and their positions.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
@@ -169,20 +169,20 @@ pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         &[
             (
                 "CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD entries_read]",
-                "Makes a group that begins behind an id, and with MKSTREAM the stream too.",
+                "Create a consumer group that reads after the ID. MKSTREAM creates a missing stream.",
             ),
             (
                 "CREATECONSUMER <key> <groupname> <consumer>",
-                "Makes a consumer in a group.",
+                "Add a consumer to a group.",
             ),
             (
                 "DELCONSUMER <key> <groupname> <consumer>",
-                "Removes a consumer, and what is pending with it.",
+                "Remove a consumer and its pending entries from a group.",
             ),
-            ("DESTROY <key> <groupname>", "Removes a group."),
+            ("DESTROY <key> <groupname>", "Delete a consumer group."),
             (
                 "SETID <key> <groupname> <id|$> [ENTRIESREAD entries_read]",
-                "Moves a group to an id.",
+                "Set the ID after which a group reads.",
             ),
         ],
     );

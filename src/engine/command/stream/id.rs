@@ -1,4 +1,5 @@
-//! Ids of entries as clients write them: `ms-seq`, `ms`, and for a range `-`, `+` and `(` for "not itself".
+//! Stream IDs as clients write them: `ms-seq` or `ms` and, in ranges, `-`, `+` and `(` for an
+//! exclusive bound.
 
 use pontoon_keyspace::types::stream::Id;
 use pontoon_resp::ReplyBuffer;

@@ -1,4 +1,4 @@
-//! What is known of a stream, its groups and their consumers: XINFO.
+//! XINFO: information about a stream, its groups and their consumers.
 
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Consumer, Group, Id, Pending};
@@ -197,13 +197,10 @@ pub fn help(_: &mut Ctx<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
         &[
             (
                 "CONSUMERS <key> <groupname>",
-                "The consumers of a group, and how long each was idle.",
+                "List the consumers of a group with their idle times.",
             ),
-            ("GROUPS <key>", "The groups of a stream."),
-            (
-                "STREAM <key> [FULL [COUNT <count>]]",
-                "What is known of a stream.",
-            ),
+            ("GROUPS <key>", "List the consumer groups of a stream."),
+            ("STREAM <key> [FULL [COUNT <count>]]", "Describe a stream."),
         ],
     );
     Ok(())

@@ -1,12 +1,12 @@
 //! The stream commands.
 //!
-//! Reading order: [`id`] (reading and writing ids), [`add`] (adding and removing entries), [`range`],
-//! [`read`] (XREAD and XREADGROUP), [`group`], [`pending`] (what was delivered and not acknowledged),
-//! [`position`] (how many entries a group has read), [`info`].
+//! Reading order: `id` (parsing and formatting IDs), `add` (adding and removing entries), `range`,
+//! `read` (XREAD and XREADGROUP), `group`, `pending` (delivered but unacknowledged entries),
+//! `position` (how many entries a group has read), `info`.
 //!
-//! **Invariants.** An entry's fields are names and values in turn, each behind its length, as the
-//! mutation carries them. Whatever a group knows changes by mutations too, times included: Redis
-//! does not replicate when a consumer was last seen, here it survives a failover.
+//! Invariants: an entry's fields are alternating length-prefixed names and values, as in the
+//! mutation. All group state changes through mutations, including times. Redis does not replicate
+//! when a consumer was last seen; here that survives a failover.
 
 mod add;
 mod group;

@@ -1,4 +1,4 @@
-//! What was delivered and is not acknowledged: XACK, XPENDING, XCLAIM, XAUTOCLAIM.
+//! Delivered but unacknowledged entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::stream::{Id, Pending};
@@ -309,7 +309,7 @@ fn time_or_now(time: i128, now: u64) -> u64 {
 /// each of them.
 const CLAIMED: usize = 100;
 const CLAIMED_MAX: i64 = i64::MAX / 16;
-const LOOKED_AT: usize = 10;
+const SCANNED_PER_CLAIM: usize = 10;
 
 pub fn xautoclaim(
     ctx: &mut Ctx<'_>,
@@ -348,7 +348,7 @@ pub fn xautoclaim(
         just_id,
     };
     claim.ensure_consumer(ctx)?;
-    let mut attempts = room.saturating_mul(LOOKED_AT);
+    let mut attempts = room.saturating_mul(SCANNED_PER_CLAIM);
     let (mut gone, mut n) = (Vec::new(), 0);
     let mut next = Some(start);
     // The reply begins with where the next call is to go on, which is known last.

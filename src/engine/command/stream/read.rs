@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP: what came behind an id, in several streams at once; and waiting for it.
+//! XREAD and XREADGROUP: read the entries after an ID from several streams, optionally blocking.
 
 use bytes::Bytes;
 

@@ -1,6 +1,6 @@
-//! How SET and GETEX are told when a value expires: EX, PX, EXAT, PXAT, KEEPTTL, PERSIST.
+//! The expiry options of SET and GETEX: EX, PX, EXAT, PXAT, KEEPTTL and PERSIST.
 //!
-//! Always: what comes out is a time in milliseconds since 1970, greater than zero. It may lie in the past.
+//! Invariant: the result is a positive Unix time in milliseconds. It may be in the past.
 
 use super::super::args::int;
 use super::super::{CommandError, Cursor};

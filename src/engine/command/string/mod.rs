@@ -1,7 +1,7 @@
-//! The string commands.
+//! The string commands. Commands that share options share a file.
 //!
-//! Commands that share options share a file. Always: a value is replaced by one mutation with its
-//! final bytes and absolute expiry; what changes a part of a value is a mutation of that part.
+//! Invariant: a value is replaced by one mutation with its final bytes and absolute expiry. A
+//! partial change is logged as a mutation of that part only.
 
 mod expiry;
 mod get;

@@ -1,9 +1,10 @@
-//! The arguments of a command, read from the notation in which `docs` writes them.
+//! Parses the argument syntax that `docs` uses.
 //!
-//! A word without small letters is typed as it is, any other names a value. `EX seconds` is a word with its value,
-//! `LIMIT (offset count)` one with two. `[ ]` may be left out, `a | b` is either, `( )` holds together, `...` repeats
-//! what it follows: in `KEYS key...` the value alone, in `[GET pattern]...` its word too. The type of a value goes by
-//! its name, or is written behind it: `start:string`.
+//! A word without lower-case letters is a literal token; any other word names a value. `EX seconds`
+//! is a token with one value, and `LIMIT (offset count)` a token with two. `[ ]` is optional,
+//! `a | b` is a choice, `( )` groups, and `...` repeats the preceding item: only the value in
+//! `KEYS key...`, but token and value in `[GET pattern]...`. A value's type follows from its name
+//! or is given explicitly, as in `start:string`.
 
 /// The names of values of each type. One that is not here is a string.
 const TYPES: [(&str, &str); 6] = [

@@ -1,7 +1,9 @@
-//! The command table's data: one line a command, subcommands behind their container.
+//! The command table's data, one line per command.
 //!
-//! A line reads: variant, name, arity, group, version of Redis that brought it, flags, ACL categories
-//! beyond those that flags imply, tips, key specs. Always: sorted by name, containers before their own.
+//! The columns are: variant, name, arity, group, the Redis version that introduced it, flags, ACL
+//! categories beyond those that the flags imply, tips, and key specs.
+//!
+//! Invariant: lines are sorted by name, and subcommands follow their container.
 
 use super::key::*;
 use super::{Begin, Categories, Find, Flags, Group, KeySpec, Spec, derive};

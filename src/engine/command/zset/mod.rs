@@ -1,10 +1,10 @@
 //! The sorted set commands.
 //!
-//! Reading order: [`range`] (which members a command means), [`query`] (ZRANGE and its kin), then
-//! by what is done: [`add`], [`remove`], [`read`], [`random`], [`algebra`].
+//! Reading order: `range` (which members a command selects), `query` (the ZRANGE family), then
+//! `add`, `remove`, `read`, `random` and `algebra`.
 //!
-//! **Invariants.** Every form of a range is one [`range::Range`], and every list of members is
-//! written by a [`Shape`]. A mutation carries the score that will be read back: see [`put`].
+//! Invariants: every form of range is a [`range::Range`], and every list of members is written by a
+//! [`Shape`]. A mutation carries the score that will be read back: see [`put`].
 
 pub mod add;
 mod algebra;

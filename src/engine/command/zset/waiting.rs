@@ -1,7 +1,7 @@
-//! The sorted set commands that wait: BZPOPMIN, BZPOPMAX, BZMPOP.
+//! The blocking sorted set commands: BZPOPMIN, BZPOPMAX and BZMPOP.
 //!
-//! Each tries what its other form does; where nothing is there it says what it waits for, and is run
-//! anew when that has come (`engine::blocked`).
+//! Each first tries its non-blocking form. If that finds nothing, it declares the keys it waits for
+//! and is rerun when one of them is ready (see `blocked.rs`).
 
 use pontoon_resp::ReplyBuffer;
 

@@ -1,4 +1,4 @@
-//! The table held to its promises: after random changes, on walks while it changes, in what chance picks, and in its size.
+//! Tests of the hash table: random changes, scans during changes, random sampling, and memory use.
 
 use std::collections::{HashMap, HashSet};
 

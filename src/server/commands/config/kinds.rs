@@ -1,5 +1,7 @@
-//! The kinds of parameters: which texts they accept, how they show them, what they say otherwise.
-//! Always: what `parse` returns is what CONFIG GET shows, and parses to itself. Error texts are Redis's.
+//! The kinds of CONFIG parameters: the values that each accepts, how it shows them, and its errors.
+//!
+//! Invariants: `parse` returns what CONFIG GET shows, and that text parses to itself. Error texts
+//! are Redis's.
 
 use std::borrow::Cow;
 
@@ -239,7 +241,7 @@ fn parse_commands(text: &str) -> Result<String, Refusal> {
     let mut names: Vec<&str> = lower.split_whitespace().collect();
     for name in &names {
         if table::by_full_name(name.as_bytes()).is_none() {
-            return Err(format!("there is no command '{name}'").into());
+            return Err(format!("unknown command '{name}'").into());
         }
     }
     names.sort_unstable();

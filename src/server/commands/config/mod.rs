@@ -1,9 +1,10 @@
-//! CONFIG: one table of parameters; those that mean something here take effect, the others are kept
-//! and shown with Redis 7.2's defaults.
+//! The CONFIG command. Parameters that apply to Pontoon take effect; the others are only stored and
+//! shown, with Redis 7.2's defaults.
 //!
-//! Always: SET changes all that it names or nothing. What is set is the service's: it goes through the log, every node
-//! takes it when it applies it (`take`), and it is there after a restart and at a primary that takes over. What was never
-//! set, or whose setting was undone, is as the node's configuration has it.
+//! Invariants: CONFIG SET changes all the named parameters or none. A setting belongs to the
+//! service: it goes through the log, every node adopts it when it applies the entry (`take`), and
+//! it survives restarts and failovers. A parameter that was never set, or whose change was rolled
+//! back, has the value from the node's configuration.
 
 mod kinds;
 mod live;
@@ -240,7 +241,9 @@ fn nothing_beyond(x: &Exec<'_>, count: &str) -> Result<(), String> {
     let first = number::parse_u64(count.as_bytes()).unwrap_or(0);
     let mut beyond = (0..ks.databases()).filter(|db| u64::from(*db) >= first);
     match beyond.find(|db| !ks.db(*db).is_empty()) {
-        Some(db) => Err(format!("database {db} has keys: FLUSHDB it first")),
+        Some(db) => Err(format!(
+            "database {db} is not empty; run FLUSHDB on it first"
+        )),
         None => Ok(()),
     }
 }
@@ -285,14 +288,17 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
         &[
             (
                 "GET <pattern>",
-                "Parameters whose names match, and their values.",
+                "Show the parameters that match the pattern, with their values.",
             ),
             (
                 "SET <directive> <value>",
-                "Change parameters of the service.",
+                "Change parameters on all nodes of the service.",
             ),
-            ("RESETSTAT", "Set the counters of INFO to zero."),
-            ("REWRITE", "Refused: there is no file to write."),
+            ("RESETSTAT", "Reset the counters that INFO reports."),
+            (
+                "REWRITE",
+                "Not supported: settings are stored with the data, not in a file.",
+            ),
         ],
     );
     Ok(())

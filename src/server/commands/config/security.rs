@@ -62,10 +62,10 @@ pub static ROWS: &[Row] = &[
 pub fn refusal(name: &str) -> &'static str {
     match name {
         "port" | "tls-port" => {
-            "Unable to listen on this port: the node's configuration decides which"
+            "Unable to listen on this port: the port is set in the node's configuration"
         }
         "tls-cert-file" | "tls-key-file" => {
-            "Unable to update TLS configuration: the node's configuration names the files"
+            "Unable to update TLS configuration: the files are set in the node's configuration"
         }
         "tls-auth-clients" => {
             "client certificates are not supported; use passwords and the allow-list setting"
@@ -75,7 +75,7 @@ pub fn refusal(name: &str) -> &'static str {
         _ if name.starts_with("tls-") => {
             "Unable to update TLS configuration: Pontoon supports only the current value"
         }
-        _ => "the node's configuration decides this",
+        _ => "this parameter is set in the node's configuration",
     }
 }
 

@@ -1,5 +1,7 @@
-//! The parameters of CONFIG: name, second name, kind, default of Redis 7.2, traits. Always: sorted
-//! by name. What takes effect here is in `live`; the others are kept and shown.
+//! The CONFIG parameters: name, alias, kind, Redis 7.2's default, and traits. Those that take
+//! effect are also listed in `live`; the others are only stored and shown.
+//!
+//! Invariant: the table is sorted by name.
 
 use pontoon_common::limits::DATABASES_MAX;
 

@@ -1,5 +1,5 @@
-//! The memory that INFO and MEMORY STATS tell of: the data as maxmemory counts it, and what the
-//! process takes, as the allocator and the kernel say.
+//! The memory figures of INFO and MEMORY STATS: the data set as maxmemory counts it, and the
+//! process as the allocator and the kernel report it.
 
 use pontoon_common::limits::MEMORY_BASE;
 

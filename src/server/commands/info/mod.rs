@@ -1,7 +1,8 @@
-//! INFO: what this node is, does and holds, under the names that monitoring tools read.
+//! The INFO command, with the field names that monitoring tools expect.
 //!
-//! Always: a field tells what was counted or measured. Fields of Redis's own machinery that tools read
-//! (RDB, AOF, fork, scripts) are there with the value that is true here, which is as a rule zero.
+//! Invariant: every field reports a real count or measurement. Fields about Redis internals that
+//! tools read (RDB, AOF, fork, scripts) are present with the value that is true for Pontoon,
+//! usually zero.
 
 mod memory;
 mod modes;

@@ -1,4 +1,4 @@
-//! The sections of INFO but memory.
+//! All INFO sections except memory.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
