@@ -1,4 +1,4 @@
-//! Which nodes of a service are gone together: those that share a host.
+//! Finds the nodes of a service that share a host and would therefore fail together.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ pub fn sharing<'a>(nodes: impl Iterator<Item = (u64, &'a str)>) -> Vec<String> {
     for (host, ids) in hosts {
         let ids = ids.join(" and ");
         all.push(format!(
-            "nodes {ids} share the host {host}: with it they are gone together"
+            "nodes {ids} share the host {host}: if it goes down, so do they"
         ));
     }
     all
@@ -26,7 +26,7 @@ mod tests {
     #[test]
     fn nodes_that_share_a_host_are_named() {
         let said = sharing([(1, "a"), (2, "b"), (3, "a")].into_iter());
-        let text = "nodes 1 and 3 share the host a: with it they are gone together";
+        let text = "nodes 1 and 3 share the host a: if it goes down, so do they";
         assert_eq!(said, [text]);
         assert!(sharing([(1, "a"), (2, "b")].into_iter()).is_empty());
     }

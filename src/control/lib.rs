@@ -1,6 +1,7 @@
-//! What a service should be, what it is, and the planner that decides the next step between them.
+//! The control plane's model: the desired and observed state of a service, the plans, and the
+//! planner that decides the next step from one state to the other.
 //!
-//! Always: no database, web server or process is used here, so any controller can share it.
+//! This crate uses no database, web server or process, so any controller can share it.
 
 pub mod colocation;
 pub mod model;

@@ -1,143 +1,148 @@
-//! What the console knows of: services, their nodes, events. The words of the API are those of these types.
+//! The console's data model: services, nodes, events and accounts.
+//!
+//! These types define the JSON of the REST API, and their doc comments become its descriptions in
+//! the OpenAPI document.
 
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr};
 use utoipa::ToSchema;
 
 use pontoon_common::time::stamp;
 
-/// What is wanted of a service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// The desired state of a service.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, EnumString, IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 #[schema(as = Wanted)]
 pub enum DesiredState {
-    /// It serves.
+    /// Running.
     On,
-    /// It is powered off and keeps its data.
+    /// Powered off; the data is kept.
     Off,
-    /// It is deleted with its data.
+    /// Deleted, together with the data.
     Gone,
 }
 
 impl DesiredState {
-    /// As in the database.
+    /// The name used in the API and the database.
     pub fn name(self) -> &'static str {
-        match self {
-            DesiredState::On => "on",
-            DesiredState::Off => "off",
-            DesiredState::Gone => "gone",
-        }
+        self.into()
     }
 
     /// The reverse of [`DesiredState::name`].
     pub fn of(name: &str) -> Option<DesiredState> {
-        [DesiredState::On, DesiredState::Off, DesiredState::Gone]
-            .into_iter()
-            .find(|w| w.name() == name)
+        name.parse().ok()
     }
 }
 
-/// What was asked for when a service was created.
+/// A request to create a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Create {
-    /// The name that people see, 1 to 60 characters.
+    /// Display name, 1 to 60 characters.
     pub name: String,
-    /// The cloud's id in the catalog.
+    /// ID of a cloud in the catalog.
     pub cloud: String,
-    /// The region's id in the catalog.
+    /// ID of a region in the catalog.
     pub region: String,
-    /// The plan's id in the catalog.
+    /// ID of a plan in the catalog.
     pub plan: String,
 }
 
-/// What is to change of a service; what is left out stays.
+/// Changes to a service. Omitted fields keep their values.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
-    /// Another name.
+    /// New display name.
     pub name: Option<String>,
-    /// Powered on or off.
+    /// Powers the service on or off.
     pub power: Option<Power>,
-    /// Another plan's id: its nodes follow one by one, while it serves.
+    /// ID of the new plan. Nodes change one at a time, and the service stays available.
     pub plan: Option<String>,
-    /// Another release: its nodes follow one by one, while it serves.
+    /// New release. Nodes change one at a time, and the service stays available.
     pub upgrade: Option<Upgrade>,
-    /// Another maintenance window.
+    /// New maintenance window.
     pub window: Option<Window>,
-    /// The hour of the day, UTC, in which its bases are taken.
+    /// Hour of the day (UTC) for the daily full backup.
     #[schema(minimum = 0, maximum = 23)]
     pub backup_hour: Option<u8>,
 }
 
-/// Which release, and when.
+/// A request to move a service to another release.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Upgrade {
-    /// Its id in the catalog.
+    /// ID of a release in the catalog.
     pub release: String,
-    /// Now, and not in the maintenance window.
+    /// Upgrade immediately instead of in the next maintenance window.
     #[serde(default)]
     pub now: bool,
 }
 
-/// Whether a service is to serve.
+/// The power state of a service.
 #[derive(Debug, Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Power {
-    /// It is.
+    /// Running.
     On,
-    /// It is not, and keeps its data.
+    /// Stopped; the data is kept.
     Off,
 }
 
-/// A service as it is wanted.
+/// The configuration and desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Service {
-    /// Its id, for life.
+    /// Service ID. It never changes.
     pub id: String,
-    /// The name that people see.
+    /// Display name.
     pub name: String,
-    /// The cloud's id.
+    /// Cloud ID.
     pub cloud: String,
-    /// The region's id.
+    /// Region ID.
     pub region: String,
-    /// The plan's id.
+    /// Plan ID.
     pub plan: String,
-    /// The port of its stable address, for life.
+    /// Port of the service endpoint. It never changes.
     pub port: u16,
-    /// What is wanted of it.
+    /// Desired state.
     pub wanted: DesiredState,
-    /// When it was created, Unix milliseconds.
+    /// Creation time, in Unix milliseconds.
     pub created_ms: i64,
-    /// The id of the organization that it belongs to.
+    /// ID of the organization that owns the service.
     pub org: String,
-    /// The memory of a node with data, MiB.
+    /// Memory of each data node, in MiB.
     pub memory_mib: u32,
-    /// What it is being restored to; empty where it is not.
+    /// Target of the restore in progress; empty if there is none.
     pub restore: String,
-    /// The id of the release that its nodes run, or are being brought to.
+    /// ID of the release that the nodes run or are being upgraded to.
     pub release: String,
-    /// The release that waits for the maintenance window; empty where none does.
+    /// ID of the release scheduled for the next maintenance window; empty if there is none.
     pub next_release: String,
-    /// When an upgrade that waits is begun.
+    /// The maintenance window in which a scheduled upgrade starts.
     pub window: Window,
-    /// The hour of the day, UTC, in which its bases are taken; where it is not said, a day after the last one.
+    /// Hour of the day (UTC) for the daily full backup. If null, a full backup is taken 24 hours
+    /// after the previous one.
     pub backup_hour: Option<u8>,
 }
 
-/// A maintenance window: an hour of the week, UTC.
+/// A weekly maintenance window of one hour, in UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Window {
-    /// The day on which it begins.
+    /// Day on which the window starts.
     pub day: Day,
-    /// The hour at which it begins, 0 to 23. It is an hour long.
+    /// Hour at which the window starts, 0 to 23.
     #[schema(minimum = 0, maximum = 23)]
     pub hour: u8,
 }
 
 /// A day of the week.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, EnumString, IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Day {
     Monday,
     Tuesday,
@@ -160,22 +165,14 @@ impl Day {
         Day::Sunday,
     ];
 
-    /// As in the database.
+    /// The name used in the API and the database.
     pub fn name(self) -> &'static str {
-        match self {
-            Day::Monday => "monday",
-            Day::Tuesday => "tuesday",
-            Day::Wednesday => "wednesday",
-            Day::Thursday => "thursday",
-            Day::Friday => "friday",
-            Day::Saturday => "saturday",
-            Day::Sunday => "sunday",
-        }
+        self.into()
     }
 
     /// The reverse of [`Day::name`].
     pub fn of(name: &str) -> Option<Day> {
-        Day::ALL.into_iter().find(|d| d.name() == name)
+        name.parse().ok()
     }
 }
 
@@ -200,6 +197,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_names_are_lowercase_and_parse_back() {
+        let states = [DesiredState::On, DesiredState::Off, DesiredState::Gone];
+        assert_eq!(states.map(DesiredState::name), ["on", "off", "gone"]);
+        assert_eq!(Role::ALL.map(Role::name), ["viewer", "operator", "admin"]);
+        assert_eq!(Health::Degraded.name(), "degraded");
+        assert_eq!(DesiredState::of("gone"), Some(DesiredState::Gone));
+        assert_eq!(Day::of("sunday"), Some(Day::Sunday));
+        assert_eq!(Role::of("Admin"), None);
+    }
+
+    #[test]
     fn a_window_is_an_hour_of_the_week() {
         let window = Window {
             day: Day::Wednesday,
@@ -215,56 +223,58 @@ mod tests {
     }
 }
 
-/// A node as it was last observed.
+/// The last observed status of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Node {
-    /// Its id.
+    /// Node ID.
     pub id: u64,
-    /// primary, standby, learner, witness or unknown.
+    /// One of `primary`, `standby`, `learner`, `witness` and `unknown`.
     pub role: String,
-    /// Whether its process runs.
+    /// Whether the node's process is running.
     pub running: bool,
-    /// Whether it answers.
+    /// Whether the node responds to the console.
     pub answers: bool,
-    /// Whether it votes.
+    /// Whether the node is a voting member.
     pub voter: bool,
-    /// Its disk is gone or damaged: it will be replaced under a new id.
+    /// Whether the node's disk is lost or corrupt. Its replacement gets a new node ID.
     pub lost: bool,
-    /// Log entries that the primary committed and this one has not applied.
+    /// Number of log entries that the primary has committed and this node has not applied.
     pub lag: u64,
-    /// Keys that it holds.
+    /// Number of keys.
     pub keys: u64,
-    /// Memory that they take, bytes.
+    /// Memory used by the data, in bytes.
     pub used_memory: u64,
-    /// The memory of the plan that it runs with, MiB.
+    /// Plan memory that the node was started with, in MiB.
     pub memory_mib: u64,
-    /// The version that it runs.
+    /// Pontoon version that the node runs.
     pub version: String,
-    /// Where clients reach it.
+    /// Address at which clients reach the node.
     pub client_addr: String,
-    /// The Docker engine that it is a container of, with its zone; empty where it is a process of the console's machine.
+    /// Docker host and zone of the node's container; empty if the node is a process on the
+    /// console's machine.
     pub host: String,
-    /// What is wrong with its disk, its syncs, its clock, or how far it is behind.
+    /// Current problems of the node, such as disk space, slow syncs, clock skew or lag.
     pub troubles: Vec<String>,
 }
 
-/// How a service is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+/// The health of a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Health {
-    /// It is being started and has not served yet.
+    /// Starting; not available yet.
     Starting,
-    /// It serves with all its nodes.
+    /// Available, with all nodes healthy.
     Running,
-    /// It serves, and its nodes are being brought to what its plan has.
+    /// Available, while the nodes are being changed to match the plan or release.
     Changing,
-    /// It serves, and a node is missing or behind.
+    /// Available, but a node is missing or lagging.
     Degraded,
-    /// No primary serves.
+    /// Unavailable: there is no primary.
     Down,
-    /// It is powered off.
+    /// Powered off.
     Off,
-    /// It is being deleted.
+    /// Being deleted.
     Deleting,
 }
 
@@ -280,54 +290,48 @@ impl Health {
         Health::Deleting,
     ];
 
-    /// For people.
+    /// The name used in the API.
     pub fn name(self) -> &'static str {
-        match self {
-            Health::Starting => "starting",
-            Health::Running => "running",
-            Health::Changing => "changing",
-            Health::Degraded => "degraded",
-            Health::Down => "down",
-            Health::Off => "off",
-            Health::Deleting => "deleting",
-        }
+        self.into()
     }
 }
 
-/// How a client connects.
+/// The details that a client needs to connect to a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Connection {
-    /// All in one.
+    /// Connection URI, including user name and password.
     pub uri: String,
-    /// The host.
+    /// Host of the service endpoint.
     pub host: String,
-    /// The port.
+    /// Port of the service endpoint.
     pub port: u16,
-    /// The user.
+    /// User name.
     pub user: String,
-    /// Their password.
+    /// Password.
     pub password: String,
-    /// The CA's certificate, PEM.
+    /// CA certificate that verifies the service, in PEM format.
     pub ca: String,
-    /// A standby's own address: reads after READONLY are answered there; everything else goes to the primary.
+    /// URI of a standby. After `READONLY` the standby answers reads itself; it forwards all other
+    /// commands to the primary.
     pub replica_uri: Option<String>,
-    /// The same as `uri` by a name that leads to the primary itself, where the console has a name server.
+    /// Like `uri`, with a DNS name that resolves to the primary. Requires the console's DNS server.
     pub name_uri: Option<String>,
-    /// And by a name that leads to the standbys.
+    /// Like `name_uri`, with a DNS name that resolves to the standbys.
     pub replica_name_uri: Option<String>,
 }
 
-/// Something that a service which lost a majority of its disks can go on with.
+/// A source from which a service can be recovered after it lost a majority of its disks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Left)]
 pub struct RecoveryOption {
-    /// What an operator repeats to choose it: `node-3@1234`, or `archive@1200`.
+    /// The value that selects this source in a recovery request, such as `node-3@1234` or
+    /// `archive@1200`.
     pub confirm: String,
-    /// The node whose disk it is; none, it is the archive.
+    /// ID of the node with the surviving disk; null for the archive.
     pub node: Option<u64>,
-    /// The last log index in it.
+    /// Last log index in this source.
     pub last: u64,
-    /// The time of that, Unix milliseconds, as far as it is known.
+    /// Time of that log entry in Unix milliseconds, if known.
     pub time_ms: Option<u64>,
 }
 
@@ -366,7 +370,7 @@ impl RecoveryOption {
                 self.last
             ),
             None => format!(
-                "the archive, which ends at index {}, {}",
+                "the archive, which ends at index {} ({})",
                 self.last,
                 stamp(self.time_ms.unwrap_or(0))
             ),
@@ -374,71 +378,88 @@ impl RecoveryOption {
     }
 }
 
-/// A service that is being made from what another one held.
+/// A fork that is being created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Making)]
 pub struct PendingFork {
-    /// The id that it will have.
+    /// ID of the new service.
     pub id: String,
-    /// Its name.
+    /// Display name of the new service.
     pub name: String,
-    /// How far it is, for people.
+    /// Progress message.
     pub said: String,
 }
 
-/// A service with all that is known of it.
+/// A service with its current status.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Overview {
-    /// As wanted.
+    /// Configuration and desired state.
     pub service: Service,
-    /// How it is.
+    /// Current health.
     pub health: Health,
-    /// What is being done to it, for people; empty where nothing is.
+    /// Description of the operation in progress, or of the problem that blocks it; empty if there
+    /// is none.
     pub doing: String,
-    /// How a client connects, once that is known.
+    /// Connection details, once they are known.
     pub connection: Option<Connection>,
-    /// Its nodes.
+    /// Status of each node.
     pub nodes: Vec<Node>,
-    /// What of its plan is not held to where it runs, for people.
+    /// Notes on plan limits and guarantees that do not apply where the service runs.
     pub limits: Vec<String>,
-    /// Where a majority of its disks is gone or out of reach and an operator has to decide: what it can go on with.
+    /// The sources to recover from, if a majority of the disks is lost or unreachable and an
+    /// operator has to choose one.
     pub left: Vec<RecoveryOption>,
-    /// The services that are being forked from it.
+    /// Forks of this service that are being created.
     pub forks: Vec<PendingFork>,
-    /// A node's log is to be archived now, and not when it is time to.
+    /// A node needs its log archived now, ahead of the schedule.
     #[serde(skip)]
     pub archive_due: bool,
-    /// A complete segment of a node's log is not archived.
+    /// A node has a complete log segment that is not archived yet.
     #[serde(skip)]
     pub segment_due: bool,
 }
 
-/// Something that happened.
+/// An entry in the event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Event {
-    /// Ascending.
+    /// Event ID. Later events have higher IDs.
     pub id: i64,
-    /// When, Unix milliseconds.
+    /// Time of the event, in Unix milliseconds.
     pub at_ms: i64,
-    /// The service, if it concerns one.
+    /// ID of the service that the event concerns, if any.
     pub service: Option<String>,
-    /// In one word, such as failover or replacement.
+    /// Event type, such as `failover` or `replacement`.
     pub kind: String,
-    /// What happened and why.
+    /// Description of the event and its cause.
     pub text: String,
-    /// Who asked for it: a member, or a token by its name; empty where the console did it by itself.
+    /// Name of the member or API token that requested the action; empty if the console acted
+    /// automatically.
     pub by: String,
 }
 
-/// What somebody may do. Each may also do what those before it may.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+/// An access role. Each role includes the permissions of the roles before it.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    ToSchema,
+    EnumString,
+    IntoStaticStr,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
-    /// Look.
+    /// Can view services.
     Viewer,
-    /// Create, change and delete services.
+    /// Can also create, change and delete services.
     Operator,
-    /// Say who is a member, and make tokens.
+    /// Can also manage members and API tokens.
     Admin,
 }
 
@@ -446,62 +467,58 @@ impl Role {
     /// All of them, the least first.
     pub const ALL: [Role; 3] = [Role::Viewer, Role::Operator, Role::Admin];
 
-    /// As in the database.
+    /// The name used in the API and the database.
     pub fn name(self) -> &'static str {
-        match self {
-            Role::Viewer => "viewer",
-            Role::Operator => "operator",
-            Role::Admin => "admin",
-        }
+        self.into()
     }
 
     /// The reverse of [`Role::name`].
     pub fn of(name: &str) -> Option<Role> {
-        Role::ALL.into_iter().find(|r| r.name() == name)
+        name.parse().ok()
     }
 }
 
-/// Who asks.
+/// The authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Who)]
 pub struct Principal {
-    /// A member's name, or a token's.
+    /// Name of the member or API token.
     pub name: String,
-    /// Their organization's id.
+    /// ID of the caller's organization.
     pub org: String,
-    /// What they may do.
+    /// The caller's role.
     pub role: Role,
 }
 
-/// An organization: what services belong to.
+/// An organization, which owns services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Organization {
-    /// Its id, for life.
+    /// Organization ID. It never changes.
     pub id: String,
-    /// The name that people see.
+    /// Display name.
     pub name: String,
 }
 
 /// A member of an organization.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Member {
-    /// What they sign in with.
+    /// Sign-in name.
     pub name: String,
-    /// What they may do.
+    /// The member's role.
     pub role: Role,
 }
 
-/// A token for a program, without its secret.
+/// An API token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Token {
-    /// Its id.
+    /// Token ID.
     pub id: String,
-    /// What it is for, for people.
+    /// Name that describes the token's purpose.
     pub name: String,
-    /// What its holder may do.
+    /// Role that the token grants.
     pub role: Role,
-    /// Who made it.
+    /// Name of the token's creator.
     pub by: String,
-    /// When it ends, Unix milliseconds; never where it is not there.
+    /// Expiry time, in Unix milliseconds; null if the token never expires.
     pub expires_ms: Option<i64>,
 }

@@ -1,11 +1,28 @@
-//! The four plans, and the nodes that each one has.
+//! The four plans and the nodes that each one has.
+//!
+//! This is the only definition of a plan's shape: the planner, the catalog and the supervisor all
+//! derive theirs from it.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use strum::{EnumString, IntoStaticStr, VariantNames};
 
-/// How many nodes a cluster on this machine has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+/// The number and kinds of nodes in a cluster.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    ValueEnum,
+    Serialize,
+    Deserialize,
+    EnumString,
+    IntoStaticStr,
+    VariantNames,
+)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Plan {
     /// One node
     Hobbyist,
@@ -18,26 +35,57 @@ pub enum Plan {
 }
 
 impl Plan {
-    /// How many nodes it has.
+    /// The names of all plans, smallest first.
+    pub const NAMES: &[&str] = <Plan as VariantNames>::VARIANTS;
+
+    /// The number of data nodes and the number of witnesses.
+    pub fn shape(self) -> (usize, usize) {
+        match self {
+            Plan::Hobbyist | Plan::Startup => (1, 0),
+            Plan::Business => (2, 1),
+            Plan::Premium => (3, 0),
+        }
+    }
+
+    /// The number of nodes, including witnesses.
     pub fn nodes(self) -> u64 {
-        match self {
-            Plan::Hobbyist | Plan::Startup => 1,
-            Plan::Business | Plan::Premium => 3,
-        }
+        let (data, witnesses) = self.shape();
+        (data + witnesses) as u64
     }
 
-    /// Whether node `id` is a witness: the last one of a Business plan.
+    /// Whether node `id` of a new cluster is a witness. Witnesses are numbered after the data nodes.
     pub fn is_witness(self, id: u64) -> bool {
-        self == Plan::Business && id == self.nodes()
+        let (data, _) = self.shape();
+        id > data as u64 && id <= self.nodes()
     }
 
-    /// As on the command line.
+    /// The name used on the command line, in the catalog and in stored files.
     pub fn name(self) -> &'static str {
-        match self {
-            Plan::Hobbyist => "hobbyist",
-            Plan::Startup => "startup",
-            Plan::Business => "business",
-            Plan::Premium => "premium",
-        }
+        self.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_plan_has_its_stored_name_and_its_nodes() {
+        let describe = |name: &&str| {
+            let plan: Plan = name.parse().unwrap();
+            let witnesses: Vec<u64> = (0..5).filter(|id| plan.is_witness(*id)).collect();
+            (plan.name(), plan.nodes(), witnesses)
+        };
+        let expected = [
+            ("hobbyist", 1, vec![]),
+            ("startup", 1, vec![]),
+            ("business", 3, vec![3]),
+            ("premium", 3, vec![]),
+        ];
+        assert_eq!(
+            Plan::NAMES.iter().map(describe).collect::<Vec<_>>(),
+            expected
+        );
+        assert!("Premium".parse::<Plan>().is_err());
     }
 }

@@ -1,11 +1,17 @@
-//! What to do next: a pure function of what is wanted and what is observed.
+//! The planner: a pure function from a service's desired and observed state to the next action.
 //!
-//! Always: one action at a time, each can be done again; "unknown" is an observation, and nothing is concluded from
-//! a node's silence alone. A node is replaced only where a primary serves and its disk is seen to be gone, or its whole host has
-//! been silent for long, or it has and the witness has no room to keep what it lacks; a standby that answers is begun anew or taken out
-//! only while all voters answer, and one that hangs only while the others are a majority, so that no step ever takes one apart.
+//! Invariants:
+//!
+//! - It returns one action at a time, and every action can safely be repeated.
+//! - "Unknown" is a valid observation. Nothing is concluded from an unreachable node alone.
+//! - A node is replaced only while there is a primary, and only if its disk is known to be lost,
+//!   its whole host has long been unreachable, or it has long been unreachable and the witness has
+//!   no space to keep the log for it.
+//! - No step breaks a majority: a healthy standby is restarted or removed only while all voters are
+//!   healthy, and a hung one only while the others form a majority.
 
 use super::model::DesiredState;
+use super::plan::Plan;
 
 /// How many entries a voter may lag and still count as one that has all.
 const LAG_MAX: u64 = 1000;
@@ -26,13 +32,10 @@ pub struct ServiceSpec {
     pub restore: bool,
 }
 
-/// How many nodes with data and how many witnesses a plan has.
+/// The number of data nodes and of witnesses in the plan with this name. An unknown name counts as
+/// one data node.
 pub fn shape_of(plan: &str) -> (usize, usize) {
-    match plan {
-        "business" => (2, 1),
-        "premium" => (3, 0),
-        _ => (1, 0),
-    }
+    plan.parse().unwrap_or(Plan::Hobbyist).shape()
 }
 
 /// What is seen of a service.
@@ -189,24 +192,24 @@ pub enum Action {
 /// What is being done, for people.
 pub fn doing(action: &Action) -> String {
     match action {
-        Action::Start => "its processes are being started".into(),
-        Action::Stop => "its processes are being stopped".into(),
-        Action::Delete => "its data is being deleted".into(),
-        Action::HandOver(to) => format!("node {to} takes the primary's place"),
-        Action::Restore => "it is being restored".into(),
-        Action::SetPlan => "its plan is being changed".into(),
+        Action::Start => "starting the service".into(),
+        Action::Stop => "stopping the service".into(),
+        Action::Delete => "deleting the service and its data".into(),
+        Action::HandOver(to) => format!("switching over to node {to}"),
+        Action::Restore => "restoring the service".into(),
+        Action::SetPlan => "applying the plan and release".into(),
         Action::AddNode { lost, .. } => match lost {
-            Some(old) => format!("a node is being added for the place of node {old}"),
-            None => "a node is being added".into(),
+            Some(old) => format!("adding a node to replace node {old}"),
+            None => "adding a node".into(),
         },
-        Action::Join(new) => format!("node {new} catches up"),
-        Action::Restart(node) => format!("node {node} is begun anew"),
-        Action::Revive(node) => format!("node {node} hangs, and is begun anew"),
-        Action::Leave(node) => format!("node {node} is being taken out"),
+        Action::Join(new) => format!("waiting for node {new} to catch up"),
+        Action::Restart(node) => format!("restarting node {node}"),
+        Action::Revive(node) => format!("restarting unresponsive node {node}"),
+        Action::Leave(node) => format!("removing node {node} from the cluster"),
         Action::Replace { old, new } => {
-            format!("node {new} catches up and takes the place of node {old}")
+            format!("replacing node {old} with node {new}, which is catching up")
         }
-        Action::RemoveNode(id) => format!("node {id} is being removed"),
+        Action::RemoveNode(id) => format!("deleting node {id}"),
         Action::Alarm(why) => why.clone(),
     }
 }
@@ -219,7 +222,8 @@ pub fn next(wish: &ServiceSpec, seen: &ServiceStatus) -> Option<Action> {
         DesiredState::Off => seen.supervised.then_some(Action::Stop),
         // An empty one must not take its place, there and then in the archive.
         DesiredState::On if !seen.exists && seen.archived => Some(Action::Alarm(
-            "its folder is gone, and what it held is in its backups alone: `pontoon service fork` makes a service of them"
+            "the service directory is missing, so the data exists only in the backups; create a \
+             new service from them with `pontoon service fork`"
                 .into(),
         )),
         DesiredState::On if wish.restore => Some(Action::Restore),
@@ -273,24 +277,31 @@ fn leaderless(seen: &ServiceStatus) -> Option<Action> {
     if damaged {
         // What is left may hold more than the archive: a person decides.
         return Some(Action::Alarm(format!(
-            "no primary serves, and the disk of node {} is gone or damaged: restore the newest backup, which may hold less than \
-             what is left, or have the node start on what is left by removing the file `damaged` in its data folder",
-            gone.join(" and ")
+            "no primary is available: disk lost or corrupt on {}. Either restore the newest \
+             backup, which may be older than the remaining data, or start the node with its \
+             remaining data by removing the file `damaged` from its data directory",
+            node_list(&gone)
         )));
     }
     let what = match left.is_empty() {
-        true => "nothing of it is archived: its data is lost".to_string(),
+        true => "The service has no backups, so its data is lost".to_string(),
         // A disk that is left may hold more than the archive.
         false => format!(
-            "what node {} has may be later than the archive: choose on its page, or with `pontoon service recover`, which of them \
-             it goes on with",
-            left.join(" and ")
+            "The data on {} may be newer than the archive; choose which to recover from on the \
+             service page or with `pontoon service recover`",
+            node_list(&left)
         ),
     };
     Some(Action::Alarm(format!(
-        "no primary serves, and the disk of node {} is gone: {what}",
-        gone.join(" and ")
+        "no primary is available: disk lost on {}. {what}",
+        node_list(&gone)
     )))
+}
+
+/// "node 1", or "nodes 1 and 2".
+fn node_list(ids: &[String]) -> String {
+    let noun = if ids.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", ids.join(" and "))
 }
 
 /// Hosts are silent without which there is no majority: a person knows whether they come back.
@@ -298,9 +309,10 @@ fn cut_off(seen: &ServiceStatus) -> Action {
     let away = seen.nodes.iter().filter(|n| n.away);
     let away: Vec<_> = away.map(|n| n.id.to_string()).collect();
     Action::Alarm(format!(
-        "no primary is heard of, and the host of node {} does not answer: it goes on by itself once that does. Only where it is gone \
-         for good, choose on its page, or with `pontoon service recover`, what it goes on with",
-        away.join(" and ")
+        "no primary is reachable: cannot reach the host of {}. The service recovers automatically \
+         once contact is restored. Only if the loss is permanent, choose what to recover from on \
+         the service page or with `pontoon service recover`",
+        node_list(&away)
     ))
 }
 
@@ -504,17 +516,17 @@ mod tests {
         assert_eq!(premium(&seen), None, "two of three elect a primary");
         cut(&mut seen.nodes[1]);
         let text = told("premium", &seen);
-        assert!(text.contains("the host of node 1 and 2 "), "{text}");
+        assert!(text.contains("the host of nodes 1 and 2."), "{text}");
         assert!(text.contains("`pontoon service recover`"), "{text}");
         // A disk that is gone is none that comes back.
         (seen.nodes[0].away, seen.nodes[0].lost) = (false, true);
-        assert!(told("premium", &seen).contains("the host of node 2 "));
+        assert!(told("premium", &seen).contains("the host of node 2."));
         // One node alone that is only cut off from here: it may serve, and is not doubled.
         seen = three();
         seen.nodes.truncate(1);
         (seen.primary, seen.archived) = (None, true);
         cut(&mut seen.nodes[0]);
-        assert!(told("startup", &seen).contains("the host of node 1 "));
+        assert!(told("startup", &seen).contains("the host of node 1."));
     }
 
     #[test]
@@ -673,7 +685,7 @@ mod tests {
         let Some(Action::Alarm(text)) = premium(&seen) else {
             panic!("no alarm");
         };
-        assert!(text.contains("node 1 and 2"), "{text}");
+        assert!(text.contains("nodes 1 and 2"), "{text}");
         seen.nodes[1].lost = false;
         assert_eq!(premium(&seen), None, "two of three elect a primary");
     }
