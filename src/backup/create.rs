@@ -1,4 +1,5 @@
-//! Fills an archive from a node: a base, or the log since what the archive has.
+//! Creates backups: copies a full backup, or the log that is not archived yet, from a node into an
+//! archive.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -29,8 +30,8 @@ const QUEUE: usize = 8;
 /// How much lower than others' the thread ranks that compresses and encrypts.
 const NICENESS: i32 = 19;
 /// How often a standby is asked whether it has all that was committed, and the pause in between.
-const LOOKS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const CATCH_UP_POLLS: u32 = 20;
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages of a node: an entry and what stands around it.
 const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
 
@@ -152,7 +153,7 @@ impl Sealing {
             Ok(Err(_)) => {
                 let done = (&mut self.done).await.map_err(io::Error::other);
                 let why = done.and_then(|d| d).err();
-                let why = why.unwrap_or_else(|| io::Error::other("it could not be written"));
+                let why = why.unwrap_or_else(|| io::Error::other("cannot write the backup file"));
                 Err(Error::Io(self.name.clone(), why))
             }
             Err(error) => Err(Error::Content(error.to_string())),
@@ -193,11 +194,11 @@ impl Sealing {
 pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Error> {
     let mut chunks = client.base(Empty {}).await.map_err(node)?.into_inner();
     let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
-        return Err(wrong("it has no header"));
+        return Err(wrong("the header is missing"));
     };
     let header = BaseHeader::decode(header).map_err(|e| wrong(&e.to_string()))?;
     if header.cluster_id != vault.service() {
-        return Err(wrong("it is of another service"));
+        return Err(wrong("it belongs to another service"));
     }
     let mut sealing = Sealing::begin(vault, header.index, "base")?;
     if let Err(error) = copy_files(vault, &mut chunks, &mut sealing).await {
@@ -224,7 +225,7 @@ pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Er
 }
 
 fn wrong(what: &str) -> Error {
-    Error::Content(format!("the node's checkpoint: {what}"))
+    Error::Content(format!("invalid checkpoint from the node: {what}"))
 }
 
 async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chunk>, Error> {
@@ -258,17 +259,17 @@ async fn copy_files(
             }
             Some(Chunk::FileEnd(end)) if left == 0 => {
                 if end.xxh3 != hash.digest() {
-                    return Err(wrong("a file's checksum is another"));
+                    return Err(wrong("checksum mismatch in a file"));
                 }
             }
             Some(Chunk::End(end)) if left == 0 => {
                 if (end.files, end.bytes) != (files, bytes) {
-                    return Err(wrong("it is not whole"));
+                    return Err(wrong("the number of files or bytes is wrong"));
                 }
                 return Ok(());
             }
-            Some(_) => return Err(wrong("it is out of order")),
-            None => return Err(wrong("it ended early")),
+            Some(_) => return Err(wrong("a message arrived out of order")),
+            None => return Err(wrong("the stream ended early")),
         }
     }
 }
@@ -298,15 +299,17 @@ async fn tell(vault: &Repository, mut client: Client) {
     };
     if let Err(error) = told.await {
         // An older node does not know the question, and keeps nothing.
-        tracing::debug!("the node was not told of its archive: {error}");
+        tracing::debug!("cannot report the archived log position to the node: {error}");
     }
 }
 
 /// Whether a node has applied all up to `committed`, or soon has.
 async fn reaches(client: &mut Client, committed: u64) -> bool {
-    for _ in 0..LOOKS {
+    for _ in 0..CATCH_UP_POLLS {
         match client.status(Empty {}).await {
-            Ok(said) if said.get_ref().applied < committed => tokio::time::sleep(PAUSE).await,
+            Ok(said) if said.get_ref().applied < committed => {
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await
+            }
             // One that does not answer says why when it is asked for more.
             _ => return true,
         }
@@ -323,7 +326,7 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
     let chain = vault.chain(0).await?;
     let Some((log, newest)) = ends(&chain) else {
         return Err(Error::Reach(
-            "the archive has no base yet: take one first".into(),
+            "the archive has no full backup yet; take one first".into(),
         ));
     };
     let mut committed = 0;
@@ -331,7 +334,7 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
         let said = client.clone().status(Empty {}).await;
         committed = committed.max(said.map_or(0, |said| said.get_ref().committed));
     }
-    let mut purged = Error::Reach("no node was given to archive".into());
+    let mut purged = Error::Reach("there is no node to archive the log from".into());
     for from in BTreeSet::from([log, newest]) {
         let (mut failed, mut lags, mut gone) = (None, None, false);
         for (at, client) in nodes.iter().enumerate() {
@@ -351,7 +354,8 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
                     if from > log {
                         let (log, from) = (log.index, from.index);
                         tracing::warn!(
-                            "the log behind {log}, up to {from}, is not archived: {purged}"
+                            "the archive has a gap in the log between index {log} and index \
+                             {from}: {purged}"
                         );
                     }
                     tell(vault, client).await;
@@ -392,7 +396,7 @@ async fn part_from(
         for e in entries.entries {
             if e.index != end.index + 1 || e.term < end.term {
                 return Err(Error::Content(format!(
-                    "entry {} does not follow {}",
+                    "the node sent log entry {} out of order, after entry {}",
                     e.index, end.index
                 )));
             }

@@ -1,16 +1,18 @@
-//! Why a backup cannot be taken, believed, or restored: what is wrong, and with which object.
+//! Errors from taking, checking and restoring backups. Each names the problem and the object.
 
 /// Why a part, a manifest or a key is refused: what is wrong, and with which object.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The key file has no 32 bytes in hexadecimal.
     #[error(
-        "the master key must be 64 hexadecimal digits (32 bytes); make one with `openssl rand -hex 32`"
+        "the master key must be 64 hexadecimal digits (32 bytes); generate one with `openssl rand \
+         -hex 32`"
     )]
     KeyText,
     /// The data key was wrapped by another master key, or the wrapped key was changed.
     #[error(
-        "the data key of service {0} does not open: this is not the master key that wrapped it, or the wrapped key was changed"
+        "cannot decrypt the data key of service {0}: this is not the master key that encrypted \
+         it, or the stored key was changed"
     )]
     WrongKey(String),
     /// An object that the chain names is not there.
@@ -20,10 +22,10 @@ pub enum Error {
     #[error("{0} is truncated: its end is missing")]
     Truncated(String),
     /// An object was changed, or belongs to another service or place.
-    #[error("{0} was changed, or it is of another service: it does not authenticate")]
+    #[error("{0} failed authentication: it was changed or belongs to another service")]
     Tampered(String),
     /// An object stands where another one belongs.
-    #[error("{name} was swapped: it holds what belongs to {found}")]
+    #[error("{name} was swapped: it has the content of {found}")]
     Swapped {
         /// Where it stands.
         name: String,
@@ -32,7 +34,8 @@ pub enum Error {
     },
     /// The archive is older than what was once seen of it.
     #[error(
-        "the archive was rolled back: its newest manifest is {found}, but manifest {seen} was already written"
+        "the archive was rolled back: its newest manifest is {found}, but manifest {seen} was \
+         already written"
     )]
     RolledBack {
         /// The newest manifest there.
@@ -41,7 +44,7 @@ pub enum Error {
         seen: u64,
     },
     /// A manifest does not continue its predecessor.
-    #[error("manifest {number} does not continue its predecessor: {what}")]
+    #[error("the manifest chain is broken at manifest {number}: {what}")]
     Broken {
         /// The manifest.
         number: u64,
@@ -55,10 +58,10 @@ pub enum Error {
     #[error("{0}")]
     Content(String),
     /// The object store failed.
-    #[error("the object store: {0}")]
+    #[error("object store error: {0}")]
     Store(#[from] object_store::Error),
     /// A node failed.
-    #[error("the node: {0}")]
+    #[error("node error: {0}")]
     Node(String),
     /// The nodes have purged the log entries that the archive needs next, so only a new full
     /// backup can continue it.

@@ -1,7 +1,8 @@
-//! What a part holds once it is opened.
+//! The content of a backup file after decryption.
 //!
-//! A base: files, each its name's length (u16), its name, its length (u64), its bytes. A log: entries, each term and
-//! index (u64), kind (u8), length (u32), body. All big endian; the end is where nothing follows.
+//! A full backup is a sequence of files, each with its name length (u16), name, length (u64) and
+//! bytes. A log file is a sequence of entries, each with its term and index (u64), kind (u8),
+//! length (u32) and body. Integers are big-endian, and there is no end marker.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -50,7 +51,9 @@ pub fn read_entry(from: &mut (impl Read + ?Sized)) -> io::Result<Option<Entry>> 
     let number = |at: usize| u64::from_be_bytes(head[at..at + 8].try_into().unwrap_or_default());
     let len = u32::from_be_bytes(head[17..21].try_into().unwrap_or_default()) as usize;
     if len > limits::ENTRY_LEN_MAX {
-        return Err(io::Error::other(format!("an entry of {len} bytes")));
+        return Err(io::Error::other(format!(
+            "a log entry of {len} bytes exceeds the size limit"
+        )));
     }
     let mut body = vec![0; len];
     from.read_exact(&mut body)?;
@@ -77,11 +80,11 @@ pub fn unpack(from: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
         let name = String::from_utf8(name).map_err(io::Error::other)?;
         if name.is_empty() || name.starts_with('.') || !name.bytes().all(|b| plain(&b)) {
             return Err(io::Error::other(format!(
-                "{name:?} is no name of a file of a base"
+                "invalid file name {name:?} in a full backup"
             )));
         }
         if files > limits::SNAPSHOT_FILES_MAX {
-            return Err(io::Error::other("too many files"));
+            return Err(io::Error::other("too many files in a full backup"));
         }
         let mut len = [0; 8];
         from.read_exact(&mut len)?;

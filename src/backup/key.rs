@@ -1,5 +1,7 @@
-//! Keys: a data key per service, wrapped by the operator's master key. Always: a wrapped key opens only under
-//! the master key and the service that it was made for, and no key is printed.
+//! Encryption keys: one data key per service, wrapped by the operator's master key.
+//!
+//! A wrapped key can be decrypted only with the master key and for the service that it was created
+//! for. Keys are never printed.
 
 use aes_gcm::aead::{Aead, Payload};
 use aes_gcm::{Aes256Gcm, KeyInit};

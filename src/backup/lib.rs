@@ -1,11 +1,12 @@
-//! Backups: a service's data set and log in an archive that only the operator's master key opens, and nodes made from it.
+//! Backups: a service's data and log, stored in an archive that only the operator's master key can
+//! decrypt.
 //!
-//! `key` and `part` encrypt, `manifest` chains what there is, `vault` keeps objects in a store of the operator's choice, `plain` is
-//! what a part holds, `take` fills an archive from a node, `restore` makes a node's disk from it, `prove` loads a base to see
-//! that it is what it was, in `scratch`.
+//! `key` and `object` encrypt, `manifest` chains the backup files, `format` defines their content,
+//! `repository` keeps them in an object store, and `create` fills an archive from a node. `scratch`
+//! provides the space in which a backup is verified.
 //!
-//! Always: nothing in an archive is readable without the master key, and nothing of it is believed before it was
-//! authenticated and found in the chain of manifests. Only committed entries get into it.
+//! Nothing in an archive is readable without the master key. Nothing is trusted until it has been
+//! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
 mod create;
 mod error;

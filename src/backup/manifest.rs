@@ -1,6 +1,9 @@
-//! The chain of manifests: what an archive consists of, each entry authenticated and bound to the one before.
-//! Always: numbers go up by one from the first kept, each names the hash of its predecessor, log continues
-//! without a gap from what is before it, one of the parts is a base, and a timeline never goes back.
+//! The chain of manifests that lists the content of an archive. Each manifest is authenticated and
+//! bound to the previous one.
+//!
+//! In a valid chain, numbers increase by one from the oldest retained manifest, each manifest holds
+//! the hash of its predecessor, the log continues without a gap, at least one file is a full
+//! backup, and the timeline never decreases.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +23,9 @@ pub struct LogPosition {
 }
 
 /// What a part holds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
 pub enum Kind {
     /// A checkpoint of the store: all up to its last entry.
     Base,
@@ -156,17 +160,17 @@ pub fn checked(
         let manifest = link.manifest.clone();
         let broken = |what| Err(Error::Broken { number, what });
         if manifest.number != number || manifest.cluster != cluster {
-            return broken("it is of another place or cluster");
+            return broken("it has another manifest number or belongs to another cluster");
         }
         if let Some(before) = chain.last() {
             if number != before.number + 1 {
                 return Err(Error::Missing(Manifest::name_of(before.number + 1)));
             }
             if previous_hash != Some(&manifest.previous) {
-                return broken("its predecessor is another one than when it was written");
+                return broken("the previous manifest has been replaced");
             }
             if manifest.timeline < before.timeline {
-                return broken("its timeline is older");
+                return broken("its timeline is older than that of the previous manifest");
             }
             if let Some(what) = gap(reach.as_ref(), &manifest.part) {
                 return broken(what);
@@ -180,7 +184,7 @@ pub fn checked(
     match chain.first() {
         Some(first) if chain.iter().all(|m| m.part.kind != Kind::Base) => Err(Error::Broken {
             number: first.number,
-            what: "no base is there",
+            what: "the chain has no full backup",
         }),
         _ => Ok(chain),
     }
@@ -208,9 +212,11 @@ fn gap(reach: Option<&LogPosition>, part: &Part) -> Option<&'static str> {
         Kind::Base => None,
         Kind::Log => match reach {
             Some(reach) if part.first.index > reach.index + 1 => {
-                Some("entries between them are missing")
+                Some("log entries before it are missing")
             }
-            Some(reach) if part.last.term < reach.term => Some("its term is older"),
+            Some(reach) if part.last.term < reach.term => {
+                Some("its term is older than that of the log before it")
+            }
             _ => None,
         },
     }
@@ -324,7 +330,10 @@ mod tests {
         assert_eq!(read_chain(&key, "c", &kept, 5).unwrap().len(), 3);
         let only_log = kept.into_iter().filter(|(n, _)| *n == 3).collect();
         let error = read_chain(&key, "c", &only_log, 3).unwrap_err();
-        assert!(error.to_string().contains("no base is there"), "{error}");
+        assert!(
+            error.to_string().contains("the chain has no full backup"),
+            "{error}"
+        );
     }
 
     #[test]

@@ -1,5 +1,7 @@
-//! One object of the archive: zstd, then AES-256-GCM in the STREAM construction, chunk by chunk. Always: a
-//! chunk is authenticated before it is decompressed, in its place, under the object's name; memory is one chunk.
+//! One encrypted object of an archive: zstd, then AES-256-GCM in the STREAM construction.
+//!
+//! Each chunk is authenticated, together with its position and the object's name, before it is
+//! decompressed. Only one chunk is held in memory.
 
 use std::io::{self, Read, Write};
 
@@ -60,13 +62,13 @@ impl<W: Write> Sealer<'_, W> {
         let sealed = self
             .stream
             .encrypt(self.count, last, payload)
-            .map_err(|_| io::Error::other("the part is too large"))?;
+            .map_err(|_| io::Error::other("the backup file is too large"))?;
         self.out.write_all(&sealed)?;
         self.chunk.clear();
         self.count = self
             .count
             .checked_add(1)
-            .ok_or_else(|| io::Error::other("the part is too large"))?;
+            .ok_or_else(|| io::Error::other("the backup file is too large"))?;
         Ok(())
     }
 }

@@ -1,6 +1,8 @@
-//! The archive of one service in an object store: a local folder, S3, Azure Blob or Google Cloud Storage.
+//! The archive of one service in an object store: a local directory, S3, Azure Blob Storage or
+//! Google Cloud Storage.
 //!
-//! Always: a part is there whole before the manifest that names it; a manifest is never written over.
+//! A backup file is stored completely before the manifest that names it, and a manifest is never
+//! overwritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
@@ -237,7 +239,7 @@ impl Repository {
         let (read, all) = (read.min(needed) >> 20, needed >> 20);
         match needed {
             0 => String::new(),
-            _ => format!("{read} of {all} MiB are read"),
+            _ => format!("{read} of {all} MiB read"),
         }
     }
 
@@ -448,7 +450,9 @@ impl Repository {
         let of = rustix::fs::statvfs(folder.as_path()).map_err(|e| failed(e.into()))?;
         let free = of.f_bavail.saturating_mul(of.f_frsize);
         match free < len.saturating_add(limits::LOG_SPACE_LOW) {
-            true => Err(failed(io::Error::other("its disk has no room for a base"))),
+            true => Err(failed(io::Error::other(
+                "not enough disk space for a full backup",
+            ))),
             false => Ok(()),
         }
     }

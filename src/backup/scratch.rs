@@ -1,6 +1,8 @@
-//! Where a base is unpacked for as long as its proof takes: in memory, so that nothing of it is on a disk in plain.
+//! Scratch space in which a full backup is unpacked for verification. It is in memory by default,
+//! so that unencrypted data never reaches a disk.
 //!
-//! Always: a folder of this user alone, which is gone with its owner; what an owner that was killed left is removed by the next.
+//! The directory is private to the current user and is removed when its owner drops it. If the
+//! owner is killed, the next one removes what it left.
 
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -16,7 +18,7 @@ pub const MEMORY: &str = "/dev/shm";
 const TMPFS: i64 = 0x0102_1994;
 const RAMFS: i64 = 0x8584_58f6;
 /// A base is compressed again for the archive: it needs this many times its part's length, at least, and its load some more.
-const TIMES: u64 = 3;
+const UNPACKED_SIZE_FACTOR: u64 = 3;
 
 /// The folder of whoever is called `owner`, in a folder that others may use too.
 ///
@@ -35,7 +37,9 @@ pub fn home(shared: &Path, owner: &str) -> io::Result<PathBuf> {
     let ours = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
     match ours && found.mode() & 0o077 == 0 {
         true => Ok(dir),
-        false => Err(io::Error::other("it is not this user's alone")),
+        false => Err(io::Error::other(
+            "the directory must be owned by the current user and inaccessible to others",
+        )),
     }
 }
 
@@ -48,10 +52,11 @@ pub fn below(dir: &Path, len: u64) -> Result<TempDir, Error> {
     std::fs::create_dir_all(dir).map_err(io)?;
     let of = rustix::fs::statfs(dir).map_err(|e| io(e.into()))?;
     let free = u64::try_from(of.f_bsize).unwrap_or(0) * of.f_bavail;
-    let need = len.saturating_mul(TIMES);
+    let need = len.saturating_mul(UNPACKED_SIZE_FACTOR);
     if is_memory(of.f_type as i64) && free < need {
         return Err(Error::Reach(format!(
-            "a proof needs {} MiB in {}, which has {}: make it larger, or give --scratch a folder on an encrypted disk",
+            "verification needs {} MiB in {}, which has {} MiB free; enlarge it, or pass \
+             --scratch with a directory on an encrypted disk",
             need.div_ceil(1 << 20),
             dir.display(),
             free >> 20

@@ -1,6 +1,8 @@
-//! Makes a node's disk from an archive: the newest base before the target, and the log from there up to it.
+//! Builds a node's data directory from an archive: the newest full backup before the target, then
+//! the log up to the target.
 //!
-//! Always: every part is held against its manifest before it is opened; what is made is marked as a node last of all.
+//! Every backup file is checked against its manifest before it is decrypted. The directory is
+//! marked as a node's only as the last step.
 
 use std::fs::File;
 use std::io::{BufReader, Read};
@@ -11,6 +13,7 @@ use pontoon_backup::key::DataKey;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement};
 use pontoon_backup::{Error, Repository, format, object, time_of};
+use pontoon_common::time::stamp;
 use pontoon_raft::force_recover::{bootstrap_with_rules, shift_after};
 use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
@@ -192,15 +195,17 @@ fn newest_base(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
     let Some(base) = within.max_by_key(|m| m.part.last.index) else {
         return Err(Error::Reach(match bases().next() {
             Some(m) => format!(
-                "the oldest base ends at log index {} and time {}: nothing before it can be restored",
-                m.part.last.index, m.part.last_time_ms
+                "the oldest full backup ends at log index {} ({}); nothing earlier can be \
+                 restored",
+                m.part.last.index,
+                stamp(m.part.last_time_ms)
             ),
-            None => "the archive has no base".into(),
+            None => "the archive has no full backup".into(),
         }));
     };
     match (target, end_of(chain)) {
         (Target::Index(index), end) if index > end => Err(Error::Reach(format!(
-            "the archive ends at log index {end}, before {index}"
+            "the archive ends at log index {end}, before the requested index {index}"
         ))),
         _ => Ok(base),
     }
@@ -250,9 +255,10 @@ async fn replay(
     let later = chain.iter().filter(|m| m.part.last.index > last.index);
     let next = later.min_by_key(|m| m.part.first.index).map(|m| &m.part);
     Err(Error::Reach(format!(
-        "the archive lacks the log behind index {} and time {}, up to index {}: nothing in between can be restored",
+        "the archive has a gap in the log between index {} ({}) and index {}; no point in between \
+         can be restored",
         last.index,
-        pontoon_common::time::stamp(last.time_ms),
+        stamp(last.time_ms),
         next.map_or(end, |part| part.first.index)
     )))
 }
@@ -357,7 +363,7 @@ fn opened(
         drop(plain);
         let opened = opening
             .join()
-            .unwrap_or_else(|_| Err(Error::Content(format!("{name} could not be opened"))));
+            .unwrap_or_else(|_| Err(Error::Content(format!("cannot decrypt {name}"))));
         match (opened, taken) {
             (Err(error @ (Error::Tampered(_) | Error::Truncated(_))), _) => Err(error),
             (_, Err(error)) => Err(error),

@@ -1,5 +1,5 @@
-//! The proof of a base: it is brought back, loaded as a node would load it, and its data has the digest that was recorded
-//! when it was taken.
+//! Verifies a full backup: restores it, loads it as a node would, and compares its digest with the
+//! one recorded when the backup was taken.
 
 use std::path::Path;
 
@@ -41,7 +41,7 @@ async fn attempt(
         Some(number) => bases.find(|m| m.number == number),
         None => bases.next_back(),
     };
-    let base = base.ok_or_else(|| Error::Reach("the archive has no such base".into()))?;
+    let base = base.ok_or_else(|| Error::Reach("the archive has no such full backup".into()))?;
     let dir = scratch::below(place, base.part.len)?;
     let (sealed, unpacked) = (dir.path().join("sealed"), dir.path().join("base"));
     restore::unpack(vault, base, chain, &sealed, &unpacked).await?;
@@ -53,7 +53,8 @@ async fn attempt(
     let recorded = base.part.digest.as_deref().unwrap_or("");
     if recorded != hex::encode(digest.to_be_bytes()) {
         return Err(Error::Content(format!(
-            "{name}: what is loaded has the digest {digest:032x}, and {recorded} was recorded"
+            "{name}: digest mismatch: the restored data has {digest:032x}, but the manifest \
+             records {recorded}"
         )));
     }
     Ok((base.clone(), keys))
