@@ -1,0 +1,241 @@
+//! A service's ACL users, and rotation of the password in its URI.
+//!
+//! Invariants:
+//! - A change goes through the service's log, so it applies to every node.
+//! - The service accepts a new password before any client is given it.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use pontoon_common::secret;
+use pontoon_control::model::Service;
+
+use super::{CommandError, execute, texts};
+use crate::auth::hashed;
+use crate::{Console, Error, limits, now_ms};
+
+/// A predefined set of permissions for an ACL user.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Serialize,
+    serde::Deserialize,
+    ToSchema,
+    strum::EnumString,
+    strum::IntoStaticStr,
+)]
+#[serde(rename_all = "kebab-case")]
+#[strum(serialize_all = "kebab-case")]
+pub enum Preset {
+    /// All commands that the service's settings allow.
+    All,
+    /// All commands except the `@dangerous` category, such as FLUSHALL and KEYS.
+    NoDangerous,
+    /// Read-only access.
+    ReadOnly,
+}
+
+impl Preset {
+    /// All of them.
+    pub const ALL: [Preset; 3] = [Preset::All, Preset::NoDangerous, Preset::ReadOnly];
+
+    /// As in the API.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
+    fn rules(self) -> &'static [&'static str] {
+        match self {
+            Preset::All => &["~*", "&*", "+@all"],
+            Preset::NoDangerous => &["~*", "&*", "+@all", "-@dangerous"],
+            Preset::ReadOnly => &[
+                "%R~*",
+                "&*",
+                "-@all",
+                "+@read",
+                "+@connection",
+                "+@transaction",
+                "-@dangerous",
+            ],
+        }
+    }
+}
+
+/// An ACL user of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct User {
+    /// The user name.
+    pub name: String,
+    /// The user's rules in the format of ACL LIST, without password hashes.
+    pub rules: String,
+}
+
+impl Console {
+    /// Makes a new password of the user that the URI has; the old one is valid until `overlap` has passed.
+    pub(crate) async fn rotate(&self, service: &Service, overlap: Duration) -> Result<(), Error> {
+        let id = service.id.as_str();
+        let place = self.provider.place(id)?;
+        let connection = place.and_then(|p| p.connection);
+        let old =
+            connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
+        let new = secret::make();
+        let until = now_ms() + i64::try_from(overlap.as_millis()).unwrap_or(i64::MAX);
+        let mut talk = self.talk(id).await?;
+        let user = old.user.as_str();
+        // The new one is accepted before anybody is given it.
+        let words = ["ACL", "SETUSER", user, &format!(">{new}")];
+        execute(&mut talk, &words).await?;
+        self.rules_changed(id).await;
+        // Before clients are given the new one: a console that is killed in between would leave the old one valid for ever.
+        self.store
+            .add_old_password(id, &hashed(&old.password), until)?;
+        self.provider.set_password(id, &new).await?;
+        self.board.ring(id);
+        Ok(())
+    }
+
+    /// Has the password accepted that clients of a service are given: what it was restored from may have another.
+    pub(crate) async fn admit(&self, id: &str) -> Result<(), Error> {
+        let place = self.provider.place(id)?;
+        let Some(given) = place.and_then(|p| p.connection) else {
+            return Ok(());
+        };
+        let mut talk = self.talk(id).await?;
+        let known = execute(&mut talk, &["ACL", "GETUSER", &given.user]).await?;
+        let known = known.as_slice().unwrap_or_default();
+        let hashes = known
+            .iter()
+            .skip_while(|v| v.as_bytes() != Some(b"passwords"))
+            .nth(1);
+        let strange = format!("{}/{id}", crate::backups::STRANGE);
+        let is_strange = self.store.setting(&strange)?.is_some_and(|v| v == "yes");
+        let is_known = hashes
+            .map(texts)
+            .is_some_and(|h| h.contains(&hashed(&given.password)));
+        if is_known && !is_strange {
+            return Ok(());
+        }
+        // What it was restored from may have passwords of another service, or that have ended since; those that are valid for
+        // a while yet stay.
+        let start = ["ACL", "SETUSER", &given.user, "on", "resetpass"];
+        let mut words: Vec<String> = start.into_iter().map(String::from).collect();
+        words.push(format!(">{}", given.password));
+        let old = self.store.old_passwords(id)?;
+        words.extend(old.iter().map(|hash| format!("#{hash}")));
+        execute(&mut talk, &words).await?;
+        self.rules_changed(id).await;
+        if is_strange {
+            self.store.set(&strange, "no")?;
+        }
+        Ok(())
+    }
+
+    /// Ends the passwords whose time is over.
+    pub(crate) async fn end_passwords(&self) -> Result<(), Error> {
+        for (id, hash) in self.store.ended_passwords(now_ms())? {
+            let Ok(place) = self.provider.place(&id) else {
+                continue;
+            };
+            // The one that clients are given must not end: the new one has not taken its place yet.
+            let given = place.and_then(|p| p.connection);
+            if given.is_some_and(|c| hashed(&c.password) == hash) {
+                continue;
+            }
+            // One that does not serve now is tried again later.
+            let Ok(mut talk) = self.talk(&id).await else {
+                continue;
+            };
+            let words = ["ACL", "SETUSER", "default", &format!("!{hash}")];
+            match execute(&mut talk, &words).await {
+                Ok(_) => {}
+                // It is gone already.
+                Err(CommandError::PasswordNotFound) => {}
+                // A script runs, the primary does not answer, or the like: it is tried again later, and others' end all the same.
+                Err(_) => continue,
+            }
+            self.rules_changed(&id).await;
+            self.store.forget_password(&id, &hash)?;
+            self.note(Some(&id), "password", "previous password expired");
+        }
+        Ok(())
+    }
+
+    /// The users of a service.
+    pub(crate) async fn users(&self, id: &str) -> Result<Vec<User>, Error> {
+        let mut talk = self.talk(id).await?;
+        let reply = execute(&mut talk, &["ACL", "LIST"]).await?;
+        let users = texts(&reply).into_iter().map(|line| {
+            let mut words = line.split(' ').skip(1);
+            let name = words.next().unwrap_or_default().to_string();
+            let rules: Vec<&str> = words.filter(|w| !w.starts_with('#')).collect();
+            User {
+                name,
+                rules: rules.join(" "),
+            }
+        });
+        Ok(users.collect())
+    }
+
+    /// Makes a user; the password is the answer.
+    pub(crate) async fn add_user(
+        &self,
+        id: &str,
+        name: &str,
+        preset: Preset,
+    ) -> Result<String, Error> {
+        let users = self.users(id).await?;
+        if users.iter().any(|u| u.name == name) {
+            return Err(Error::Conflict(format!("user {name:?} already exists")));
+        }
+        if users.len() >= limits::SERVICE_USERS_MAX {
+            return Err(Error::Conflict(format!(
+                "user limit reached ({} users); remove a user first",
+                users.len()
+            )));
+        }
+        let password = secret::make();
+        let given = format!(">{password}");
+        let mut words = vec!["ACL", "SETUSER", name, "reset", "on", &given];
+        words.extend(preset.rules());
+        let mut talk = self.talk(id).await?;
+        execute(&mut talk, &words).await?;
+        self.rules_changed(id).await;
+        Ok(password)
+    }
+
+    /// Removes a user, and disconnects it.
+    pub(crate) async fn remove_user(&self, id: &str, name: &str) -> Result<(), Error> {
+        let mut talk = self.talk(id).await?;
+        match execute(&mut talk, &["ACL", "DELUSER", name])
+            .await?
+            .as_int()
+        {
+            Some(0) => Err(Error::Missing(format!("user {name:?} not found"))),
+            _ => {
+                self.rules_changed(id).await;
+                Ok(())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forms_and_json_use_the_same_preset_names() {
+        let names = ["all", "no-dangerous", "read-only"];
+        for (preset, name) in Preset::ALL.into_iter().zip(names) {
+            assert_eq!(preset.name(), name);
+            assert_eq!(name.parse(), Ok(preset));
+            assert_eq!(serde_json::json!(preset), name);
+        }
+        assert!("ReadOnly".parse::<Preset>().is_err());
+    }
+}
