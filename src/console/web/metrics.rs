@@ -1,11 +1,23 @@
-//! What the console tells Prometheus, with a token as every program: how its services are, what their primaries say, and what it noted.
+//! The console's Prometheus endpoint: service health, the primaries' latest samples, and event
+//! counts. Like the rest of the API it needs a token and shows that token's organization.
+//!
+//! The response is in the Prometheus text format 0.0.4, not OpenMetrics, which would drop `_total`
+//! from a counter's `# TYPE` line.
 
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{
+    DescriptorEncoder, EncodeGaugeValue, EncodeMetric, prometheus_text,
+};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -17,152 +29,209 @@ use super::user::TokenUser;
 use crate::metrics_history::Sample;
 use crate::{Console, now_ms};
 
-/// What a primary said so long ago says nothing of how its service is now, milliseconds.
-const OLD_MS: i64 = 30_000;
+/// A sample older than this no longer describes its service and is left out.
+const SAMPLE_MAX_AGE_MS: i64 = 30_000;
 
-/// The part of the API.
+/// The metrics route.
 pub fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new().routes(routes!(metrics))
 }
 
-/// How the services of the token's organization are, in the text format of Prometheus.
+/// Returns metrics for the organization's services in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", security(("token" = [])),
     responses((status = 200, body = String, content_type = "text/plain"), Reads))]
 async fn metrics(
     TokenUser(desk): TokenUser,
     State(console): State<Arc<Console>>,
 ) -> Result<impl IntoResponse, Problem> {
-    let mut text = String::new();
-    let seen = desk.overviews()?;
-    head(
-        &mut text,
-        "pontoon_service_health",
-        "gauge",
-        "1 for how a service is.",
-    );
-    for one in &seen {
-        let (id, name) = (&one.service.id, label(&one.service.name));
-        for health in Health::ALL {
-            let is = u8::from(health == one.health);
-            let health = health.name();
-            let _ = writeln!(
-                text,
-                "pontoon_service_health{{service=\"{id}\",name=\"{name}\",health=\"{health}\"}} {is}"
-            );
-        }
+    let mut services = Vec::new();
+    for overview in desk.overviews()? {
+        let id = overview.service.id;
+        let latest = desk.samples(&id).ok().and_then(|mut all| all.pop());
+        let reachable = overview.nodes.iter().filter(|node| node.answers).count();
+        services.push(ServiceMetrics {
+            name: overview.service.name,
+            health: overview.health,
+            reachable,
+            unreachable: overview.nodes.len() - reachable,
+            sample: latest.filter(|sample| now_ms() - sample.at_ms < SAMPLE_MAX_AGE_MS),
+            archived_ms: console.archived_ms(&id)?,
+            id,
+        });
     }
-    head(
-        &mut text,
-        "pontoon_service_nodes",
-        "gauge",
-        "Nodes of a service that answer, and that do not.",
-    );
-    for one in &seen {
-        for answers in [true, false] {
-            let count = one.nodes.iter().filter(|n| n.answers == answers).count();
-            let id = &one.service.id;
-            let _ = writeln!(
-                text,
-                "pontoon_service_nodes{{service=\"{id}\",answers=\"{answers}\"}} {count}"
-            );
-        }
-    }
-    let newest = seen.iter().filter_map(|one| {
-        let id = one.service.id.as_str();
-        Some((id, desk.samples(id).ok()?.pop()?))
-    });
-    let newest: Vec<_> = newest
-        .filter(|(_, s)| now_ms() - s.at_ms < OLD_MS)
-        .collect();
-    figures(&mut text, &newest);
-    let name = "pontoon_service_archived_timestamp_seconds";
-    head(
-        &mut text,
-        name,
-        "gauge",
-        "When a service's log was last archived.",
-    );
-    for one in &seen {
-        if let Some(at_ms) = console.archived_ms(&one.service.id)? {
-            let _ = writeln!(
-                text,
-                "{name}{{service=\"{}\"}} {}",
-                one.service.id,
-                at_ms / 1000
-            );
-        }
-    }
-    head(
-        &mut text,
-        "pontoon_events_total",
-        "counter",
-        "Events that were noted, by kind.",
-    );
-    let mut counts = console.noted_kinds(&desk.who.org);
+    let mut events = console.noted_kinds(&desk.who.org);
     // An alert watches this series, and Prometheus sees no increase in one that first appears at 1.
-    counts.entry("problem".into()).or_default();
-    for (kind, count) in counts {
-        let _ = writeln!(text, "pontoon_events_total{{kind=\"{kind}\"}} {count}");
+    events.entry("problem".into()).or_default();
+    let text = Scrape { services, events }.into_text();
+    let text = text.map_err(anyhow::Error::from)?;
+    Ok((
+        [(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)],
+        text,
+    ))
+}
+
+/// The values of one scrape.
+#[derive(Debug)]
+struct Scrape {
+    services: Vec<ServiceMetrics>,
+    /// Event counts by kind.
+    events: BTreeMap<String, u64>,
+}
+
+#[derive(Debug)]
+struct ServiceMetrics {
+    id: String,
+    name: String,
+    health: Health,
+    reachable: usize,
+    unreachable: usize,
+    /// The primary's latest sample. Nodes in containers have no metrics endpoint of their own.
+    sample: Option<Sample>,
+    archived_ms: Option<i64>,
+}
+
+impl Scrape {
+    fn into_text(self) -> Result<String, fmt::Error> {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        let mut page = String::new();
+        prometheus_text::encode(&mut page, &registry)?;
+        Ok(page)
     }
-    let kind = "text/plain; version=0.0.4; charset=utf-8";
-    Ok(([(header::CONTENT_TYPE, kind)], text))
-}
 
-fn head(text: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-}
-
-/// What the primaries of services said, by the services' ids. Nodes that are containers have no metrics of their own.
-fn figures(text: &mut String, newest: &[(&str, Sample)]) {
-    type Figure = (&'static str, &'static str, fn(&Sample) -> f64);
-    const ALL: [Figure; 5] = [
-        (
-            "pontoon_service_commands_per_second",
-            "Commands that a service carried out in a second.",
-            |s| s.operations,
-        ),
-        (
-            "pontoon_service_memory_used_bytes",
-            "Memory that a service's data take.",
-            |s| s.used_memory as f64,
-        ),
-        (
-            "pontoon_service_memory_max_bytes",
-            "Memory that they may take.",
-            |s| s.maxmemory as f64,
-        ),
-        (
-            "pontoon_service_clients",
-            "Clients that are connected to a service.",
-            |s| s.clients as f64,
-        ),
-        (
-            "pontoon_service_lag_entries",
-            "Log entries that the furthest standby of a service lacks.",
-            |s| s.lag as f64,
-        ),
-    ];
-    for (name, help, of) in ALL {
-        head(text, name, "gauge", help);
-        for (id, sample) in newest {
-            let _ = writeln!(text, "{name}{{service=\"{id}\"}} {}", of(sample));
+    fn encode_health(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let name = "pontoon_service_health";
+        let help = "1 for the service's current health state, 0 for the other states.";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for service in &self.services {
+            for health in Health::ALL {
+                let labels = [
+                    ("service", service.id.as_str()),
+                    ("name", service.name.as_str()),
+                    ("health", health.name()),
+                ];
+                let value = u32::from(health == service.health);
+                family.encode_family(&labels)?.encode_gauge(&value)?;
+            }
         }
+        Ok(())
+    }
+
+    fn encode_nodes(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let name = "pontoon_service_nodes";
+        let help = "Number of nodes, by whether they are reachable.";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for service in &self.services {
+            for (answers, count) in [("true", service.reachable), ("false", service.unreachable)] {
+                let labels = [("service", service.id.as_str()), ("answers", answers)];
+                family.encode_family(&labels)?.encode_gauge(&count)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Encodes a gauge with one series for each service that has a value.
+    fn encode_per_service<V: EncodeGaugeValue>(
+        &self,
+        encoder: &mut DescriptorEncoder,
+        name: &str,
+        help: &str,
+        value_of: impl Fn(&ServiceMetrics) -> Option<V>,
+    ) -> fmt::Result {
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        for service in &self.services {
+            if let Some(value) = value_of(service) {
+                let labels = [("service", service.id.as_str())];
+                family.encode_family(&labels)?.encode_gauge(&value)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn encode_events(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        // The encoder appends `_total`.
+        let name = "pontoon_events";
+        let help = "Events recorded since the console started, by kind.";
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (kind, count) in &self.events {
+            let labels = [("kind", kind.as_str())];
+            ConstCounter::new(*count).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
     }
 }
 
-/// A label's value.
-fn label(text: &str) -> String {
-    text.replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('\n', " ")
+impl Collector for Scrape {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let encoder = &mut encoder;
+        self.encode_health(encoder)?;
+        self.encode_nodes(encoder)?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_commands_per_second",
+            "Commands executed per second.",
+            |service| Some(service.sample.as_ref()?.operations),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_memory_used_bytes",
+            "Memory used by the service's data.",
+            |service| Some(service.sample.as_ref()?.used_memory),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_memory_max_bytes",
+            "Memory limit for the service's data.",
+            |service| Some(service.sample.as_ref()?.maxmemory),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_clients",
+            "Clients connected to the primary.",
+            |service| Some(service.sample.as_ref()?.clients),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_lag_entries",
+            "Replication lag of the slowest standby, in log entries.",
+            |service| Some(service.sample.as_ref()?.lag),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_archived_timestamp_seconds",
+            "Unix time at which the service's log was last archived.",
+            |service| Some(service.archived_ms? / 1000),
+        )?;
+        self.encode_events(encoder)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn service() -> ServiceMetrics {
+        ServiceMetrics {
+            id: "s-1".into(),
+            name: "sessions".into(),
+            health: Health::Degraded,
+            reachable: 2,
+            unreachable: 1,
+            sample: None,
+            archived_ms: None,
+        }
+    }
+
+    fn scrape(service: ServiceMetrics) -> String {
+        let scrape = Scrape {
+            services: vec![service],
+            events: BTreeMap::from([("problem".into(), 0)]),
+        };
+        scrape.into_text().unwrap()
+    }
+
     #[test]
-    fn what_a_primary_said_has_the_services_id() {
+    fn names_labels_and_types_are_stable() {
         let sample = Sample {
             at_ms: 0,
             operations: 12.5,
@@ -174,15 +243,54 @@ mod tests {
             clients: 3,
             lag: 7,
         };
-        let mut text = String::new();
-        figures(&mut text, &[("s-1", sample)]);
-        for line in [
-            "# TYPE pontoon_service_commands_per_second gauge\n",
-            "pontoon_service_commands_per_second{service=\"s-1\"} 12.5\n",
-            "pontoon_service_memory_used_bytes{service=\"s-1\"} 1024\n",
-            "pontoon_service_lag_entries{service=\"s-1\"} 7\n",
-        ] {
-            assert!(text.contains(line), "{line}: {text}");
-        }
+        let text = scrape(ServiceMetrics {
+            sample: Some(sample),
+            archived_ms: Some(1_795_615_200_999),
+            ..service()
+        });
+        let lines = text.lines().filter(|line| !line.starts_with("# HELP "));
+        let expected = r#"# TYPE pontoon_service_health gauge
+pontoon_service_health{service="s-1",name="sessions",health="starting"} 0
+pontoon_service_health{service="s-1",name="sessions",health="running"} 0
+pontoon_service_health{service="s-1",name="sessions",health="changing"} 0
+pontoon_service_health{service="s-1",name="sessions",health="degraded"} 1
+pontoon_service_health{service="s-1",name="sessions",health="down"} 0
+pontoon_service_health{service="s-1",name="sessions",health="off"} 0
+pontoon_service_health{service="s-1",name="sessions",health="deleting"} 0
+# TYPE pontoon_service_nodes gauge
+pontoon_service_nodes{service="s-1",answers="true"} 2
+pontoon_service_nodes{service="s-1",answers="false"} 1
+# TYPE pontoon_service_commands_per_second gauge
+pontoon_service_commands_per_second{service="s-1"} 12.5
+# TYPE pontoon_service_memory_used_bytes gauge
+pontoon_service_memory_used_bytes{service="s-1"} 1024
+# TYPE pontoon_service_memory_max_bytes gauge
+pontoon_service_memory_max_bytes{service="s-1"} 4096
+# TYPE pontoon_service_clients gauge
+pontoon_service_clients{service="s-1"} 3
+# TYPE pontoon_service_lag_entries gauge
+pontoon_service_lag_entries{service="s-1"} 7
+# TYPE pontoon_service_archived_timestamp_seconds gauge
+pontoon_service_archived_timestamp_seconds{service="s-1"} 1795615200
+# TYPE pontoon_events_total counter
+pontoon_events_total{kind="problem"} 0"#;
+        assert_eq!(lines.collect::<Vec<_>>().join("\n"), expected);
+    }
+
+    #[test]
+    fn a_service_without_a_sample_has_no_series_for_it() {
+        let text = scrape(service());
+        assert!(text.contains("# TYPE pontoon_service_clients gauge\n"));
+        assert!(!text.contains("pontoon_service_clients{"), "{text}");
+        assert!(!text.contains("timestamp_seconds{"), "{text}");
+    }
+
+    #[test]
+    fn service_names_are_escaped() {
+        let text = scrape(ServiceMetrics {
+            name: r#"a"b\c"#.into(),
+            ..service()
+        });
+        assert!(text.contains(r#"name="a\"b\\c",health="#), "{text}");
     }
 }
