@@ -1,15 +1,18 @@
-//! Signing in and out.
+//! Sign-in and sign-out.
 
 use std::sync::Arc;
 
 use axum::extract::{ConnectInfo, Form, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum_extra::extract::CookieJar;
 use maud::html;
 use serde::Deserialize;
 
 use super::layout::{Answer, Fields, failed, field, page};
-use super::user::{COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, form_token, same, set_cookie};
+use super::user::{
+    COOKIE, FORM_COOKIE, Peer, SessionUser, cookie, expired_cookie, form_token, new_cookie, same,
+};
 use crate::auth::{self, Refused};
 use crate::db::{NewEvent, SIGN_IN};
 use crate::{Console, Error};
@@ -24,8 +27,9 @@ pub async fn show(person: Option<SessionUser>, headers: HeaderMap) -> Response {
 
 fn answer(status: StatusCode, headers: &HeaderMap, problem: Option<&str>) -> Response {
     let token = form_token(headers);
-    let cookie = [(header::SET_COOKIE, set_cookie(FORM_COOKIE, &token))];
-    (status, cookie, form(&token, problem)).into_response()
+    let page = form(&token, problem);
+    let cookies = CookieJar::new().add(new_cookie(FORM_COOKIE, token));
+    (status, cookies, page).into_response()
 }
 
 fn form(token: &str, problem: Option<&str>) -> Html<String> {
@@ -38,7 +42,10 @@ fn form(token: &str, problem: Option<&str>) -> Html<String> {
             input #name name="name" required maxlength="64" value=(auth::OPERATOR) autocomplete="username";
             label for="password" { "Password" }
             input #password type="password" name="password" required autofocus autocomplete="current-password";
-            p.hint { "The operator's first password is in the file operator-password in the console's folder." }
+            p.hint {
+                "The initial password of the operator account is in the file operator-password "
+                "in the console's directory."
+            }
             button { "Sign in" }
         }
     };
@@ -73,21 +80,20 @@ pub async fn enter(
                 kind: SIGN_IN,
                 text: &format!("signed in from {from}"),
             });
-            let cookies = [
-                (header::SET_COOKIE, set_cookie(COOKIE, &session)),
-                (header::SET_COOKIE, set_cookie(FORM_COOKIE, "")),
-            ];
-            Ok((axum::response::AppendHeaders(cookies), Redirect::to("/")).into_response())
+            let cookies = CookieJar::new()
+                .add(new_cookie(COOKIE, session))
+                .add(expired_cookie(FORM_COOKIE));
+            Ok((cookies, Redirect::to("/")).into_response())
         }
         Err(refused) => {
             let (status, text) = match refused {
                 Refused::Wrong => (
                     StatusCode::FORBIDDEN,
-                    "That is not the name and password of a member.".to_string(),
+                    "Incorrect name or password.".to_string(),
                 ),
                 Refused::TooMany(seconds) => (
                     StatusCode::TOO_MANY_REQUESTS,
-                    format!("Too many were wrong. Try again in {seconds} seconds."),
+                    format!("Too many sign-in attempts. Try again in {seconds} seconds."),
                 ),
             };
             if refused == Refused::Wrong {
@@ -95,8 +101,8 @@ pub async fn enter(
                 let member = console.store.member(&sent.name).map_err(fail)?;
                 let member = member.map(|(who, _)| who);
                 let text = match &member {
-                    Some(who) => format!("a sign-in as {} from {from} was refused", who.name),
-                    None => format!("a sign-in from {from} was refused"),
+                    Some(who) => format!("failed sign-in as {} from {from}", who.name),
+                    None => format!("failed sign-in from {from}"),
                 };
                 console.noted(NewEvent {
                     service: None,
@@ -122,6 +128,6 @@ pub async fn leave(
     ended.map_err(|e| failed(Some(&person), &Error::Failed(e)))?;
     // Pages that follow a service end with it.
     console.changed.send_modify(|n| *n += 1);
-    let cookie = [(header::SET_COOKIE, set_cookie(COOKIE, ""))];
-    Ok((cookie, Redirect::to("/sign-in")).into_response())
+    let cookies = CookieJar::new().add(expired_cookie(COOKIE));
+    Ok((cookies, Redirect::to("/sign-in")).into_response())
 }

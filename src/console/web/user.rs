@@ -1,4 +1,4 @@
-//! Who asks: a browser with a session, or a program with a token.
+//! Identifies the caller of a request: a browser by its session cookie, an API client by its token.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use axum::extract::{FromRequestParts, OptionalFromRequestParts};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
+use axum_extra::extract::cookie::{Cookie, SameSite};
 
 use pontoon_common::secret;
 
@@ -35,20 +36,36 @@ impl Peer {
     }
 }
 
-/// The value of a cookie.
+/// The value of the request's first cookie with this name.
+///
+/// This does not use `CookieJar::from_headers`, which percent-decodes names. It would accept
+/// `%5F_Host-pontoon`, a name that a browser lets a sibling domain set, as the session cookie.
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers
         .get_all(header::COOKIE)
         .iter()
         .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(';'))
-        .find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
+        .flat_map(Cookie::split_parse)
+        .flatten()
+        .find(|cookie| cookie.name() == name)?
+        .value_raw()
 }
 
-/// A cookie that this host's pages alone get back, over TLS alone.
-pub fn set_cookie(name: &str, value: &str) -> String {
-    let end = if value.is_empty() { "; Max-Age=0" } else { "" };
-    format!("{name}={value}; Path=/; Secure; HttpOnly; SameSite=Strict{end}")
+/// A cookie that the browser returns only over TLS, and only from this host's own pages.
+pub fn new_cookie(name: &'static str, value: String) -> Cookie<'static> {
+    Cookie::build((name, value))
+        .path("/")
+        .secure(true)
+        .http_only(true)
+        .same_site(SameSite::Strict)
+        .build()
+}
+
+/// Makes the browser delete a cookie. With the `__Host-` prefix, this needs the same attributes.
+pub fn expired_cookie(name: &'static str) -> Cookie<'static> {
+    let mut cookie = new_cookie(name, String::new());
+    cookie.set_max_age(time::Duration::ZERO);
+    cookie
 }
 
 /// What a form that is sent without a session repeats.
@@ -91,7 +108,7 @@ pub struct CsrfError;
 
 impl From<CsrfError> for Response {
     fn from(_: CsrfError) -> Response {
-        let text = "This form is not one of your session: go back, reload the page, and try again.";
+        let text = "Invalid or expired form. Go back, reload the page and try again.";
         (StatusCode::FORBIDDEN, text).into_response()
     }
 }
@@ -155,5 +172,45 @@ impl FromRequestParts<Arc<Console>> for TokenUser {
             Some(who) => Ok(TokenUser(Operations::new(console.clone(), who))),
             None => Err(Problem::unauthorized(token.is_some())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum_extra::extract::CookieJar;
+
+    use super::*;
+
+    /// The parts of the Set-Cookie header that the cookie is sent as, sorted.
+    fn attributes(cookie: Cookie<'static>) -> String {
+        let response = CookieJar::new().add(cookie).into_response();
+        let sent = response.headers()[header::SET_COOKIE].to_str().unwrap();
+        let mut parts: Vec<_> = sent.split("; ").collect();
+        parts.sort_unstable();
+        parts.join("; ")
+    }
+
+    #[test]
+    fn cookies_are_restricted_to_this_host_and_tls() {
+        assert_eq!(
+            attributes(new_cookie(COOKIE, "abc".into())),
+            "HttpOnly; Path=/; SameSite=Strict; Secure; __Host-pontoon=abc"
+        );
+        assert_eq!(
+            attributes(expired_cookie(COOKIE)),
+            "HttpOnly; Max-Age=0; Path=/; SameSite=Strict; Secure; __Host-pontoon="
+        );
+    }
+
+    #[test]
+    fn a_cookie_is_found_by_its_exact_name() {
+        let mut headers = HeaderMap::new();
+        let sent = "%5F_Host-pontoon=other; junk; __Host-pontoon-form=form";
+        headers.append(header::COOKIE, sent.parse().unwrap());
+        assert_eq!(cookie(&headers, COOKIE), None);
+        assert_eq!(cookie(&headers, FORM_COOKIE), Some("form"));
+        let sent = "__Host-pontoon=first; __Host-pontoon=second";
+        headers.append(header::COOKIE, sent.parse().unwrap());
+        assert_eq!(cookie(&headers, COOKIE), Some("first"));
     }
 }
