@@ -1,4 +1,6 @@
-//! The REST API, and the OpenAPI document that is made from it.
+//! The REST API's router, its service routes, and the OpenAPI document generated from the routes.
+//!
+//! Doc comments on handlers and schema types are published as the document's descriptions.
 
 use std::sync::Arc;
 
@@ -26,7 +28,7 @@ const EVENTS_MAX: u16 = 1000;
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Pontoon console", description = "Creates and keeps services."),
+    info(title = "Pontoon console", description = "Create and manage Pontoon services."),
     modifiers(&Bearer)
 )]
 struct Base;
@@ -48,6 +50,7 @@ pub fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(catalog))
         .routes(routes!(list, create))
         .routes(routes!(show, change, delete))
+        .routes(routes!(switchover))
         .routes(routes!(hand_over))
         .routes(routes!(backups, back_up))
         .routes(routes!(fork))
@@ -73,19 +76,19 @@ pub fn document(document: Document) -> Router<Arc<Console>> {
 #[derive(IntoResponses)]
 #[expect(dead_code, reason = "it is a description")]
 pub enum Reads {
-    /// It is not well-formed.
+    /// The request is malformed.
     #[response(status = 400)]
     Malformed(Wrong),
-    /// It has no valid token.
+    /// The API token is missing or invalid.
     #[response(status = 401)]
     Unauthorized(Wrong),
-    /// The token's role may not do that.
+    /// The token's role does not permit this operation.
     #[response(status = 403)]
     Forbidden(Wrong),
-    /// What it names is not there.
+    /// The resource does not exist.
     #[response(status = 404)]
     Missing(Wrong),
-    /// It is not possible now.
+    /// The operation is not possible in the current state.
     #[response(status = 409)]
     Conflict(Wrong),
 }
@@ -94,39 +97,42 @@ pub enum Reads {
 #[derive(IntoResponses)]
 #[expect(dead_code, reason = "it is a description")]
 pub enum Bodies {
-    /// Its body is too long.
+    /// The request body is too large.
     #[response(status = 413)]
     TooLong(Wrong),
-    /// Its body is no JSON.
+    /// The content type is not `application/json`.
     #[response(status = 415)]
     NoJson(Wrong),
-    /// What it asks for is not valid.
+    /// The request contains an invalid value.
     #[response(status = 422)]
     Invalid(Wrong),
 }
 
 type Shared = State<Arc<Console>>;
 
-/// Who the token stands for.
-#[utoipa::path(get, path = "/api/v1/me", security(("token" = [])), responses((status = 200, body = Principal), Reads))]
+/// Returns the name, organization and role of the calling token.
+#[utoipa::path(get, path = "/api/v1/me", security(("token" = [])),
+    responses((status = 200, body = Principal), Reads))]
 async fn me(TokenUser(desk): TokenUser) -> Json<Principal> {
     Json(desk.who)
 }
 
-/// What can be created.
+/// Returns the catalog of plans, clouds, regions and releases.
 #[utoipa::path(get, path = "/api/v1/catalog", security(("token" = [])), responses((status = 200, body = Catalog), Reads))]
 async fn catalog(_: TokenUser, State(console): Shared) -> Json<Catalog> {
     Json(console.catalog().clone())
 }
 
-/// All services of the token's organization, oldest first.
+/// Lists the services of the token's organization, oldest first.
 #[utoipa::path(get, path = "/api/v1/services", security(("token" = [])),
     responses((status = 200, body = Vec<Overview>), Reads))]
 async fn list(TokenUser(desk): TokenUser) -> Result<Json<Vec<Overview>>, Problem> {
     Ok(Json(desk.overviews()?))
 }
 
-/// Creates a service. Its nodes come up afterwards: its `health` says when it serves.
+/// Creates a service.
+///
+/// The nodes start in the background. Poll the service until its `health` is `running`.
 #[utoipa::path(post, path = "/api/v1/services", security(("token" = [])), request_body = Create,
     responses((status = 201, body = Service), Reads, Bodies))]
 async fn create(
@@ -136,7 +142,9 @@ async fn create(
     Ok((StatusCode::CREATED, Json(desk.create(&wish)?)))
 }
 
-/// A service with its nodes and how to connect. A viewer is not told how to connect.
+/// Returns a service with its nodes and connection details.
+///
+/// Connection details are omitted for viewers.
 #[utoipa::path(get, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Overview), Reads))]
 async fn show(
@@ -146,9 +154,9 @@ async fn show(
     Ok(Json(desk.overview(&id)?))
 }
 
-/// Renames a service, gives it another plan, release or maintenance window, or powers it on or off.
+/// Updates a service's name, plan, release, maintenance window, backup hour or power state.
 ///
-/// All that is asked for is changed, or nothing.
+/// If any of the changes is rejected, none is applied.
 #[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     request_body = Change, responses((status = 200, body = Overview), Reads, Bodies))]
 async fn change(
@@ -160,7 +168,7 @@ async fn change(
     Ok(Json(desk.overview(&id)?))
 }
 
-/// Deletes a service with its data.
+/// Deletes a service and its data.
 #[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 202, body = Overview), Reads))]
 async fn delete(
@@ -171,25 +179,26 @@ async fn delete(
     Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
 }
 
-/// To whom the primary hands over.
+/// The target of a switchover.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct To {
-    /// The standby's id; where it is left out, the one that lags least.
+    /// The ID of the standby to promote. Defaults to the standby with the least lag.
     node: Option<u64>,
 }
 
-/// Who leads.
+/// The result of a switchover.
 #[derive(Debug, Serialize, ToSchema)]
 struct Leads {
-    /// The new primary's id.
+    /// The ID of the new primary.
     node: u64,
 }
 
-/// Hands the primary's place to a standby.
-#[utoipa::path(post, path = "/api/v1/services/{id}/hand-over", security(("token" = [])), params(("id" = String, Path)),
-    request_body = To, responses((status = 200, body = Leads), Reads, Bodies))]
-async fn hand_over(
+/// Performs a switchover: promotes a standby to primary.
+#[utoipa::path(post, path = "/api/v1/services/{id}/switchover", security(("token" = [])),
+    params(("id" = String, Path)), request_body = To,
+    responses((status = 200, body = Leads), Reads, Bodies))]
+async fn switchover(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(to): Body<To>,
@@ -198,7 +207,19 @@ async fn hand_over(
     Ok(Json(Leads { node }))
 }
 
-/// What a service's backups hold, the oldest first. The chain is checked.
+/// Performs a switchover. This is the original name of `POST /api/v1/services/{id}/switchover`.
+#[utoipa::path(post, path = "/api/v1/services/{id}/hand-over", security(("token" = [])),
+    params(("id" = String, Path)), request_body = To,
+    responses((status = 200, body = Leads), Reads, Bodies))]
+async fn hand_over(
+    user: TokenUser,
+    id: Path<String>,
+    to: Body<To>,
+) -> Result<Json<Leads>, Problem> {
+    switchover(user, id, to).await
+}
+
+/// Lists a service's backups, oldest first, after checking the manifest chain.
 #[utoipa::path(get, path = "/api/v1/services/{id}/backups", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 200, body = Vec<Backup>), Reads))]
 async fn backups(
@@ -208,16 +229,16 @@ async fn backups(
     Ok(Json(desk.backups(&id).await?))
 }
 
-/// What is to be backed up.
+/// Options for an on-demand backup.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Now {
-    /// A base, and not only the log since the last part.
+    /// Take a full backup instead of only archiving the log written since the last backup.
     #[serde(default)]
     base: bool,
 }
 
-/// Backs a service up now; what was taken.
+/// Backs up a service now and returns the new backups.
 #[utoipa::path(post, path = "/api/v1/services/{id}/backups", security(("token" = [])), params(("id" = String, Path)),
     request_body = Now, responses((status = 200, body = Vec<Backup>), Reads, Bodies))]
 async fn back_up(
@@ -228,7 +249,7 @@ async fn back_up(
     Ok(Json(desk.back_up(&id, now.base).await?))
 }
 
-/// Makes a new service of what this one held at a log index or time.
+/// Creates a new service with the data that this service had at a log index or point in time.
 #[utoipa::path(post, path = "/api/v1/services/{id}/fork", security(("token" = [])), params(("id" = String, Path)),
     request_body = ForkRequest, responses((status = 201, body = Forked), Reads, Bodies))]
 async fn fork(
@@ -239,20 +260,23 @@ async fn fork(
     Ok((StatusCode::CREATED, Json(desk.fork(&id, wish).await?)))
 }
 
-/// The moment that is restored; the newest where neither is given.
+/// The restore target. Without `index` or `time`, the latest backed-up state is restored.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct RestoreTo {
-    /// Up to that log index.
+    /// Restore up to this log index.
     index: Option<u64>,
-    /// Up to that time, such as 2026-11-25T14:03:07Z.
+    /// Restore up to this time, such as 2026-11-25T14:03:07Z.
     time: Option<String>,
-    /// Keys have as much time left as they had then; otherwise they expire when they did.
+    /// Give each key the TTL that it had at the restore point. By default, keys keep their
+    /// original expiry times.
     #[serde(default)]
     shift_expiry: bool,
 }
 
-/// Replaces what a service holds by what it held at a moment. Its URI stays; it does not serve meanwhile.
+/// Restores a service in place to a log index or point in time.
+///
+/// This replaces the current data. The service keeps its URI and is offline during the restore.
 #[utoipa::path(post, path = "/api/v1/services/{id}/restore", security(("token" = [])), params(("id" = String, Path)),
     request_body = RestoreTo, responses((status = 202, body = Overview), Reads, Bodies))]
 async fn restore(
@@ -268,15 +292,18 @@ async fn restore(
     Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
 }
 
-/// What a service goes on with.
+/// The recovery option to use.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct GoOn {
-    /// One of its `left`, repeated, such as `node-3@1234` or `archive@1200`.
+    /// The `confirm` value of an entry in the service's `left` list, such as `node-3@1234` or
+    /// `archive@1200`.
     confirm: String,
 }
 
-/// Has a service that lost a majority of its disks go on with one of the things that are left of it. What only the others had is lost.
+/// Recovers a service that lost a majority of its disks, from a surviving disk or the archive.
+///
+/// Writes that the chosen source does not contain are lost.
 #[utoipa::path(post, path = "/api/v1/services/{id}/recover", security(("token" = [])), params(("id" = String, Path)),
     request_body = GoOn, responses((status = 202, body = Overview), Reads, Bodies))]
 async fn recover(
@@ -288,7 +315,9 @@ async fn recover(
     Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
 }
 
-/// Begins a node anew; a primary hands over first where it can.
+/// Restarts a node.
+///
+/// If the node is the primary and has a standby, a switchover is performed first.
 #[utoipa::path(post, path = "/api/v1/services/{id}/nodes/{node}/restart", security(("token" = [])),
     params(("id" = String, Path), ("node" = u64, Path)), responses((status = 204), Reads))]
 async fn restart_node(
@@ -299,19 +328,19 @@ async fn restart_node(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Which events are told.
+/// Filters for the event list.
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Which {
-    /// Those of this service alone.
+    /// Return only the events of this service.
     service: Option<String>,
-    /// How many, 1 to 1000; 100 where it is left out.
+    /// The maximum number of events, 1 to 1000. Defaults to 100.
     #[param(minimum = 1, maximum = 1000)]
     count: Option<u16>,
 }
 
-/// The newest events first.
+/// Lists events, newest first.
 #[utoipa::path(get, path = "/api/v1/events", security(("token" = [])), params(Which),
     responses((status = 200, body = Vec<Event>), (status = 422, body = Wrong), Reads))]
 async fn events(
@@ -320,7 +349,7 @@ async fn events(
 ) -> Result<Json<Vec<Event>>, Problem> {
     let count = which.count.unwrap_or(100);
     if !(1..=EVENTS_MAX).contains(&count) {
-        let message = format!("count is {count}; it is 1 to {EVENTS_MAX}");
+        let message = format!("invalid count {count}: must be between 1 and {EVENTS_MAX}");
         return Err(crate::Error::Invalid(message).into());
     }
     Ok(Json(desk.events(which.service.as_deref(), count.into())?))
@@ -330,6 +359,22 @@ async fn events(
 mod tests {
     use super::*;
 
+    #[test]
+    fn switchover_and_its_original_name_have_the_same_contract() {
+        let document = crate::web::openapi();
+        let operation = |name: &str| {
+            let path = format!("/api/v1/services/{{id}}/{name}");
+            document["paths"][path]["post"].clone()
+        };
+        let (new, old) = (operation("switchover"), operation("hand-over"));
+        assert_eq!(new["operationId"], "switchover");
+        assert_eq!(old["operationId"], "hand_over");
+        for part in ["parameters", "requestBody", "responses", "security"] {
+            assert!(!new[part].is_null(), "{part}");
+            assert_eq!(new[part], old[part], "{part}");
+        }
+    }
+
     /// A route that is added beside the document would be reachable and described nowhere.
     #[test]
     fn every_route_is_in_the_document() {
@@ -337,6 +382,10 @@ mod tests {
             include_str!("api.rs"),
             include_str!("members.rs"),
             include_str!("inside.rs"),
+            include_str!("inside/browser.rs"),
+            include_str!("inside/imports.rs"),
+            include_str!("inside/settings.rs"),
+            include_str!("inside/users.rs"),
             include_str!("metrics.rs"),
         ]
         .concat();

@@ -1,6 +1,6 @@
-//! Pictures: a cluster with its nodes, and charts of its figures; SVG, drawn here.
+//! Server-rendered SVG: the cluster diagram and the metric charts.
 //!
-//! Always: what a picture shows is also there in words, for whoever does not see it.
+//! Invariant: whatever an image shows is also available as text, for screen readers.
 
 use maud::{Markup, PreEscaped, html};
 
@@ -9,8 +9,8 @@ use pontoon_control::model::Node;
 use crate::metrics_history::Sample;
 
 /// The width and height of a chart's field.
-const WIDE: f64 = 300.0;
-const HIGH: f64 = 60.0;
+const CHART_WIDTH: f64 = 300.0;
+const CHART_HEIGHT: f64 = 60.0;
 
 /// The gateway, the primary, and whom it replicates to.
 pub fn cluster(nodes: &[Node]) -> Markup {
@@ -21,12 +21,12 @@ pub fn cluster(nodes: &[Node]) -> Markup {
     let rows = others.len().max(1) as f64;
     let height = rows * 56.0 + 8.0;
     let middle = height / 2.0;
-    let mut words = format!("Clients reach node {}, the primary.", primary.id);
+    let mut words = format!("Clients connect to node {}, the primary.", primary.id);
     for other in &others {
         let how = if other.answers {
-            "receives its log"
+            "replicates from the primary"
         } else {
-            "does not answer"
+            "is unreachable"
         };
         words.push_str(&format!(" Node {}, {}, {how}.", other.id, other.role));
     }
@@ -68,15 +68,18 @@ fn chart(
     let span = (last - first).max(1) as f64;
     let mut line = String::new();
     for sample in samples {
-        let x = (sample.at_ms - first) as f64 / span * WIDE;
-        let y = HIGH - of(sample) / if most > 0.0 { most } else { 1.0 } * (HIGH - 4.0) - 2.0;
+        let x = (sample.at_ms - first) as f64 / span * CHART_WIDTH;
+        let y = CHART_HEIGHT
+            - of(sample) / if most > 0.0 { most } else { 1.0 } * (CHART_HEIGHT - 4.0)
+            - 2.0;
         let draw = if line.is_empty() { 'M' } else { 'L' };
         line.push_str(&format!("{draw}{x:.1} {y:.1} "));
     }
     html! {
         figure {
             figcaption { (title) " " strong { (now) } }
-            svg viewBox={ "0 0 " (WIDE) " " (HIGH) } preserveAspectRatio="none" aria-hidden="true" {
+            svg viewBox={ "0 0 " (CHART_WIDTH) " " (CHART_HEIGHT) }
+                preserveAspectRatio="none" aria-hidden="true" {
                 path d=(PreEscaped(line)) {}
             }
         }
@@ -90,7 +93,7 @@ fn mib(bytes: u64) -> f64 {
 /// All figures over time.
 pub fn charts(samples: &[Sample]) -> Markup {
     let Some(now) = samples.last() else {
-        return html! { p.hint { "Figures come a few seconds after it serves." } };
+        return html! { p.hint { "Metrics appear a few seconds after the service starts." } };
     };
     html! {
         div.charts {
@@ -98,10 +101,14 @@ pub fn charts(samples: &[Sample]) -> Markup {
             (chart("Latency, p99", &format!("{:.0} µs", now.p99_us), 0.0, samples, |s| s.p99_us))
             (chart("Latency, p50", &format!("{:.0} µs", now.p50_us), 0.0, samples, |s| s.p50_us))
             (chart("Memory", &format!("{:.1} of {:.0} MiB", mib(now.used_memory), mib(now.maxmemory)), now.maxmemory as f64, samples, |s| s.used_memory as f64))
-            (chart("Hits", &format!("{:.0} %", now.hit_rate * 100.0), 1.0, samples, |s| s.hit_rate))
+            (chart("Hit rate", &format!("{:.0} %", now.hit_rate * 100.0), 1.0, samples,
+                |s| s.hit_rate))
             (chart("Connections", &now.clients.to_string(), 0.0, samples, |s| s.clients as f64))
-            (chart("Lag of standbys", &now.lag.to_string(), 0.0, samples, |s| s.lag as f64))
+            (chart("Replication lag", &now.lag.to_string(), 0.0, samples, |s| s.lag as f64))
         }
-        p.hint { "Latency is how long the command runs that is sent most, without what a write waits for its commit; lag is counted in log entries." }
+        p.hint {
+            "Latency is the execution time of the most frequent command, excluding commit time. "
+            "Replication lag is measured in log entries."
+        }
     }
 }

@@ -1,7 +1,8 @@
-//! The places of the console's open connections: so many for all, and fewer for one address.
+//! Limits on the console's open connections: one in total, and a lower one for each client address.
 //!
-//! Always: a connection has its place until it has ended, and until what was begun on it is done. Whoever has one address keeps
-//! nobody else out.
+//! Invariants:
+//! - A connection holds its permit until it has closed and the requests it started have finished.
+//! - A single address cannot lock out other clients.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;

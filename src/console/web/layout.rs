@@ -1,4 +1,4 @@
-//! What all pages share: their frame, forms' tokens, times and problems.
+//! What all pages share: the page frame, CSRF fields, timestamps, event lists and error pages.
 
 use std::collections::HashMap;
 
@@ -57,7 +57,9 @@ pub fn page(title: &str, person: Option<&SessionUser>, body: &Markup) -> Html<St
                             a href="/members" { "Members" }
                             form method="post" action="/sign-out" {
                                 (token(person))
-                                button.plain title={ "You are " (person.desk.who.name) } { "Sign out" }
+                                button.plain title={ "Signed in as " (person.desk.who.name) } {
+                                    "Sign out"
+                                }
                             }
                         }
                     }
@@ -83,7 +85,7 @@ impl Once {
         let Once(whose, secret) = self;
         html! {
             section.card role="status" {
-                p { (whose) " It is shown once:" }
+                p { (whose) " Copy it now; it will not be shown again:" }
                 p { code { (secret) } " " button.plain.copy type="button" data-copy=(secret) { "Copy" } }
             }
         }
@@ -98,7 +100,7 @@ pub fn failed(person: Option<&SessionUser>, error: &Error) -> Response {
 /// What came of a form that was refused, with the way back to the page that has it.
 pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Response {
     if let Error::Failed(why) = error {
-        tracing::error!("a page failed: {why:#}");
+        tracing::error!("page request failed: {why:#}");
     }
     let back = match error {
         // It has no page any more.
@@ -106,11 +108,11 @@ pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Respo
         _ => from,
     };
     let body = html! {
-        h1 { "That did not work" }
+        h1 { "Request failed" }
         p.problem role="alert" { (error.to_string()) }
         p { a href=(back) { "Back" } }
     };
-    (kind(error).0, page("Problem", person, &body)).into_response()
+    (kind(error).0, page("Error", person, &body)).into_response()
 }
 
 /// How a service is, in a word.

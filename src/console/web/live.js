@@ -1,5 +1,5 @@
-// Keeps what changes of a page as the console has it, copies what a button names, writes down what a slider points at, shows what plans
-// cost in the region that is chosen, and sends a form once.
+// Progressive enhancement for the web console: live page updates, copy buttons, the point-in-time
+// slider, regional plan prices, and protection against submitting a form twice.
 "use strict";
 const now = document.querySelector("[data-live]");
 if (now) {

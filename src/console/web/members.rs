@@ -1,4 +1,4 @@
-//! Organizations, members and tokens: the part of the API and the page for them.
+//! API routes and the page for organizations, members and API tokens.
 
 use std::sync::Arc;
 
@@ -30,7 +30,9 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
         .routes(routes!(remove_token))
 }
 
-/// The organizations; those of the first one alone see others than theirs.
+/// Lists organizations.
+///
+/// Callers in the `main` organization see all organizations. Other callers see only their own.
 #[utoipa::path(get, path = "/api/v1/organizations", security(("token" = [])),
     responses((status = 200, body = Vec<Organization>), Reads))]
 async fn organizations(TokenUser(desk): TokenUser) -> Result<Json<Vec<Organization>>, Problem> {
@@ -41,22 +43,22 @@ async fn organizations(TokenUser(desk): TokenUser) -> Result<Json<Vec<Organizati
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewOrganization {
-    /// Its name, 1 to 60 characters.
+    /// The organization's name, 1 to 60 characters.
     name: String,
-    /// Its first administrator's name.
+    /// The name of its first administrator.
     admin: String,
 }
 
-/// What was made.
+/// The created resource and its secret.
 #[derive(Debug, Serialize, ToSchema)]
 struct MadeOrganization {
     /// The organization.
     organization: Organization,
-    /// Its administrator's password, told once.
+    /// The administrator's password. It is returned only once.
     password: String,
 }
 
-/// Makes an organization and its first administrator.
+/// Creates an organization and its first administrator.
 #[utoipa::path(post, path = "/api/v1/organizations", security(("token" = [])), request_body = NewOrganization,
     responses((status = 201, body = MadeOrganization), Reads, Bodies))]
 async fn add_organization(
@@ -71,7 +73,7 @@ async fn add_organization(
     Ok((StatusCode::CREATED, Json(made)))
 }
 
-/// The members of the token's organization.
+/// Lists the members of the token's organization.
 #[utoipa::path(get, path = "/api/v1/members", security(("token" = [])),
     responses((status = 200, body = Vec<Member>), Reads))]
 async fn members(TokenUser(desk): TokenUser) -> Result<Json<Vec<Member>>, Problem> {
@@ -82,20 +84,20 @@ async fn members(TokenUser(desk): TokenUser) -> Result<Json<Vec<Member>>, Proble
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewMember {
-    /// What they sign in with: 1 to 64 letters, digits and @ . _ + -
+    /// The sign-in name: 1 to 64 letters, digits and @ . _ + -
     name: String,
-    /// What they may do.
+    /// The member's role.
     role: Role,
 }
 
-/// A password that is told once.
+/// A generated password. It is returned only once.
 #[derive(Debug, Serialize, ToSchema)]
 struct Password {
-    /// It.
+    /// The password.
     password: String,
 }
 
-/// Takes a member.
+/// Adds a member and returns their initial password.
 #[utoipa::path(post, path = "/api/v1/members", security(("token" = [])), request_body = NewMember,
     responses((status = 201, body = Password), Reads, Bodies))]
 async fn add_member(
@@ -106,25 +108,25 @@ async fn add_member(
     Ok((StatusCode::CREATED, Json(Password { password })))
 }
 
-/// What is to change of a member; what is left out stays.
+/// Changes to a member. Omitted fields are left unchanged.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ChangeMember {
-    /// Another role.
+    /// The new role.
     role: Option<Role>,
-    /// A new password, which is the answer.
+    /// Generate a new password and return it.
     #[serde(default)]
     reset_password: bool,
 }
 
-/// What was changed.
+/// The result of updating a member.
 #[derive(Debug, Serialize, ToSchema)]
 struct Changed {
-    /// The new password, where one was asked for.
+    /// The new password, if a reset was requested.
     password: Option<String>,
 }
 
-/// Gives a member another role or a new password.
+/// Changes a member's role or resets their password.
 #[utoipa::path(patch, path = "/api/v1/members/{name}", security(("token" = [])), params(("name" = String, Path)),
     request_body = ChangeMember, responses((status = 200, body = Changed), Reads, Bodies))]
 async fn change_member(
@@ -142,7 +144,7 @@ async fn change_member(
     Ok(Json(Changed { password }))
 }
 
-/// Removes a member; their sessions end.
+/// Removes a member and signs them out.
 #[utoipa::path(delete, path = "/api/v1/members/{name}", security(("token" = [])), params(("name" = String, Path)),
     responses((status = 204), Reads))]
 async fn remove_member(
@@ -153,36 +155,36 @@ async fn remove_member(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The tokens of the token's organization, without their secrets.
+/// Lists the organization's API tokens, without their secrets.
 #[utoipa::path(get, path = "/api/v1/tokens", security(("token" = [])),
     responses((status = 200, body = Vec<Token>), Reads))]
 async fn tokens(TokenUser(desk): TokenUser) -> Result<Json<Vec<Token>>, Problem> {
     Ok(Json(desk.tokens()?))
 }
 
-/// A new token.
+/// A new API token.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewToken {
-    /// What it is for, 1 to 60 characters.
+    /// A descriptive name, 1 to 60 characters.
     name: String,
-    /// What its holder may do.
+    /// The role that the token grants.
     role: Role,
-    /// How many days it is valid; without an end where it is left out.
+    /// The token's lifetime in days. If omitted, the token never expires.
     #[schema(minimum = 1, maximum = 3650)]
     days: Option<u32>,
 }
 
-/// What was made.
+/// The created resource and its secret.
 #[derive(Debug, Serialize, ToSchema)]
 struct MadeToken {
     /// The token.
     token: Token,
-    /// What a program sends, told once.
+    /// The bearer token that clients send. It is returned only once.
     secret: String,
 }
 
-/// Makes a token.
+/// Creates an API token.
 #[utoipa::path(post, path = "/api/v1/tokens", security(("token" = [])), request_body = NewToken,
     responses((status = 201, body = MadeToken), Reads, Bodies))]
 async fn add_token(
@@ -193,7 +195,7 @@ async fn add_token(
     Ok((StatusCode::CREATED, Json(MadeToken { token, secret })))
 }
 
-/// Removes a token, which is refused from then on.
+/// Revokes an API token.
 #[utoipa::path(delete, path = "/api/v1/tokens/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 204), Reads))]
 async fn remove_token(
@@ -221,7 +223,7 @@ fn people(person: &SessionUser, once: Option<&Once>) -> Result<Response, Error> 
         section.card {
             h2 { "Members" }
             table {
-                thead { tr { th { "Name" } th { "Role" } @if admin { th { "Change" } } } }
+                thead { tr { th { "Name" } th { "Role" } @if admin { th { "Actions" } } } }
                 tbody { @for member in &members { (member_row(person, member, admin)) } }
             }
             @if admin { (add_form(person, "add-member", "member", "Add a member")) }
@@ -229,9 +231,9 @@ fn people(person: &SessionUser, once: Option<&Once>) -> Result<Response, Error> 
         @if admin {
             section.card {
                 h2 { "API tokens" }
-                @if tokens.is_empty() { p.hint { "None." } }
+                @if tokens.is_empty() { p.hint { "No API tokens." } }
                 @else { (token_table(person, &tokens)) }
-                (add_form(person, "add-token", "token", "Make a token"))
+                (add_form(person, "add-token", "token", "Create a token"))
             }
         }
         @if admin && desk.who.org == auth::MAIN {
@@ -244,7 +246,7 @@ fn people(person: &SessionUser, once: Option<&Once>) -> Result<Response, Error> 
                     input #org-name name="name" required maxlength="60" autocomplete="off";
                     label for="org-admin" { "Administrator's name" }
                     input #org-admin name="admin" required maxlength="64" autocomplete="off";
-                    button name="action" value="add-organization" { "Make an organization" }
+                    button name="action" value="add-organization" { "Create an organization" }
                 }
             }
         }
@@ -253,11 +255,11 @@ fn people(person: &SessionUser, once: Option<&Once>) -> Result<Response, Error> 
             form.actions method="post" action="/members" {
                 (token(person))
                 input type="hidden" name="username" value=(desk.who.name) autocomplete="username";
-                label for="chosen" { "New password, at least " (auth::PASSWORD_MIN) " characters" }
+                label for="chosen" { "New password (at least " (auth::PASSWORD_MIN) " characters)" }
                 input #chosen type="password" name="password" required minlength=(auth::PASSWORD_MIN) autocomplete="new-password";
-                button name="action" value="choose-password" { "Change it" }
+                button name="action" value="choose-password" { "Change password" }
             }
-            p.hint { "Your other sessions end with it." }
+            p.hint { "Changing your password signs out your other sessions." }
         }
     };
     Ok(page("Members", Some(person), &body).into_response())
@@ -286,8 +288,8 @@ fn member_row(person: &SessionUser, member: &Member, admin: bool) -> Markup {
                         input type="hidden" name="name" value=(member.name);
                         label.hidden for=(id) { "Role of " (member.name) }
                         (roles(&id, member.role))
-                        button.plain name="action" value="set-role" { "Set" }
-                        button.plain name="action" value="reset-password" { "New password" }
+                        button.plain name="action" value="set-role" { "Set role" }
+                        button.plain name="action" value="reset-password" { "Reset password" }
                         button.plain.danger name="action" value="remove-member" { "Remove" }
                     }
                 }
@@ -299,19 +301,25 @@ fn member_row(person: &SessionUser, member: &Member, admin: bool) -> Markup {
 fn token_table(person: &SessionUser, tokens: &[Token]) -> Markup {
     html! {
         table {
-            thead { tr { th { "Name" } th { "Role" } th { "Until" } th { "Made by" } th { "Change" } } }
+            thead {
+                tr {
+                    th { "Name" } th { "Role" } th { "Expires" } th { "Created by" } th {
+                        "Actions"
+                    }
+                }
+            }
             tbody {
                 @for known in tokens {
                     tr {
                         td { (known.name) }
                         td { (known.role.name()) }
-                        td { (known.expires_ms.map_or("it is removed".into(), stamp)) }
+                        td { (known.expires_ms.map_or("never".into(), stamp)) }
                         td { (known.by) }
                         td {
                             form.actions method="post" action="/members" {
                                 (token(person))
                                 input type="hidden" name="id" value=(known.id);
-                                button.plain.danger name="action" value="remove-token" { "Remove" }
+                                button.plain.danger name="action" value="remove-token" { "Revoke" }
                             }
                         }
                     }
@@ -331,7 +339,7 @@ fn add_form(person: &SessionUser, action: &str, what: &str, text: &str) -> Marku
             label for=(role) { "Role" }
             (roles(&role, Role::Viewer))
             @if what == "token" {
-                label for="token-days" { "Days" }
+                label for="token-days" { "Expires in (days)" }
                 input #token-days name="days" type="number" min="1" max="3650" value="90";
             }
             button name="action" value=(action) { (text) }
@@ -353,36 +361,36 @@ pub async fn act(
         let given = field(&fields, "role");
         let roles = Role::ALL.map(Role::name).join(", ");
         Role::of(given).ok_or_else(|| {
-            Error::Invalid(format!("there is no role {given:?}; it is one of {roles}"))
+            Error::Invalid(format!("unknown role {given:?}; expected one of {roles}"))
         })
     };
     let once = match field(&fields, "action") {
         "add-member" => role()
             .and_then(|role| desk.add_member(name, role))
-            .map(|secret| Some(Once(format!("The password of {}.", name.trim()), secret))),
+            .map(|secret| Some(Once(format!("Password for {}.", name.trim()), secret))),
         "set-role" => role()
             .and_then(|role| desk.set_role(name, role))
             .map(|()| None),
         "reset-password" => desk
             .reset_password(name)
-            .map(|secret| Some(Once(format!("The new password of {name}."), secret))),
+            .map(|secret| Some(Once(format!("New password for {name}."), secret))),
         "remove-member" => desk.remove_member(name).map(|()| None),
         "add-token" => days(field(&fields, "days"))
             .and_then(|days| desk.add_token(name, role()?, days))
-            .map(|(made, secret)| Some(Once(format!("The token {}.", made.name), secret))),
+            .map(|(made, secret)| Some(Once(format!("API token {}.", made.name), secret))),
         "remove-token" => desk.remove_token(field(&fields, "id")).map(|()| None),
         "add-organization" => {
             desk.add_organization(name, field(&fields, "admin"))
                 .map(|(made, secret)| {
                     let admin = field(&fields, "admin").trim();
-                    let text = format!("The password of {admin}, administrator of {}.", made.name);
+                    let text = format!("Password for {admin}, administrator of {}.", made.name);
                     Some(Once(text, secret))
                 })
         }
         "choose-password" => desk
             .choose_password(field(&fields, "password"), &person.session)
             .map(|()| None),
-        other => Err(Error::Invalid(format!("there is no action {other:?}"))),
+        other => Err(Error::Invalid(format!("unknown action {other:?}"))),
     }
     .map_err(fail)?;
     people(&person, once.as_ref()).map_err(fail)
@@ -393,7 +401,7 @@ fn days(text: &str) -> Result<Option<u32>, Error> {
         "" => Ok(None),
         given => given.parse().map(Some).map_err(|_| {
             Error::Invalid(format!(
-                "{given:?} is no number of days; leave it empty for a token without an end"
+                "invalid number of days {given:?}; leave it empty for a token that never expires"
             ))
         }),
     }

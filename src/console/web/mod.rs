@@ -1,7 +1,9 @@
-//! The console's HTTP side: pages for people, a REST API for programs, over TLS.
+//! The console's HTTPS server: the web console for users and the REST API for API clients.
 //!
-//! Always: without a session or token nothing is shown but the sign-in page, its style and its script; a page changes
-//! something only by a form that carries its session's token; what a browser may load comes from here alone.
+//! Invariants:
+//! - Without a session or token, only the sign-in page, its style sheet and its script are served.
+//! - A page changes state only through a form that carries its session's CSRF token.
+//! - A browser may load resources from this origin only.
 
 mod api;
 mod charts;
@@ -39,11 +41,11 @@ use problem::Problem;
 use user::Peer;
 
 /// How long a client may take for its TLS handshake.
-const HANDSHAKE: std::time::Duration = std::time::Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// How long the body of a request that says that it is too long is read.
-const TOO_LONG: std::time::Duration = std::time::Duration::from_secs(2);
+const OVERSIZED_BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 /// A client that was silent for so many seconds is asked whether it is there.
-const SILENCE_S: u64 = 60;
+const TCP_KEEPALIVE_S: u64 = 60;
 
 /// Serves the console until `stop`, and to its end what was asked before.
 pub async fn serve(
@@ -64,7 +66,7 @@ pub async fn serve(
             accepted = listener.accept() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                     continue;
                 }
@@ -78,10 +80,10 @@ pub async fn serve(
             continue;
         };
         // Those that vanished without a word would have their places for ever.
-        let _ = socket::tune(&tcp, SILENCE_S);
+        let _ = socket::tune(&tcp, TCP_KEEPALIVE_S);
         let (app, acceptor, mut stopped) = (app.clone(), acceptor.clone(), stopped.clone());
         all.spawn(async move {
-            let shaken = tokio::time::timeout(HANDSHAKE, acceptor.accept(tcp)).await;
+            let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await;
             if let Ok(Ok(tls)) = shaken {
                 let about = ConnectInfo(Peer::new(ip, place));
                 let stopped = async {
@@ -93,6 +95,11 @@ pub async fn serve(
     }
     drop((listener, serving));
     while all.join_next().await.is_some() {}
+}
+
+/// The REST API's OpenAPI document, as served at `/openapi.json`.
+pub fn openapi() -> serde_json::Value {
+    serde_json::json!(api::router().1)
 }
 
 fn router(console: Arc<Console>) -> Router {
@@ -116,8 +123,8 @@ async fn nowhere(uri: Uri) -> Response {
         return Problem::no_path(&uri).into_response();
     }
     let body = maud::html! {
-        h1 { "There is nothing here" }
-        p { a href="/" { "To the services" } }
+        h1 { "Page not found" }
+        p { a href="/" { "Back to services" } }
     };
     (
         StatusCode::NOT_FOUND,
@@ -156,7 +163,11 @@ async fn bounded(request: Request, next: Next) -> Response {
     let said = said.and_then(|len| len.to_str().ok()?.parse::<usize>().ok());
     let too_long = said.is_some_and(|len| len > limits::CONSOLE_BODY_LEN);
     // One that waits to be allowed to send what it says is too long is not waited for.
-    let patience = if too_long { TOO_LONG } else { HANDSHAKE };
+    let patience = if too_long {
+        OVERSIZED_BODY_TIMEOUT
+    } else {
+        HANDSHAKE_TIMEOUT
+    };
     let (parts, body) = request.into_parts();
     // Of one that is too long so much is read as clients mostly send at once.
     let read = axum::body::to_bytes(body, limits::CONSOLE_BODY_LEN * 4);
@@ -245,7 +256,7 @@ mod tests {
         let trusted = roots(&ca.cert_path()).unwrap();
         let client = TlsConnector::from(Arc::new(trusting(trusted).unwrap()));
         let name = ServerName::try_from("localhost").unwrap();
-        let shaken = tokio::time::timeout(HANDSHAKE / 2, client.connect(name, tcp)).await;
+        let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT / 2, client.connect(name, tcp)).await;
         shaken.expect("it waits for the silent ones").unwrap();
     }
 

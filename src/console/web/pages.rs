@@ -1,6 +1,7 @@
-//! The pages: services, a form for a new one, and what happened.
+//! The web console's router and its top-level pages: service list, new service and events.
 //!
-//! Rendered here; a page without scripts works. Where there are some, the part that changes is sent again whenever it does.
+//! Pages are rendered on the server and work without JavaScript. With JavaScript, the parts that
+//! change are pushed to the browser whenever they do.
 
 use std::sync::Arc;
 
@@ -87,8 +88,8 @@ pub fn rows(console: &Console, all: &[Overview]) -> Markup {
     html! {
         @if all.is_empty() {
             div.card.empty {
-                p { "There is no service yet." }
-                p.hint { "A service is a Redis 7.2 of its own, on one, two or three nodes." }
+                p { "No services yet." }
+                p.hint { "A service is a Redis 7.2-compatible database on one to three nodes." }
             }
         }
         ul.services {
@@ -146,10 +147,12 @@ async fn new(person: SessionUser, State(console): Shared) -> Html<String> {
                             input type="radio" name="plan" value=(plan.id) checked[i + 1 == catalog.plans.len()];
                             strong { (plan.name) }
                             span { (plan.nodes) }
-                            span { (plan.memory_mib) " MiB a node" }
-                            @if has_containers && plan.cpu_percent > 0 { span { (plan.cpu_percent) " % of a processor" } }
+                            span { (plan.memory_mib) " MiB per node" }
+                            @if has_containers && plan.cpu_percent > 0 {
+                                span { (plan.cpu_percent) "% of one CPU" }
+                            }
                             @if plan.disk_mib > 0 { span { (plan.disk_mib / 1024) " GiB of disk" } }
-                            span { "backups: " (plan.history) }
+                            span { "Backups: " (plan.history) }
                             (prices(catalog, plan))
                         }
                     }
@@ -174,10 +177,10 @@ fn labels(catalog: &Catalog) -> Option<String> {
     }
     let which = match boxed.is_empty() {
         true => "Services".to_string(),
-        false => format!("Services elsewhere than in {}", boxed.join("; ")),
+        false => format!("Services outside {}", boxed.join("; ")),
     };
     has_labels.then(|| {
-        format!("{which} run as processes of this machine; cloud and region are labels there.")
+        format!("{which} run as processes on this machine; their cloud and region are only labels.")
     })
 }
 
@@ -247,7 +250,7 @@ mod tests {
         catalog.clouds[0].regions[1].engines = Some(engines.clone());
         let others = labels(&catalog).unwrap();
         assert!(
-            others.contains("elsewhere than in AWS, EU (Frankfurt) run"),
+            others.contains("outside AWS, EU (Frankfurt) run"),
             "{others}"
         );
         for region in catalog.clouds.iter_mut().flat_map(|c| &mut c.regions) {

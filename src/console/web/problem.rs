@@ -1,5 +1,5 @@
-//! What a program is answered where its request was not carried out: always a status and `{"code", "message"}`, whether
-//! the path, the method, the query, the body or the wish itself was wrong.
+//! API error responses. Every error is an HTTP status with a `{"code", "message"}` body, whether
+//! the path, the method, the query, the body or the operation itself was at fault.
 
 use axum::Json;
 use axum::extract::rejection::{JsonRejection, PathRejection, QueryRejection};
@@ -14,12 +14,12 @@ use utoipa::ToSchema;
 use crate::Error;
 use crate::limits;
 
-/// What is wrong with a request.
+/// An error response.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Wrong {
-    /// In one word.
+    /// A stable, machine-readable error code, such as `invalid` or `no-service`.
     pub code: String,
-    /// For people: what was wrong, and what would be right.
+    /// A human-readable description of the error and how to fix it.
     pub message: String,
 }
 
@@ -36,7 +36,10 @@ impl Problem {
 
     /// With a body beyond the bound.
     pub fn too_long() -> Problem {
-        let message = format!("a request has at most {} bytes", limits::CONSOLE_BODY_LEN);
+        let message = format!(
+            "the request body exceeds the limit of {} bytes",
+            limits::CONSOLE_BODY_LEN
+        );
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too-long", message)
     }
 
@@ -44,9 +47,10 @@ impl Problem {
     pub fn unauthorized(sent: bool) -> Problem {
         let message = match sent {
             true => {
-                "the token is not valid: it has ended, was removed, or is another console's; an administrator makes new ones"
+                "invalid API token: it has expired, was revoked, or belongs to another console; \
+                 ask an administrator for a new one"
             }
-            false => "send the header Authorization: Bearer TOKEN",
+            false => "missing API token; send the header Authorization: Bearer TOKEN",
         };
         Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
@@ -54,7 +58,7 @@ impl Problem {
     /// For a path that is not there.
     pub fn no_path(uri: &Uri) -> Problem {
         let message = format!(
-            "there is no {}; /openapi.json names what there is",
+            "unknown path {}; /openapi.json lists the available routes",
             uri.path()
         );
         Problem::new(StatusCode::NOT_FOUND, "no-path", message)
@@ -62,7 +66,7 @@ impl Problem {
 
     /// For a method that a path does not have.
     pub fn no_method() -> Problem {
-        let message = "the path has other methods: the header Allow names them";
+        let message = "method not allowed; the Allow header lists the methods of this path";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, "no-method", message)
     }
 
@@ -82,7 +86,7 @@ impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
         let (status, code) = kind(&error);
         if let Error::Failed(error) = &error {
-            tracing::error!("a request failed: {error:#}");
+            tracing::error!("API request failed: {error:#}");
         }
         Problem::new(status, code, error.to_string())
     }

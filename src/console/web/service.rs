@@ -1,4 +1,4 @@
-//! A service's page, and what changes of it while someone looks.
+//! A service's overview page and its forms, and the server-sent events that keep pages up to date.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,11 +29,11 @@ use crate::limits;
 use crate::{Console, Error, now_ms};
 
 /// Events that a service's page shows.
-const EVENTS: usize = 12;
+const EVENTS_SHOWN: usize = 12;
 /// How often a page that follows a service is held against its session, and gets new figures, when nothing else changes.
-const SESSION_LOOK: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long changes are gathered for it: each of any service has all such pages made anew.
-const TOGETHER: Duration = Duration::from_millis(200);
+const UPDATE_DEBOUNCE: Duration = Duration::from_millis(200);
 
 type Shared = State<Arc<Console>>;
 
@@ -42,7 +42,7 @@ pub async fn show(person: SessionUser, State(console): Shared, Path(id): Path<St
     let desk = &person.desk;
     let fail = |e: Error| failed(Some(&person), &e);
     let seen = desk.overview(&id).map_err(fail)?;
-    let events = desk.events(Some(&id), EVENTS).map_err(fail)?;
+    let events = desk.events(Some(&id), EVENTS_SHOWN).map_err(fail)?;
     let backups = desk.known_backups(&id).await;
     let samples = desk.samples(&id).map_err(fail)?;
     let may = desk.may(Role::Operator).is_ok();
@@ -56,7 +56,7 @@ pub async fn show(person: SessionUser, State(console): Shared, Path(id): Path<St
         div #now data-live={ (path) "/live?shape=" (shape(&seen)) } { (now(&console, &person, &seen)) }
         @if may && !seen.left.is_empty() { (recover_form(&person, &path, &seen)) }
         section.card {
-            h2 { "Figures of the last half hour" }
+            h2 { "Metrics (last 30 minutes)" }
             div #charts { (charts::charts(&samples)) }
         }
         @if let Some(connection) = &seen.connection { (connecting(connection)) }
@@ -71,38 +71,40 @@ pub async fn show(person: SessionUser, State(console): Shared, Path(id): Path<St
                 form.actions method="post" action=(path) {
                     (token(&person))
                     (button("back-up", "Archive the log now"))
-                    (button("base", "Take a base now"))
+                    (button("base", "Back up now"))
                 }
             }
             @if may {
                 form.actions method="post" action=(path) {
                     (token(&person))
-                    label for="backup-hour" { "Take bases at, UTC" }
+                    label for="backup-hour" { "Daily full backup (UTC)" }
                     select #backup-hour name="hour" {
-                        @if seen.service.backup_hour.is_none() { option value="" { "a day after the last" } }
+                        @if seen.service.backup_hour.is_none() {
+                            option value="" { "24 hours after the previous one" }
+                        }
                         @for hour in 0..24 { option value=(hour) selected[seen.service.backup_hour == Some(hour)] { (format!("{hour:02}:00")) } }
                     }
-                    (button("backup-hour", "Set the hour"))
+                    (button("backup-hour", "Save schedule"))
                 }
             }
             @if let (Ok(all), true) = (&backups, seen.connection.is_some()) {
                 details {
-                    summary { "Fork: a new service with the data as it was" }
+                    summary { "Fork a new service from a backup" }
                     (fork_form(&person, &console, &path, &seen.service, all))
                 }
                 details {
-                    summary { "Restore this service as it was" }
+                    summary { "Restore this service from a backup" }
                     (restore_form(&person, &path, &seen.service.name, all))
                 }
             }
         }
         @if may {
             section.card {
-                h2 { "Change it" }
+                h2 { "Manage" }
                 form.actions method="post" action=(path) {
                     (token(&person))
                     @if seen.nodes.iter().any(|n| n.role == "standby") {
-                        (button("hand-over", "Hand the primary over"))
+                        (button("hand-over", "Switch over"))
                     }
                     @if seen.service.wanted == DesiredState::On { (button("off", "Power off")) }
                     @if seen.service.wanted == DesiredState::Off { (button("on", "Power on")) }
@@ -111,10 +113,10 @@ pub async fn show(person: SessionUser, State(console): Shared, Path(id): Path<St
                     (token(&person))
                     label for="plan" { "Plan" }
                     (plan_choice(&console, "plan", &seen.service, &seen.service.plan))
-                    (button("plan", "Change the plan"))
+                    (button("plan", "Change plan"))
                 }
                 details open[!seen.service.next_release.is_empty()] {
-                    summary { "Upgrade it" }
+                    summary { "Upgrade and maintenance" }
                     (release_form(&person, &console, &path, &seen.service))
                 }
                 form.actions method="post" action=(path) {
@@ -127,7 +129,9 @@ pub async fn show(person: SessionUser, State(console): Shared, Path(id): Path<St
                     summary { "Delete this service" }
                     form.actions method="post" action=(path) {
                         (token(&person))
-                        label for="confirm" { "Its data goes with it. Type its name to delete it:" }
+                        label for="confirm" {
+                            "This deletes the service and its data. Type its name to confirm:"
+                        }
                         input #confirm name="name" required autocomplete="off";
                         button.danger name="action" value="delete" { "Delete" }
                     }
@@ -157,18 +161,22 @@ fn now(console: &Console, person: &SessionUser, seen: &Overview) -> Markup {
             h1 { (seen.service.name) " " (badge(seen.health)) }
         }
         p.hint {
-            @if let Some(plan) = plan { (plan.name) ": " (plan.nodes) ", " (plan.memory_mib) " MiB a node · " }
+            @if let Some(plan) = plan {
+                (plan.name) ": " (plan.nodes) ", " (plan.memory_mib) " MiB per node · "
+            }
             (place(console, seen))
         }
         @if !seen.limits.is_empty() {
             p.hint { (seen.limits.join(" ")) }
         }
         @if !seen.doing.is_empty() { p.doing role="status" { (seen.doing) } }
-        @for fork in &seen.forks { p.doing role="status" { (fork.name) " is being forked from it: " (fork.said) } }
+        @for fork in &seen.forks {
+            p.doing role="status" { "Creating fork " (fork.name) ": " (fork.said) }
+        }
         section.card {
             h2 { "Nodes" }
             (charts::cluster(&seen.nodes))
-            @if seen.nodes.is_empty() { p.hint { "None yet." } }
+            @if seen.nodes.is_empty() { p.hint { "No nodes yet." } }
             div.nodes { @for node in &seen.nodes { (node_card(node, may.then_some((person, &path)))) } }
         }
     }
@@ -177,10 +185,10 @@ fn now(console: &Console, person: &SessionUser, seen: &Overview) -> Markup {
 /// A node; with forms for whoever may change it.
 fn node_card(node: &Node, form: Option<(&SessionUser, &String)>) -> Markup {
     let state = match (node.lost, node.answers, node.running) {
-        (true, _, _) => "its disk is gone or damaged",
-        (_, true, _) => "answers",
-        (_, _, true) => "runs, does not answer",
-        _ => "does not run",
+        (true, _, _) => "disk lost or corrupt",
+        (_, true, _) => "healthy",
+        (_, _, true) => "running but unreachable",
+        _ => "stopped",
     };
     let class = match (node.lost || !node.answers, node.role.as_str()) {
         (true, _) => "bad",
@@ -204,7 +212,9 @@ fn node_card(node: &Node, form: Option<(&SessionUser, &String)>) -> Markup {
                 form.actions method="post" action=(path) {
                     (token(person))
                     input type="hidden" name="node" value=(node.id);
-                    @if node.role == "standby" { button.plain name="action" value="hand-over" { "Make it primary" } }
+                    @if node.role == "standby" {
+                        button.plain name="action" value="hand-over" { "Promote" }
+                    }
                     button.plain name="action" value="restart" { "Restart" }
                 }
             }
@@ -214,11 +224,11 @@ fn node_card(node: &Node, form: Option<(&SessionUser, &String)>) -> Markup {
 
 fn connecting(connection: &Connection) -> Markup {
     let replica = connection.replica_uri.clone();
-    let replica = replica.unwrap_or_else(|| "none: it has no standby".into());
+    let replica = replica.unwrap_or_else(|| "none (no standby)".into());
     let port = connection.port.to_string();
     let names = [
-        ("URI by name", &connection.name_uri),
-        ("Replica by name", &connection.replica_name_uri),
+        ("URI (DNS name)", &connection.name_uri),
+        ("Replica URI (DNS name)", &connection.replica_name_uri),
     ];
     let names = names
         .into_iter()
@@ -244,7 +254,7 @@ fn connecting(connection: &Connection) -> Markup {
             }
             details {
                 summary { "CA certificate" }
-                p.hint { "Save it as ca.pem." }
+                p.hint { "Save this certificate as ca.pem." }
                 pre { (connection.ca) }
                 button.plain.copy type="button" data-copy=(connection.ca) { "Copy" }
             }
@@ -320,7 +330,7 @@ pub async fn act(
             match called == name.trim() {
                 true => desk.recover(&id, field(&fields, "confirm")),
                 false => Err(Error::Invalid(format!(
-                    "the service is called {called:?}, and {name:?} was typed: nothing was changed"
+                    "{name:?} does not match the service name {called:?}; nothing was changed"
                 ))),
             }
         }
@@ -340,7 +350,7 @@ pub async fn act(
                     Err(error) => Err(error),
                 },
                 false => Err(Error::Invalid(format!(
-                    "the service is called {called:?}, and {name:?} was typed: nothing was restored"
+                    "{name:?} does not match the service name {called:?}; nothing was restored"
                 ))),
             }
         }
@@ -349,11 +359,11 @@ pub async fn act(
             match called == name.trim() {
                 true => desk.want(&id, DesiredState::Gone),
                 false => Err(Error::Invalid(format!(
-                    "the service is called {called:?}, and {name:?} was typed: nothing was deleted"
+                    "{name:?} does not match the service name {called:?}; nothing was deleted"
                 ))),
             }
         }
-        other => Err(Error::Invalid(format!("there is no action {other:?}"))),
+        other => Err(Error::Invalid(format!("unknown action {other:?}"))),
     }
     .map_err(fail)?;
     let to = match field(&fields, "action") {
@@ -367,7 +377,7 @@ pub async fn act(
 fn chosen(fields: &Fields) -> Result<(Option<u64>, Option<&str>), Error> {
     let given = |name: &str| Some(field(fields, name).trim()).filter(|text| !text.is_empty());
     let index = given("index").map(str::parse::<u64>).transpose();
-    let index = index.map_err(|_| Error::Invalid("a log index is a number".into()))?;
+    let index = index.map_err(|_| Error::Invalid("the log index must be a number".into()))?;
     Ok((index, given("time")))
 }
 
@@ -377,11 +387,14 @@ fn backup_list(backups: &Result<Vec<Backup>, Error>) -> Markup {
         Err(Error::Conflict(why)) => html! { p.hint { (why) } },
         Err(error) => html! { p.problem { (error.to_string()) } },
         Ok(all) if all.is_empty() => html! {
-            p.hint { "None yet. A base is taken within a minute of the first start, and the log is archived every five minutes." }
+            p.hint {
+                "No backups yet. The first full backup is taken within a minute of the first "
+                "start, and the log is archived every five minutes."
+            }
         },
         Ok(all) => html! {
             ol.events {
-                @for part in all.iter().rev().take(EVENTS) {
+                @for part in all.iter().rev().take(EVENTS_SHOWN) {
                     li {
                         time datetime=(stamp(part.time_ms.cast_signed())) { (stamp(part.time_ms.cast_signed())) }
                         span.kind { (part.kind) }
@@ -399,15 +412,16 @@ fn moment_field(id: &str, all: &[Backup]) -> Markup {
     let oldest = bases.map(|b| b.time_ms.cast_signed()).min();
     let newest = all.iter().map(|b| b.time_ms.cast_signed()).max();
     html! {
-        label for=(id) { "As it was at" }
+        label for=(id) { "Point in time" }
         input id=(id) name="time" placeholder="now, or a time such as 2026-11-25T14:03:07Z" autocomplete="off";
         @if let (Some(oldest), Some(newest)) = (oldest, newest) {
             // Whole seconds that lie within.
             @let (from, to) = (oldest / 1000 + 1, (newest / 1000).max(oldest / 1000 + 1));
-            input type="range" min=(from) max=(to) value=(to) data-moment=(id) aria-label="The time, from the oldest to the newest backup";
-            p.hint { "From " (stamp(oldest)) " on. Times are those of the primary." }
+            input type="range" min=(from) max=(to) value=(to) data-moment=(id)
+                aria-label="Point in time, from the oldest to the newest backup";
+            p.hint { "Earliest: " (stamp(oldest)) ". Times are from the primary's clock." }
         }
-        label for={ (id) "-index" } { "Or at a log index, instead of a time" }
+        label for={ (id) "-index" } { "Log index (instead of a time)" }
         input id={ (id) "-index" } name="index" type="number" min="1" autocomplete="off";
     }
 }
@@ -435,9 +449,10 @@ fn release_form(person: &SessionUser, console: &Console, path: &str, service: &S
     };
     html! {
         p {
-            "It runs " b { (name(&service.release)) } "."
+            "Current release: " b { (name(&service.release)) } "."
             @if !service.next_release.is_empty() {
-                " " b { (name(&service.next_release)) } " waits for " (service.window.text()) "."
+                " " b { (name(&service.next_release)) }
+                " is scheduled for " (service.window.text()) "."
             }
         }
         form method="post" action=(path) {
@@ -457,15 +472,15 @@ fn release_form(person: &SessionUser, console: &Console, path: &str, service: &S
         }
         form method="post" action=(path) {
             (token(person))
-            label for="day" { "The maintenance window's day" }
+            label for="day" { "Maintenance day" }
             select #day name="day" {
                 @for day in Day::ALL { option value=(day.name()) selected[day == service.window.day] { (day.name()) } }
             }
-            label for="hour" { "Its hour, UTC" }
+            label for="hour" { "Maintenance hour (UTC)" }
             select #hour name="hour" {
                 @for hour in 0..24 { option value=(hour) selected[hour == service.window.hour] { (format!("{hour:02}:00")) } }
             }
-            p { button name="action" value="window" { "Set the window" } }
+            p { button name="action" value="window" { "Save maintenance window" } }
         }
     }
 }
@@ -494,7 +509,10 @@ fn fork_form(
 /// Whether keys that expire get the time back that has passed.
 fn shift_field() -> Markup {
     html! {
-        label { input type="checkbox" name="shift-expiry" value="yes"; " Keys that expire have as much time left as they had then" }
+        label {
+            input type="checkbox" name="shift-expiry" value="yes";
+            " Give keys the TTL that they had at that point"
+        }
     }
 }
 
@@ -504,7 +522,10 @@ fn restore_form(person: &SessionUser, path: &str, name: &str, all: &[Backup]) ->
             (token(person))
             (moment_field("restore-time", all))
             (shift_field())
-            label for="restore-name" { "What it holds now goes, and it does not serve meanwhile. Type its name (" (name) ") to restore it:" }
+            label for="restore-name" {
+                "This replaces the current data. The service is offline during the restore. "
+                "Type its name (" (name) ") to confirm:"
+            }
             input #restore-name name="name" required autocomplete="off";
             p { button.danger name="action" value="restore" { "Restore" } }
         }
@@ -515,16 +536,21 @@ fn restore_form(person: &SessionUser, path: &str, name: &str, all: &[Backup]) ->
 fn recover_form(person: &SessionUser, path: &str, seen: &Overview) -> Markup {
     html! {
         section.card {
-            h2 { "Most of its disks are gone or out of reach" }
-            p { "No primary can be elected without them. Choose what it goes on with; what only the others have is lost for good." }
+            h2 { "A majority of the disks is lost or unreachable" }
+            p {
+                "The service cannot elect a primary. Choose a source to recover from. Writes that "
+                "this source does not contain are permanently lost."
+            }
             form method="post" action=(path) {
                 (token(person))
                 @for left in &seen.left {
                     label { input type="radio" name="confirm" value=(left.confirm) required; " " (left.text()) }
                 }
-                label for="recover-name" { "Type its name (" (seen.service.name) ") to go on:" }
+                label for="recover-name" {
+                    "Type the service name (" (seen.service.name) ") to confirm:"
+                }
                 input #recover-name name="name" required autocomplete="off";
-                p { button.danger name="action" value="recover" { "Go on with it" } }
+                p { button.danger name="action" value="recover" { "Recover" } }
             }
         }
     }
@@ -638,7 +664,7 @@ impl Follower {
                     if shape(&seen) != *has {
                         return Some((told("reload"), false));
                     }
-                    let events = desk.events(Some(id), EVENTS);
+                    let events = desk.events(Some(id), EVENTS_SHOWN);
                     [
                         now(&self.console, &self.person, &seen).into_string(),
                         event_list(&events.unwrap_or_default()).into_string(),
@@ -658,9 +684,9 @@ impl Follower {
             }
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
-                () = tokio::time::sleep(SESSION_LOOK) => {}
+                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             }
-            tokio::time::sleep(TOGETHER).await;
+            tokio::time::sleep(UPDATE_DEBOUNCE).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Ready-to-paste lines for drivers. Each verifies the server by `ca.pem`.
+//! Ready-to-paste connection examples for Redis drivers. Each verifies the server with `ca.pem`.
 
 use pontoon_control::model::Connection;
 
