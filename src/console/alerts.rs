@@ -1,9 +1,12 @@
-//! What an operator should know of a node: that it is silent, or what it says of its disk, its syncs, its clock, its memory, its
-//! certificates, and how far it is behind; and of a service, that its log is not archived, that no standby answers, or that nodes share
-//! a host.
+//! Health checks and the alerts that they raise.
 //!
-//! Always: a trouble is told once when it has lasted for a while, and once when it is over for as long; what comes and goes
-//! in between is shown while it is there and told to nobody.
+//! A node is checked for reachability, disk state, fsync latency, clock offset, memory usage,
+//! certificate expiry and replication lag. A service is checked for an overdue log archive, the
+//! lack of a healthy standby, and nodes that share a host.
+//!
+//! Invariant: a condition is reported once after it has persisted for a while, and once more after
+//! it has stayed clear for a while. A shorter condition is displayed while it lasts but raises no
+//! event.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,11 +15,11 @@ use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::StatusReply;
 
 /// How long a trouble lasts before it is told, and how long it is gone before it is over.
-const LASTING: Duration = Duration::from_secs(5);
+const ALERT_DELAY: Duration = Duration::from_secs(5);
 /// As long for silence: a node that is begun anew is silent while it loads.
-const SILENCE: Duration = Duration::from_secs(30);
+const UNREACHABLE_ALERT_DELAY: Duration = Duration::from_secs(30);
 /// The share of the memory at which writes are refused, %.
-const MEMORY_MAX: u64 = 90;
+const MEMORY_ALERT_PERCENT: u64 = 90;
 /// A node's clock may differ by so much from the console's: expiry and restores by time follow it.
 const CLOCK_MAX_MS: i64 = 1000;
 /// A sync of the log may take as long, microseconds. Writes wait for it.
@@ -26,7 +29,7 @@ const CERTIFICATE_LEFT_S: u64 = 14 * 24 * 3600;
 /// The log of a service is archived every five minutes, or is late after so long, milliseconds.
 const ARCHIVE_LATE_MS: i64 = 15 * 60 * 1000;
 /// As long as a console takes that was begun just now, or begins a service again.
-const LATE: Duration = Duration::from_secs(60);
+const SERVICE_ALERT_DELAY: Duration = Duration::from_secs(60);
 /// The service itself, among its nodes.
 pub const SERVICE: u64 = 0;
 /// Log entries that a node may lack of what is committed.
@@ -50,16 +53,16 @@ pub enum Kind {
 impl Kind {
     fn lasting(self) -> Duration {
         match self {
-            Kind::Silent => SILENCE,
-            Kind::Archive | Kind::Standby | Kind::Host => LATE,
-            _ => LASTING,
+            Kind::Silent => UNREACHABLE_ALERT_DELAY,
+            Kind::Archive | Kind::Standby | Kind::Host => SERVICE_ALERT_DELAY,
+            _ => ALERT_DELAY,
         }
     }
 }
 
 /// What is wrong with a node that does not answer.
 pub fn silent() -> BTreeMap<Kind, String> {
-    BTreeMap::from([(Kind::Silent, "it does not answer".to_string())])
+    BTreeMap::from([(Kind::Silent, "unreachable".to_string())])
 }
 
 /// What is wrong with a node by what it said, heard when the console's clock showed `heard_ms`.
@@ -69,13 +72,13 @@ pub fn troubles(said: &StatusReply, heard_ms: i64, lag: u64) -> BTreeMap<Kind, S
         "" | "running" | "loading" => {}
         // The service's own trouble, whatever its plan: see `standby`.
         "alarm: no standby" => {}
-        state => drop(found.insert(Kind::Disk, format!("it says: {state}"))),
+        state => drop(found.insert(Kind::Disk, format!("reported state: {state}"))),
     }
     if said.sync_worst_us > SYNC_MAX_US {
         let seconds = said.sync_worst_us / 1_000_000;
         found.insert(
             Kind::Sync,
-            format!("a sync of its disk took {seconds} s or more"),
+            format!("slow disk: an fsync took at least {seconds} s"),
         );
     }
     // A node before these fields says nothing of its clock.
@@ -87,26 +90,26 @@ pub fn troubles(said: &StatusReply, heard_ms: i64, lag: u64) -> BTreeMap<Kind, S
         );
         found.insert(
             Kind::Clock,
-            format!("its clock is {seconds} s {where_} the console's"),
+            format!("clock is {seconds} s {where_} the console's"),
         );
     }
     let left_s = said
         .certificate_ends_s
         .saturating_sub(heard_ms.unsigned_abs() / 1000);
     if said.certificate_ends_s != 0 && left_s < CERTIFICATE_LEFT_S {
-        let text = format!("a certificate of its ends in {} hours", left_s / 3600);
+        let text = format!("a certificate expires in {} hours", left_s / 3600);
         found.insert(Kind::Certificate, text);
     }
     if lag > LAG_MAX {
         found.insert(
             Kind::Lag,
-            format!("it is more than {LAG_MAX} log entries behind"),
+            format!("replication lag exceeds {LAG_MAX} log entries"),
         );
     }
-    if said.refuses_at > 0 && said.used_memory > said.refuses_at / 100 * MEMORY_MAX {
+    if said.refuses_at > 0 && said.used_memory > said.refuses_at / 100 * MEMORY_ALERT_PERCENT {
         found.insert(
             Kind::Memory,
-            format!("more than {MEMORY_MAX} % of its memory is used, and nothing is evicted"),
+            format!("memory usage is above {MEMORY_ALERT_PERCENT}% and eviction is disabled"),
         );
     }
     found
@@ -116,7 +119,10 @@ pub fn troubles(said: &StatusReply, heard_ms: i64, lag: u64) -> BTreeMap<Kind, S
 pub fn archive(last_ms: Option<i64>, created_ms: i64, now_ms: i64) -> BTreeMap<Kind, String> {
     let since = now_ms - last_ms.unwrap_or(created_ms).max(created_ms);
     let late = (since > ARCHIVE_LATE_MS).then(|| {
-        let text = format!("its log was not archived for {} minutes", since / 60_000);
+        let text = format!(
+            "the log has not been archived for {} minutes",
+            since / 60_000
+        );
         (Kind::Archive, text)
     });
     late.into_iter().collect()
@@ -128,7 +134,7 @@ pub fn standby(seen: &ServiceStatus) -> Option<(Kind, String)> {
     let others = seen.nodes.iter();
     let others = others.filter(|n| n.id != primary && n.voter && !n.witness);
     let (up, down): (Vec<_>, Vec<_>) = others.partition(|n| n.answers && !n.lost);
-    let text = "no standby of it answers: without its primary it would stop";
+    let text = "no healthy standby: if the primary fails, the service goes down";
     (up.is_empty() && !down.is_empty()).then(|| (Kind::Standby, text.into()))
 }
 
@@ -203,9 +209,9 @@ impl Record {
             if trouble.there {
                 (trouble.there, trouble.since) = (false, at);
             }
-            let over = at.saturating_duration_since(trouble.since) >= LASTING;
+            let over = at.saturating_duration_since(trouble.since) >= ALERT_DELAY;
             if over && trouble.told {
-                told.push(format!("{}it is over that {}", whose(*node), trouble.text));
+                told.push(format!("{}resolved: {}", whose(*node), trouble.text));
             }
             trouble.told && !over
         });
@@ -250,14 +256,14 @@ mod tests {
         let (mut record, begin) = (Record::default(), Instant::now());
         let now = BTreeMap::from([(SERVICE, late)]);
         assert!(record.update(begin, &now).is_empty());
-        let told = record.update(begin + LATE, &now);
-        assert_eq!(told, ["its log was not archived for 16 minutes"]);
+        let told = record.update(begin + SERVICE_ALERT_DELAY, &now);
+        assert_eq!(told, ["the log has not been archived for 16 minutes"]);
         let over = BTreeMap::from([(SERVICE, BTreeMap::new())]);
-        assert!(record.update(begin + LATE, &over).is_empty());
-        let told = record.update(begin + LATE * 2, &over);
+        assert!(record.update(begin + SERVICE_ALERT_DELAY, &over).is_empty());
+        let told = record.update(begin + SERVICE_ALERT_DELAY * 2, &over);
         assert_eq!(
             told,
-            ["it is over that its log was not archived for 16 minutes"]
+            ["resolved: the log has not been archived for 16 minutes"]
         );
     }
 
@@ -278,7 +284,7 @@ mod tests {
         assert_eq!(standby(&seen), None, "node 3 does");
         seen.nodes[2].witness = true;
         let (kind, text) = standby(&seen).unwrap();
-        assert!(text.starts_with("no standby of it answers"), "{text}");
+        assert!(text.starts_with("no healthy standby"), "{text}");
         (seen.nodes[1].answers, seen.nodes[1].lost) = (true, true);
         assert!(standby(&seen).is_some(), "it answers without its disk");
         seen.nodes[1].voter = false;
@@ -290,7 +296,7 @@ mod tests {
         let now = BTreeMap::from([(SERVICE, wrong)]);
         let (mut record, begin) = (Record::default(), Instant::now());
         assert!(record.update(begin, &now).is_empty());
-        let told = record.update(begin + LATE, &now);
+        let told = record.update(begin + SERVICE_ALERT_DELAY, &now);
         assert_eq!(told, [text, shared[0].clone()]);
     }
 
@@ -315,17 +321,14 @@ mod tests {
         assert_eq!(
             text,
             [
-                "it says: disk low",
-                "a sync of its disk took 2 s or more",
-                "its clock is 6 s ahead of the console's",
-                "it is more than 10000 log entries behind",
+                "reported state: disk low",
+                "slow disk: an fsync took at least 2 s",
+                "clock is 6 s ahead of the console's",
+                "replication lag exceeds 10000 log entries",
             ]
         );
         let behind = troubles(&said("running", 1_000, 0), 3_001, 0);
-        assert_eq!(
-            behind[&Kind::Clock],
-            "its clock is 2 s behind the console's"
-        );
+        assert_eq!(behind[&Kind::Clock], "clock is 2 s behind the console's");
     }
 
     #[test]
@@ -339,7 +342,10 @@ mod tests {
         assert!(record.update(at(4), &well).is_empty(), "it was short");
         assert!(record.update(at(10), &sick).is_empty());
         assert!(!record.lasts(2, Kind::Disk));
-        assert_eq!(record.update(at(15), &sick), ["node 2: it says: disk low"]);
+        assert_eq!(
+            record.update(at(15), &sick),
+            ["node 2: reported state: disk low"]
+        );
         assert!(record.lasts(2, Kind::Disk) && !record.lasts(2, Kind::Silent));
         assert_eq!(record.since(2, Kind::Disk), Some(at(10)));
         assert!(record.update(at(30), &sick).is_empty(), "told already");
@@ -350,7 +356,7 @@ mod tests {
         assert!(record.update(at(40), &well).is_empty());
         assert_eq!(
             record.update(at(45), &well),
-            ["node 2: it is over that it says: disk low"]
+            ["node 2: resolved: reported state: disk low"]
         );
         assert!(record.update(at(50), &well).is_empty());
     }

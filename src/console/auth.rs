@@ -1,10 +1,13 @@
-//! Who may use the console: members with passwords, programs with tokens.
+//! Authentication: members sign in with passwords, and API clients present tokens.
 //!
-//! Always: secrets are stored as hashes alone (argon2 for passwords, SHA-256 for random tokens). A wrong password is
-//! counted for the address that it came from, before it is looked at; after too many none from there is looked at for a
-//! while. It is counted for the name, too, whatever address it came from; after too many only addresses that the member signed in
-//! from before are looked at, so that guessing from everywhere keeps nobody out who is where they were. One password is hashed at a
-//! time and few wait for it, so that guessing costs no more than a core.
+//! Invariants:
+//! - Secrets are stored only as hashes: Argon2 for passwords, SHA-256 for random tokens.
+//! - A sign-in attempt is counted against its address before the password is checked. After too
+//!   many failures, that address is blocked for a while.
+//! - An attempt is also counted against the member name, whatever its address. After too many
+//!   failures, only addresses from which the member signed in before are accepted, so a distributed
+//!   attack cannot lock members out of their usual location.
+//! - One password is hashed at a time and the queue is short, so guessing costs at most one core.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -27,13 +30,13 @@ use super::{Console, now_ms};
 use crate::limits;
 
 /// How long a browser's session lasts.
-const SESSION: Duration = Duration::from_secs(12 * 3600);
-/// Wrong passwords from one address within [`WINDOW`] after which none from there is looked at.
-const WRONG_MAX: u32 = 5;
-const WINDOW: Duration = Duration::from_secs(60);
-/// Wrong passwords for one name from anywhere within [`LONG`] after which no address is looked at that is new to it.
-const TOGETHER_MAX: u32 = 50;
-const LONG: Duration = Duration::from_secs(3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+/// Failed sign-ins from one address within [`ADDRESS_WINDOW`] that block the address.
+const ADDRESS_FAILURES_MAX: u32 = 5;
+const ADDRESS_WINDOW: Duration = Duration::from_secs(60);
+/// Failed sign-ins for one name within [`NAME_WINDOW`] that block addresses new to that name.
+const NAME_FAILURES_MAX: u32 = 50;
+const NAME_WINDOW: Duration = Duration::from_secs(3600);
 /// The first member's name.
 pub const OPERATOR: &str = "operator";
 /// The file of their password, as it was made.
@@ -84,13 +87,17 @@ impl LoginThrottle {
 
     /// Counts an attempt from `from`, which is taken back where it was right.
     fn attempt(&self, from: IpAddr, now: Instant) -> Result<(), Refused> {
-        let bounds = (limits::SIGN_IN_ADDRESSES_MAX, WRONG_MAX, WINDOW);
+        let bounds = (
+            limits::SIGN_IN_ADDRESSES_MAX,
+            ADDRESS_FAILURES_MAX,
+            ADDRESS_WINDOW,
+        );
         count(&mut self.wrong.lock(), network(from), now, bounds)
     }
 
     /// Counts an attempt for `name`, likewise. Whom `is_known` says to be where they signed in before is let through.
     fn attempt_for(&self, name: &str, is_known: bool, now: Instant) -> Result<(), Refused> {
-        let bounds = (limits::SIGN_IN_NAMES_MAX, TOGETHER_MAX, LONG);
+        let bounds = (limits::SIGN_IN_NAMES_MAX, NAME_FAILURES_MAX, NAME_WINDOW);
         let counted = count(&mut self.names.lock(), hash_of(name), now, bounds);
         if is_known { Ok(()) } else { counted }
     }
@@ -189,7 +196,7 @@ pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
             Ok(()) if known.is_none() => write(TOKEN, &secret)?,
             Ok(()) => {}
             // Others are removed by a console that runs.
-            Err(why) => tracing::error!("the file {TOKEN} was not made: {}", why.0),
+            Err(why) => tracing::error!("cannot create the API token file {TOKEN:?}: {}", why.0),
         }
     }
     Ok(())
@@ -212,7 +219,7 @@ pub fn hashed(secret: &str) -> String {
 pub fn hash(password: &str) -> anyhow::Result<String> {
     let hash = Argon2::default().hash_password(password.as_bytes());
     Ok(hash
-        .map_err(|e| anyhow!("the password cannot be hashed: {e}"))?
+        .map_err(|e| anyhow!("cannot hash the password: {e}"))?
         .to_string())
 }
 
@@ -226,7 +233,7 @@ pub fn fits(password: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "a password has {PASSWORD_MIN} to {PASSWORD_MAX} characters, and this one has {length}"
+        "a password must have {PASSWORD_MIN} to {PASSWORD_MAX} characters; this one has {length}"
     ))
 }
 
@@ -260,7 +267,7 @@ pub async fn check(
     let stored = found.as_ref().map_or(&guard.nobody, |(_, hash)| hash);
     let (stored, password) = (stored.clone(), password.to_string());
     let verify = tokio::task::spawn_blocking(move || {
-        let hash = PasswordHash::new(&stored).map_err(|e| anyhow!("a hash is damaged: {e}"))?;
+        let hash = PasswordHash::new(&stored).map_err(|e| anyhow!("corrupt password hash: {e}"))?;
         let right = password.chars().count() <= PASSWORD_MAX
             && Argon2::default()
                 .verify_password(password.as_bytes(), &hash)
@@ -283,7 +290,7 @@ pub async fn check(
 /// When the store fails.
 pub fn begin(store: &Store, who: &Principal) -> anyhow::Result<String> {
     let (cookie, now) = (secret::make(), now_ms());
-    let until = now + i64::try_from(SESSION.as_millis())?;
+    let until = now + i64::try_from(SESSION_LIFETIME.as_millis())?;
     store.add_session(&hashed(&cookie), &secret::make(), &who.name, now, until)?;
     Ok(cookie)
 }
@@ -320,7 +327,7 @@ mod tests {
         let guard = LoginThrottle::new().unwrap();
         let (one, other): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let now = Instant::now();
-        for _ in 0..WRONG_MAX {
+        for _ in 0..ADDRESS_FAILURES_MAX {
             guard.attempt(one, now).unwrap();
         }
         assert!(matches!(
@@ -329,11 +336,11 @@ mod tests {
         ));
         guard.attempt(other, now).unwrap();
         guard
-            .attempt(one, now + WINDOW + Duration::from_secs(1))
+            .attempt(one, now + ADDRESS_WINDOW + Duration::from_secs(1))
             .unwrap();
         // One who is right takes back that attempt, and nobody else's.
-        let later = now + WINDOW * 3;
-        for _ in 0..WRONG_MAX - 1 {
+        let later = now + ADDRESS_WINDOW * 3;
+        for _ in 0..ADDRESS_FAILURES_MAX - 1 {
             guard.attempt(one, later).unwrap();
         }
         for _ in 0..5 {
@@ -344,7 +351,7 @@ mod tests {
         assert!(guard.attempt(one, later).is_err());
         // An IPv6 network counts as one address.
         let host = |n: u16| IpAddr::from([0x2001, 0xdb8, 0, 1, 0, 0, 0, n]);
-        for n in 0..WRONG_MAX {
+        for n in 0..ADDRESS_FAILURES_MAX {
             guard.attempt(host(n as u16), now).unwrap();
         }
         assert!(guard.attempt(host(99), now).is_err());
@@ -354,7 +361,7 @@ mod tests {
     fn wrong_passwords_from_many_addresses_are_counted_together() {
         let guard = LoginThrottle::new().unwrap();
         let now = Instant::now();
-        for _ in 0..TOGETHER_MAX {
+        for _ in 0..NAME_FAILURES_MAX {
             guard.attempt_for("ada", false, now).unwrap();
         }
         let refused = guard.attempt_for("ada", false, now);
@@ -364,7 +371,7 @@ mod tests {
         guard.right(IpAddr::from([10, 0, 0, 1]), "ada");
         guard.attempt_for("ada", false, now).unwrap();
         assert!(guard.attempt_for("ada", false, now).is_err());
-        let later = now + LONG + Duration::from_secs(1);
+        let later = now + NAME_WINDOW + Duration::from_secs(1);
         guard.attempt_for("ada", false, later).unwrap();
         // Where a member was is remembered, of the newest few addresses.
         let dir = tempfile::tempdir().unwrap();
@@ -389,7 +396,7 @@ mod tests {
         let next = address(limits::SIGN_IN_ADDRESSES_MAX);
         assert!(guard.attempt(next, now).is_err());
         guard.attempt(address(0), now).unwrap();
-        guard.attempt(next, now + WINDOW).unwrap();
+        guard.attempt(next, now + ADDRESS_WINDOW).unwrap();
         assert_eq!(guard.wrong.lock().len(), 1);
     }
 }

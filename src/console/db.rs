@@ -1,7 +1,10 @@
-//! The console's state: one SQLite file.
+//! The console's persistent state, in one SQLite file.
 //!
-//! Always: what is wanted is on disk (synchronous=FULL) before anyone is told that it will be done, so that a console that
-//! was killed goes on with it. What is observed is not stored. Migrations only add, and run in one transaction each.
+//! Invariants:
+//! - Desired state is on disk (`synchronous=FULL`) before a request is acknowledged, so a console
+//!   that was killed resumes the work.
+//! - Observed state is not stored.
+//! - Migrations are append-only, and each runs in one transaction.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -134,7 +137,8 @@ impl Store {
         let version = version as usize;
         ensure!(
             version <= MIGRATIONS.len(),
-            "{} has version {version} and this pontoon knows {}: start the newer one",
+            "{} has schema version {version}, but this binary supports at most {}; \
+             use a newer version of pontoon",
             path.display(),
             MIGRATIONS.len()
         );
@@ -171,7 +175,7 @@ impl Store {
             .collect::<Result<_, _>>()?;
         ensure!(
             taken.len() < limits::SERVICES_MAX,
-            "there are {} services, and no more are taken",
+            "service limit reached ({} services); delete a service first",
             taken.len()
         );
         let port = port(&taken)?;
@@ -194,7 +198,8 @@ impl Store {
         )?;
         step.commit()?;
         drop(db);
-        self.service(id)?.context("it was just created")
+        self.service(id)?
+            .context("the new service is missing from the database")
     }
 
     /// Notes a service that is there already.
@@ -746,6 +751,6 @@ mod tests {
         let db = Connection::open(&path).unwrap();
         db.pragma_update(None, "user_version", 99).unwrap();
         let error = Store::open(&path).err().unwrap().to_string();
-        assert!(error.contains("start the newer one"), "{error}");
+        assert!(error.contains("use a newer version of pontoon"), "{error}");
     }
 }

@@ -1,6 +1,6 @@
-//! Figures of a service over time: what its primary says in INFO, every few seconds, for the charts.
+//! Metric history for the charts, sampled every few seconds from the primary's INFO output.
 //!
-//! Always: a sample that does not come in time is left out, and nothing else waits for it.
+//! Invariant: a sample that does not arrive in time is skipped, and nothing else waits for it.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,11 +16,11 @@ use super::now_ms;
 use super::provider::{DeployedNode, Deployment};
 
 /// How often the primary is asked.
-const EVERY: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long it may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The commands that the console sends regularly, as INFO has them.
-const OWN: [&str; 5] = [
+const CONSOLE_COMMANDS: [&str; 5] = [
     "info:",
     "latency|histogram:",
     "debug:",
@@ -28,26 +28,26 @@ const OWN: [&str; 5] = [
     "config|get:",
 ];
 
-/// Figures of a moment.
+/// A service's metrics at one point in time.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
 pub struct Sample {
-    /// When, Unix milliseconds.
+    /// The time of the sample, in Unix milliseconds.
     pub at_ms: i64,
-    /// Commands in a second.
+    /// Commands per second.
     pub operations: f64,
-    /// Microseconds that half of the commands took at most, since the sample before.
+    /// Median execution time of the most frequent command since the last sample, in microseconds.
     pub p50_us: f64,
-    /// The same of 99 in a hundred.
+    /// The 99th percentile of that execution time, in microseconds.
     pub p99_us: f64,
-    /// Bytes of data.
+    /// Memory used by the data, in bytes.
     pub used_memory: u64,
-    /// Bytes that it may take.
+    /// The memory limit, in bytes.
     pub maxmemory: u64,
-    /// Of the keys that were read, the share that was there, 0 to 1.
+    /// The fraction of key lookups that found a key, from 0 to 1.
     pub hit_rate: f64,
     /// Connected clients.
     pub clients: u64,
-    /// Log entries that the furthest standby lacks.
+    /// Replication lag of the slowest standby, in log entries.
     pub lag: u64,
 }
 
@@ -83,11 +83,11 @@ impl Sampler {
         node: &DeployedNode,
         lag: u64,
     ) -> Option<Sample> {
-        if self.asked.is_some_and(|at| at.elapsed() < EVERY) {
+        if self.asked.is_some_and(|at| at.elapsed() < SAMPLE_INTERVAL) {
             return None;
         }
         self.asked = Some(Instant::now());
-        let asked = tokio::time::timeout(PATIENCE, self.ask(place, node)).await;
+        let asked = tokio::time::timeout(SAMPLE_TIMEOUT, self.ask(place, node)).await;
         let Ok(Some((info, curve))) = asked else {
             self.talk = None;
             return None;
@@ -100,9 +100,10 @@ impl Sampler {
     async fn ask(&mut self, place: &Deployment, node: &DeployedNode) -> Option<(String, Curve)> {
         if self.talk.as_ref().is_none_or(|(id, _)| *id != node.id) {
             let credentials = Credentials::open(&place.cluster, place.operator.clone()).ok()?;
-            let talk = AdminSession::open(&credentials, &node.address.peer, node.id, PATIENCE)
-                .await
-                .ok()?;
+            let talk =
+                AdminSession::open(&credentials, &node.address.peer, node.id, SAMPLE_TIMEOUT)
+                    .await
+                    .ok()?;
             self.talk = Some((node.id, talk));
             self.before = None;
         }
@@ -161,7 +162,7 @@ fn most(info: &str) -> &str {
         calls.parse::<u64>().ok()
     };
     let lines = info.lines().filter_map(|l| l.strip_prefix("cmdstat_"));
-    let others = lines.filter(|l| OWN.iter().all(|own| !l.starts_with(own)));
+    let others = lines.filter(|l| CONSOLE_COMMANDS.iter().all(|own| !l.starts_with(own)));
     let line = others.max_by_key(calls).unwrap_or_default();
     line.split(':').next().unwrap_or_default()
 }

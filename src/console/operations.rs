@@ -1,8 +1,12 @@
-//! What people and programs may ask of the console, each for their organization and within their role.
+//! The operations that users and API clients can request, authorized for one caller's organization
+//! and role. Pages and the REST API go through this module only.
 //!
-//! Always: a service of another organization is not there; a viewer changes nothing; what was asked for is noted with who
-//! asked. Pages and API call nothing else.
+//! Invariants:
+//! - A service of another organization is reported as not found.
+//! - A viewer cannot change anything.
+//! - Every requested change is recorded as an event with the caller's name.
 
+mod accounts;
 mod update;
 
 use std::net::IpAddr;
@@ -12,33 +16,29 @@ use std::time::Duration;
 use tokio::sync::SemaphorePermit;
 
 use pontoon_common::suggest::nearest;
-use pontoon_common::{background, secret};
 use pontoon_control::model::{
-    Connection, Create, DesiredState, Event, Member, Organization, Overview, Principal, Role,
-    Service, Token,
+    Connection, Create, DesiredState, Event, Overview, Principal, Role, Service,
 };
 use pontoon_net::allowlist::Allow;
 use pontoon_proto::NodeRequest;
 
 use super::backups::{Backup, Base, ForkRequest, Forked, PointInTime, RestoreTarget};
-use super::db::{Denied, NewEvent};
+use super::db::NewEvent;
 use super::imports::Import;
 use super::inside::{Keys, Preset, Set, Slow, User};
 use super::metrics_history::Sample;
-use super::{Console, Error, auth, catalog, checked_name, new_id, now_ms, reconciler};
+use super::{Console, Error, catalog, checked_name, new_id, now_ms, reconciler};
 
 /// The longest time that an old password is valid beside a new one.
 const OVERLAP_MAX: Duration = Duration::from_secs(30 * 86400);
 /// How long a page waits for an archive that was not read yet.
-const ARCHIVE: Duration = Duration::from_secs(10);
+const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a page waits for a fork.
-const FORK: Duration = Duration::from_secs(15);
+const FORK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the board may take to show that a node was begun anew.
-const SEEN: Duration = Duration::from_secs(2);
-/// The longest life of a token that has one, days.
-const TOKEN_DAYS_MAX: u32 = 3650;
+const STATUS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The console, as one of them has it.
+/// Console operations, authorized for one caller.
 pub struct Operations {
     console: Arc<Console>,
     /// Who asks.
@@ -60,7 +60,7 @@ impl Operations {
             return Ok(());
         }
         Err(Error::Forbidden(format!(
-            "{} is {} here, and that takes {}",
+            "permission denied: {} is {}, but this operation requires {}",
             self.who.name,
             article(self.who.role),
             article(role)
@@ -120,7 +120,7 @@ impl Operations {
         let service = store.create(&new_id(), org, (&wish, memory, release), now_ms(), port)?;
         let (cloud, region) = (&service.cloud, &service.region);
         let text = format!(
-            "{} was created: {} at {cloud}, {region}",
+            "service {} created with plan {} in {cloud}, {region}",
             service.name, service.plan
         );
         self.note(Some(&service.id), "create", &text);
@@ -162,9 +162,9 @@ impl Operations {
         self.may_want(id, wanted)?;
         if self.console.store.want(id, wanted)? {
             let (kind, text) = match wanted {
-                DesiredState::On => ("power", "it was powered on"),
-                DesiredState::Off => ("power", "it was powered off"),
-                DesiredState::Gone => ("delete", "its deletion was asked for"),
+                DesiredState::On => ("power", "service powered on"),
+                DesiredState::Off => ("power", "service powered off"),
+                DesiredState::Gone => ("delete", "deletion requested"),
             };
             self.note(Some(id), kind, text);
         }
@@ -180,14 +180,14 @@ impl Operations {
                 service.name
             )));
         }
-        self.kept_here(id, "ends with what keeps it")
+        self.kept_here(id, "start and stop it there")
     }
 
     /// What something else begins and ends, the console does not.
     fn kept_here(&self, id: &str, instead: &str) -> Result<(), Error> {
         if self.console.provider.kept_elsewhere(id) {
             return Err(Error::Conflict(format!(
-                "it is the cluster of `pontoon dev`, which this console came with: it {instead}"
+                "this service is managed by the `pontoon dev` that started the console; {instead}"
             )));
         }
         Ok(())
@@ -201,7 +201,7 @@ impl Operations {
         let (service, name) = (self.changing(id)?, checked_name(name)?);
         if service.name != name {
             self.console.store.rename(id, &name)?;
-            let text = format!("{} is called {name} now", service.name);
+            let text = format!("service {} renamed to {name}", service.name);
             self.note(Some(id), "rename", &text);
             self.console.board.ring(id);
         }
@@ -216,19 +216,19 @@ impl Operations {
         self.changing(id)?;
         let one = self.console.board.restarting(id);
         let _one = one.ok_or_else(|| {
-            Error::Conflict("another node of it is being begun anew: try again in a moment".into())
+            Error::Conflict("another node of this service is restarting; try again shortly".into())
         })?;
         let seen = self.console.overview(id)?;
         let Some(found) = seen.nodes.iter().find(|n| n.id == node) else {
-            return Err(Error::Missing(format!("it has no node {node}")));
+            return Err(Error::Missing(format!("service {id} has no node {node}")));
         };
         let others = || seen.nodes.iter().filter(|n| n.id != node && n.voter);
         if self.console.service(id)?.wanted != DesiredState::On {
-            return Err(Error::Conflict("it is not powered on".into()));
+            return Err(Error::Conflict("the service is not powered on".into()));
         }
         if found.voter && others().any(|n| !n.answers) {
             return Err(Error::Conflict(
-                "another node does not answer: without this one too few would".into(),
+                "another node is unreachable, so restarting this one could lose the quorum".into(),
             ));
         }
         if found.role == "primary" && others().any(|n| n.role == "standby") {
@@ -237,14 +237,14 @@ impl Operations {
         let mut changes = self.console.changes();
         let restarted = self.console.provider.restart_node(id, node).await;
         restarted.map_err(|e| Error::Conflict(format!("{e:#}")))?;
-        self.note(Some(id), "restart", &format!("node {node} was begun anew"));
+        self.note(Some(id), "restart", &format!("node {node} restarted"));
         self.console.board.ring(id);
         // Who asks for another one is not to find this one as it was before.
         let answers = |s: Overview| s.nodes.iter().any(|n| n.id == node && n.answers);
         let away = async {
             while self.console.overview(id).is_ok_and(answers) && changes.changed().await.is_ok() {}
         };
-        let _ = tokio::time::timeout(SEEN, away).await;
+        let _ = tokio::time::timeout(STATUS_UPDATE_TIMEOUT, away).await;
         Ok(())
     }
 
@@ -254,10 +254,10 @@ impl Operations {
     /// When no backup reaches the moment, or the plan does not offer it.
     pub async fn restore(&self, id: &str, aim: &RestoreTarget) -> Result<(), Error> {
         let service = self.changing(id)?;
-        self.kept_here(id, "is restored there, stopped")?;
+        self.kept_here(id, "stop it and restore it from the command line")?;
         self.console.restore(&service, aim).await?;
         let to = match &aim.moment {
-            PointInTime::Newest => "its newest backup".to_string(),
+            PointInTime::Newest => "the latest backup".to_string(),
             PointInTime::Index(index) => format!("log index {index}"),
             PointInTime::Time(text, _) => text.clone(),
         };
@@ -265,10 +265,8 @@ impl Operations {
             Some(id),
             "restore",
             &match aim.shift_expiry {
-                true => format!(
-                    "a restore to {to} was asked for, with as much time left to keys as they had"
-                ),
-                false => format!("a restore to {to} was asked for"),
+                true => format!("restore to {to} requested, keeping the TTLs of that point"),
+                false => format!("restore to {to} requested"),
             },
         );
         Ok(())
@@ -289,7 +287,8 @@ impl Operations {
             Some(to) => Some(to),
             None => standbys.min_by_key(|n| n.lag).map(|n| n.id),
         };
-        let heir = heir.ok_or_else(|| Error::Conflict("it has no standby that answers".into()))?;
+        let heir =
+            heir.ok_or_else(|| Error::Conflict("the service has no healthy standby".into()))?;
         let (place, node) = self.console.primary(id)?;
         let primary = node.id;
         let client = reconciler::connect(&place, &node.address.peer, primary).await;
@@ -300,11 +299,11 @@ impl Operations {
         let leader = Some(done.into_inner().leader)
             .filter(|id| *id != 0)
             .unwrap_or(heir);
-        let text = format!("node {primary} handed over to node {leader}");
+        let text = format!("switchover from node {primary} to node {leader}");
         self.note(Some(id), "hand-over", &text);
         match to {
             Some(to) if to != leader => Err(Error::Conflict(format!(
-                "node {leader} was quicker than node {to} and leads now: ask again"
+                "node {leader} was elected primary instead of node {to}; try again"
             ))),
             _ => Ok(leader),
         }
@@ -342,11 +341,11 @@ impl Operations {
         // Read to its end, so that a later page has it.
         let known = tokio::spawn(async move { console.known_backups(&id).await });
         let late = |_| {
-            Error::Conflict(
-                "its archive is still being read: load the page again in a moment".into(),
-            )
+            Error::Conflict("the backup list is still loading; reload the page in a moment".into())
         };
-        let known = tokio::time::timeout(ARCHIVE, known).await.map_err(late)?;
+        let known = tokio::time::timeout(BACKUP_LIST_TIMEOUT, known)
+            .await
+            .map_err(late)?;
         known.map_err(anyhow::Error::from)?
     }
 
@@ -357,10 +356,10 @@ impl Operations {
     pub async fn back_up(&self, id: &str, base: bool) -> Result<Vec<Backup>, Error> {
         self.changing(id)?;
         let (what, base) = match base {
-            true => ("a base", Base::Now),
-            false => ("its log", Base::No),
+            true => ("full backup", Base::Now),
+            false => ("log archiving", Base::No),
         };
-        self.note(Some(id), "backup", &format!("{what} was asked for"));
+        self.note(Some(id), "backup", &format!("{what} requested"));
         self.console.back_up(id, base).await
     }
 
@@ -379,7 +378,7 @@ impl Operations {
     /// # Errors
     /// The same, as far as they come soon; later ones are events.
     pub async fn begin_fork(&self, id: &str, wish: ForkRequest) -> Result<Option<Forked>, Error> {
-        let made = tokio::time::timeout(FORK, self.fork(id, wish)).await;
+        let made = tokio::time::timeout(FORK_TIMEOUT, self.fork(id, wish)).await;
         made.ok().transpose()
     }
 
@@ -409,13 +408,14 @@ impl Operations {
             let allow = Allow::parse(list).map_err(Error::Invalid)?;
             if !allow.holds(asks_from) {
                 return Err(Error::Conflict(format!(
-                    "your own address, {asks_from}, is not on that allow-list: confirm that this is meant"
+                    "your address {asks_from} is not on the new allow-list; \
+                     confirm to apply it anyway"
                 )));
             }
         }
         self.console.set(id, wanted).await?;
         for (name, value) in wanted {
-            let text = format!("{name} is {value:?} now");
+            let text = format!("{name} set to {value:?}");
             self.note(Some(id), "setting", &text);
         }
         Ok(())
@@ -429,13 +429,13 @@ impl Operations {
         let service = self.changing(id)?;
         if overlap > OVERLAP_MAX {
             return Err(Error::Invalid(format!(
-                "the old password is valid for at most {} days more",
+                "the old password can remain valid for at most {} days",
                 OVERLAP_MAX.as_secs() / 86400
             )));
         }
         self.console.rotate(&service, overlap).await?;
         let text = format!(
-            "it has a new password; the old one is valid for {} s more",
+            "password rotated; the previous password expires in {} s",
             overlap.as_secs()
         );
         self.note(Some(id), "password", &text);
@@ -469,7 +469,7 @@ impl Operations {
         self.changing(id)?;
         let name = member_name(name)?;
         let password = self.console.add_user(id, &name, preset).await?;
-        let text = format!("the user {name} was made: {}", preset.name());
+        let text = format!("user {name} created with preset {}", preset.name());
         self.note(Some(id), "user", &text);
         Ok(password)
     }
@@ -482,11 +482,12 @@ impl Operations {
         self.changing(id)?;
         if name == "default" {
             return Err(Error::Invalid(
-                "the user default is the one of the URI: give it another password instead".into(),
+                "cannot remove the default user, which the URI uses; rotate its password instead"
+                    .into(),
             ));
         }
         self.console.remove_user(id, name).await?;
-        self.note(Some(id), "user", &format!("the user {name} was removed"));
+        self.note(Some(id), "user", &format!("user {name} removed"));
         Ok(())
     }
 
@@ -498,7 +499,7 @@ impl Operations {
         let service = self.changing(id)?;
         self.console.import(&service, source, replace)?;
         let import = self.importing(id)?;
-        let text = format!("an import from {} was asked for", import.source);
+        let text = format!("import from {} requested", import.source);
         self.note(Some(id), "import", &text);
         Ok(import)
     }
@@ -510,7 +511,7 @@ impl Operations {
     pub fn importing(&self, id: &str) -> Result<Import, Error> {
         self.service(id)?;
         let import = self.console.imports.of(id);
-        import.ok_or_else(|| Error::Missing("no import of it runs".into()))
+        import.ok_or_else(|| Error::Missing("no import is running for this service".into()))
     }
 
     /// Pauses the source's writers, carries over the rest, compares, and ends it.
@@ -520,7 +521,7 @@ impl Operations {
     pub fn cut_over(&self, id: &str) -> Result<(), Error> {
         self.changing(id)?;
         self.console.cut_over(id)?;
-        self.note(Some(id), "import", "the cut-over was asked for");
+        self.note(Some(id), "import", "cut-over requested");
         Ok(())
     }
 
@@ -531,7 +532,7 @@ impl Operations {
     pub fn stop_import(&self, id: &str) -> Result<(), Error> {
         self.changing(id)?;
         self.console.stop_import(id)?;
-        self.note(Some(id), "import", "its end was asked for");
+        self.note(Some(id), "import", "import cancellation requested");
         Ok(())
     }
 
@@ -599,10 +600,10 @@ impl Operations {
         self.looking(id)?;
         let nodes = self.console.overview(id)?.nodes;
         if nodes.iter().all(|n| n.id != node) {
-            return Err(Error::Missing(format!("it has no node {node}")));
+            return Err(Error::Missing(format!("service {id} has no node {node}")));
         }
         let log = self.console.provider.log(id, node);
-        log.map_err(|e| Error::Missing(format!("there is no log of node {node}: {e:#}")))
+        log.map_err(|e| Error::Missing(format!("cannot read the log of node {node}: {e:#}")))
     }
 
     /// What a service holds is for those who may also change it.
@@ -616,194 +617,6 @@ impl Operations {
         let turn = self.console.looks.acquire().await;
         turn.map_err(|e| Error::Failed(e.into()))
     }
-
-    /// All organizations; those of the first one alone see others than theirs.
-    ///
-    /// # Errors
-    /// When the database fails.
-    pub fn organizations(&self) -> Result<Vec<Organization>, Error> {
-        let mut all = self.console.store.organizations()?;
-        all.retain(|o| o.id == self.who.org || self.who.org == auth::MAIN);
-        Ok(all)
-    }
-
-    /// Makes an organization and its first administrator, whose password is the answer: it is told once.
-    ///
-    /// # Errors
-    /// Where they may not, or a name is not valid or taken.
-    pub fn add_organization(
-        &self,
-        name: &str,
-        admin: &str,
-    ) -> Result<(Organization, String), Error> {
-        self.may(Role::Admin)?;
-        if self.who.org != auth::MAIN {
-            return Err(Error::Forbidden(
-                "an administrator of the first organization makes others".into(),
-            ));
-        }
-        let (name, admin) = (checked_name(name)?, member_name(admin)?);
-        let id = format!("o-{:010x}", rand::random::<u64>() >> 24);
-        let organization = Organization { id, name };
-        let password = secret::make();
-        let hash = hashed(&password)?;
-        let store = &self.console.store;
-        taken(store.add_organization(&organization, &admin, &hash, now_ms())?)?;
-        let text = format!("the organization {} was made", organization.name);
-        self.note(None, "members", &text);
-        Ok((organization, password))
-    }
-
-    /// The members of their organization.
-    ///
-    /// # Errors
-    /// When the database fails.
-    pub fn members(&self) -> Result<Vec<Member>, Error> {
-        Ok(self.console.store.members(&self.who.org)?)
-    }
-
-    /// Takes a member, whose first password is the answer: it is told once.
-    ///
-    /// # Errors
-    /// Where they may not, or the name is not valid or taken.
-    pub fn add_member(&self, name: &str, role: Role) -> Result<String, Error> {
-        self.may(Role::Admin)?;
-        let name = member_name(name)?;
-        let password = secret::make();
-        let member = Member { name, role };
-        let hash = hashed(&password)?;
-        let store = &self.console.store;
-        taken(store.add_member(&self.who.org, &member, &hash, now_ms())?)?;
-        let text = format!("{} is {} now", member.name, article(role));
-        self.note(None, "members", &text);
-        Ok(password)
-    }
-
-    /// Gives a member another role.
-    ///
-    /// # Errors
-    /// Where they may not, there is none, or it would leave no administrator.
-    pub fn set_role(&self, name: &str, role: Role) -> Result<(), Error> {
-        self.may(Role::Admin)?;
-        self.known(name)?;
-        taken(self.console.store.set_role(&self.who.org, name, role)?)?;
-        let text = format!("{name} is {} now", article(role));
-        self.note(None, "members", &text);
-        Ok(())
-    }
-
-    /// Gives a member a new password, which is the answer; their sessions end.
-    ///
-    /// # Errors
-    /// Where they may not, or there is none.
-    pub fn reset_password(&self, name: &str) -> Result<String, Error> {
-        self.may(Role::Admin)?;
-        self.known(name)?;
-        let password = secret::make();
-        let hash = hashed(&password)?;
-        taken(
-            self.console
-                .store
-                .set_password(&self.who.org, name, &hash, "")?,
-        )?;
-        self.note(None, "members", &format!("{name} got a new password"));
-        Ok(password)
-    }
-
-    /// Sets their own password to one that they chose. Their other sessions end.
-    ///
-    /// # Errors
-    /// When it is too short.
-    pub fn choose_password(&self, password: &str, session: &str) -> Result<(), Error> {
-        auth::fits(password).map_err(Error::Invalid)?;
-        let store = &self.console.store;
-        let hash = hashed(password)?;
-        taken(store.set_password(&self.who.org, &self.who.name, &hash, session)?)?;
-        self.note(None, "members", "changed the password");
-        Ok(())
-    }
-
-    /// Removes a member; their sessions end.
-    ///
-    /// # Errors
-    /// Where they may not, there is none, or it is the last administrator.
-    pub fn remove_member(&self, name: &str) -> Result<(), Error> {
-        self.may(Role::Admin)?;
-        self.known(name)?;
-        taken(self.console.store.remove_member(&self.who.org, name)?)?;
-        self.note(None, "members", &format!("{name} is no member any more"));
-        Ok(())
-    }
-
-    fn known(&self, name: &str) -> Result<(), Error> {
-        let members = self.members()?;
-        if members.iter().any(|m| m.name == name) {
-            return Ok(());
-        }
-        Err(Error::Missing(format!("there is no member {name:?}")))
-    }
-
-    /// The tokens of their organization.
-    ///
-    /// # Errors
-    /// Where they may not.
-    pub fn tokens(&self) -> Result<Vec<Token>, Error> {
-        self.may(Role::Admin)?;
-        Ok(self.console.store.tokens(&self.who.org)?)
-    }
-
-    /// Makes a token that ends after `days`, or never; its secret is told once.
-    ///
-    /// # Errors
-    /// Where they may not, or it is not valid.
-    pub fn add_token(
-        &self,
-        name: &str,
-        role: Role,
-        days: Option<u32>,
-    ) -> Result<(Token, String), Error> {
-        self.may(Role::Admin)?;
-        if days.is_some_and(|d| !(1..=TOKEN_DAYS_MAX).contains(&d)) {
-            return Err(Error::Invalid(format!(
-                "a token lives for 1 to {TOKEN_DAYS_MAX} days, or without an end"
-            )));
-        }
-        let now = now_ms();
-        let token = Token {
-            id: auth::new_token_id(),
-            name: checked_name(name)?,
-            role,
-            by: self.who.name.clone(),
-            expires_ms: days.map(|d| now + i64::from(d) * 24 * 3600 * 1000),
-        };
-        let (store, secret) = (&self.console.store, secret::make());
-        taken(store.add_token(&self.who.org, &token, &auth::hashed(&secret), now)?)?;
-        let text = format!("the token {} was made for {}", token.name, article(role));
-        self.note(None, "members", &text);
-        Ok((token, secret))
-    }
-
-    /// Removes a token, which is refused from then on.
-    ///
-    /// # Errors
-    /// Where they may not, or there is none.
-    pub fn remove_token(&self, id: &str) -> Result<(), Error> {
-        self.may(Role::Admin)?;
-        if !self.console.store.remove_token(&self.who.org, id)? {
-            return Err(Error::Missing(format!("there is no token {id:?}")));
-        }
-        self.note(None, "members", &format!("the token {id} was removed"));
-        Ok(())
-    }
-}
-
-/// A password as it is stored, which takes a core for a while: what else this thread has to do goes elsewhere.
-fn hashed(password: &str) -> anyhow::Result<String> {
-    background::in_place(|| auth::hash(password))
-}
-
-fn taken(done: Result<(), Denied>) -> Result<(), Error> {
-    done.map_err(|why| Error::Conflict(why.0))
 }
 
 /// An id that no service has, with the one that was probably meant: somebody gave a name, or mistyped it. `own` has both of each.
@@ -831,7 +644,7 @@ fn member_name(name: &str) -> Result<String, Error> {
         return Ok(name.to_string());
     }
     Err(Error::Invalid(format!(
-        "{name:?} is no member's name: 1 to 64 letters, digits and @ . _ + -"
+        "invalid name {name:?}: use 1 to 64 letters, digits and @ . _ + -"
     )))
 }
 

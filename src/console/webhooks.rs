@@ -1,7 +1,9 @@
-//! Webhooks: what happened, told to addresses of the operator's choice as it happens.
+//! Webhooks: posts events to the operator's URLs as they happen.
 //!
-//! Always: an event is told at most a few times and dropped then; who does not answer holds up nothing, and a full queue drops
-//! the newest. The events in the database are what counts.
+//! Invariants:
+//! - Delivery is attempted a few times, and then the event is dropped.
+//! - An unresponsive receiver blocks nothing else. When its queue is full, new events are dropped.
+//! - Delivery is best effort; the events in the database are the authoritative record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +15,10 @@ use super::db::NewEvent;
 use crate::limits::HOOKS_QUEUED_MAX;
 
 /// How long one may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often one event is told at most, and the pause in between.
-const TRIES: u32 = 3;
-const PAUSE: Duration = Duration::from_secs(2);
+const DELIVERY_ATTEMPTS: u32 = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The kinds of events that are told: what someone may have to act on.
 pub const KINDS: [&str; 7] = [
     "problem",
@@ -64,7 +66,7 @@ impl Hooks {
             (*pontoon_net::tls::provider()).clone(),
         );
         let client = reqwest::Client::builder()
-            .timeout(PATIENCE)
+            .timeout(DELIVERY_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
             .build()?;
         let begin = |url: &String| {
@@ -95,23 +97,27 @@ impl Hooks {
         });
         for out in &self.0 {
             if out.try_send(told.clone()).is_err() {
-                tracing::warn!("a webhook is behind: an event was not told");
+                tracing::warn!("webhook queue is full; event dropped");
             }
         }
     }
 }
 
 async fn tell(client: &reqwest::Client, url: &str, told: &WebhookPayload) {
-    for left in (0..TRIES).rev() {
+    for left in (0..DELIVERY_ATTEMPTS).rev() {
         let why = match client.post(url).json(told).send().await {
             Ok(answer) if answer.status().is_success() => return,
-            Ok(answer) => format!("it answered {}", answer.status()),
+            Ok(answer) => format!("HTTP status {}", answer.status()),
             Err(error) => pontoon_admin_client::grpc::chain(&error.without_url()),
         };
         if left == 0 {
-            tracing::warn!(why, kind = told.kind, "a webhook was not told of an event");
+            tracing::warn!(
+                why,
+                kind = told.kind,
+                "webhook delivery failed; event dropped"
+            );
         } else {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Who there is: organizations, members with their passwords' hashes, tokens and sessions by their hashes.
+//! Accounts: organizations, members, API tokens and sessions. Secrets are stored as hashes.
 //!
-//! Always: an organization keeps an administrator; whoever is no member any more has no session.
+//! Invariants:
+//! - Every organization has at least one administrator.
+//! - A removed member has no session.
 
 use rusqlite::{OptionalExtension, Row, Transaction, params};
 
@@ -61,7 +63,7 @@ impl Store {
         let count: u32 = step.query_row("SELECT count(*) FROM organizations", [], |r| r.get(0))?;
         if count >= limits::ORGANIZATIONS_MAX {
             return denied(format!(
-                "there are {count} organizations, and no more are taken"
+                "organization limit reached ({count} organizations)"
             ));
         }
         let sql = "INSERT INTO organizations VALUES (?, ?, ?)";
@@ -173,13 +175,13 @@ impl Store {
         let sql = "SELECT count(*) FROM members WHERE org = ? AND name = ?";
         let there: u32 = step.query_row(sql, [org, name], |r| r.get(0))?;
         if there == 0 {
-            return denied(format!("there is no member {name:?}"));
+            return denied(format!("member {name:?} not found"));
         }
         let sql = "SELECT count(*) FROM members WHERE org = ? AND role = 'admin' AND name <> ?";
         let others: u32 = step.query_row(sql, [org, name], |r| r.get(0))?;
         if others == 0 && !stays_admin {
             return denied(format!(
-                "{name} is the only administrator: make another one first"
+                "{name} is the only administrator; add another administrator first"
             ));
         }
         change(&step)?;
@@ -213,7 +215,9 @@ impl Store {
         let sql = "SELECT count(*) FROM tokens WHERE org = ?";
         let count: u32 = step.query_row(sql, [org], |r| r.get(0))?;
         if count >= limits::TOKENS_MAX {
-            return denied(format!("there are {count} tokens: remove one first"));
+            return denied(format!(
+                "token limit reached ({count} tokens); revoke a token first"
+            ));
         }
         step.execute(
             "INSERT INTO tokens VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
@@ -303,7 +307,9 @@ fn insert_member(
     let sql = "SELECT count(*) FROM members WHERE org = ?";
     let count: u32 = step.query_row(sql, [org], |r| r.get(0))?;
     if count >= limits::CONSOLE_MEMBERS_MAX {
-        return denied(format!("there are {count} members, and no more are taken"));
+        return denied(format!(
+            "member limit reached ({count} members); remove a member first"
+        ));
     }
     let made = step.execute(
         "INSERT INTO members VALUES (?, ?, ?, ?, ?) ON CONFLICT (name) DO NOTHING",
@@ -311,7 +317,7 @@ fn insert_member(
     )?;
     match made {
         0 => denied(format!(
-            "the name {:?} is taken: choose another one",
+            "the name {:?} is already taken; choose another name",
             member.name
         )),
         _ => Ok(Ok(())),

@@ -1,6 +1,7 @@
-//! What may be wanted of a service that is there: another plan, release, maintenance window, hour of its bases.
+//! Changes to an existing service's spec: plan, release, maintenance window, backup hour, recovery.
 //!
-//! Always: it is in the database before the answer, and the keeper does it; nothing is done here.
+//! Invariant: a change is stored in the database before the call returns. The reconciler applies
+//! it; nothing here touches the nodes.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::catalog::Release;
 use crate::{Error, checked_name, quorum_loss};
 
 /// How long a service that is being started has to say how much it holds.
-const START: Duration = Duration::from_secs(20);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operations {
     /// Changes all that was asked for, or nothing where one part of it cannot be.
@@ -75,7 +76,7 @@ impl Operations {
             return Ok(());
         }
         let mut changes = self.console.changes();
-        let until = Instant::now() + START;
+        let until = Instant::now() + STARTUP_TIMEOUT;
         let seen = loop {
             let seen = self.console.overview(id)?;
             // Nodes that do not serve yet have not loaded all that they hold, or were not heard.
@@ -87,8 +88,8 @@ impl Operations {
                 && matches!(timeout_at(until, changes.changed()).await, Ok(Ok(())));
             if !is_waited_for {
                 return Err(Error::Conflict(format!(
-                    "how much it holds is not known while it does not serve, and the plan {} has less memory: power it on, or try \
-                     again in a moment",
+                    "plan {} has less memory, and the size of the data is unknown while the \
+                     service has no primary; power it on or try again shortly",
                     new.name
                 )));
             }
@@ -97,7 +98,7 @@ impl Operations {
         let fits = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
         if used > fits {
             return Err(Error::Conflict(format!(
-                "it holds {} MiB and the plan {} has room for {}: delete something first",
+                "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first",
                 used >> 20,
                 new.name,
                 fits >> 20
@@ -105,7 +106,7 @@ impl Operations {
         }
         self.console.store.set_plan(id, plan, new.memory_mib)?;
         let text = format!(
-            "from {} to {plan} with {} MiB",
+            "plan changed from {} to {plan} ({} MiB per node)",
             service.plan, new.memory_mib
         );
         self.note(Some(id), "plan", &text);
@@ -120,7 +121,7 @@ impl Operations {
     /// Where nothing has to be chosen, or that is none of it.
     pub fn recover(&self, id: &str, confirm: &str) -> Result<(), Error> {
         self.changing(id)?;
-        self.kept_here(id, "is recovered there, stopped")?;
+        self.kept_here(id, "stop it and recover it from the command line")?;
         let left = self.console.overview(id)?.left;
         let chosen = quorum_loss::chosen(&left, confirm)?;
         let wish = match chosen.node {
@@ -134,11 +135,11 @@ impl Operations {
             .map(RecoveryOption::text);
         let others: Vec<_> = others.collect();
         let text = match others.is_empty() {
-            true => format!("it is to go on with {}", chosen.text()),
+            true => format!("recovery requested from {}", chosen.text()),
             false => format!(
-                "it is to go on with {}, and not with {}",
+                "recovery requested from {}; not chosen: {}",
                 chosen.text(),
-                others.join(" or ")
+                others.join("; ")
             ),
         };
         self.note(Some(id), "recovery", &text);
@@ -157,7 +158,11 @@ impl Operations {
         if service.release == release && (now || waits.is_empty()) {
             if !waits.is_empty() {
                 self.console.store.set_release(id, release, true)?;
-                self.note(Some(id), "upgrade", &format!("{waits} waits no more"));
+                self.note(
+                    Some(id),
+                    "upgrade",
+                    &format!("scheduled upgrade to {waits} canceled"),
+                );
                 self.console.board.ring(id);
             }
             return Ok(());
@@ -172,9 +177,12 @@ impl Operations {
             false => self.console.store.set_release(id, next, false)?,
         }
         let text = match now {
-            true => format!("from {} to {release}", service.release),
-            false if next.is_empty() => format!("{waits} waits no more"),
-            false => format!("to {release}, from {} on", service.window.text()),
+            true => format!("upgrade from {} to {release} requested", service.release),
+            false if next.is_empty() => format!("scheduled upgrade to {waits} canceled"),
+            false => format!(
+                "upgrade to {release} scheduled for {}",
+                service.window.text()
+            ),
         };
         self.note(Some(id), "upgrade", &text);
         self.console.board.ring(id);
@@ -190,7 +198,7 @@ impl Operations {
             let all = self.console.catalog.releases.iter().filter(has);
             let all: Vec<_> = all.map(|r| r.id.as_str()).collect();
             return Err(Error::Invalid(format!(
-                "there is no release {release:?}; it is one of {}",
+                "unknown release {release:?}; expected one of {}",
                 all.join(", ")
             )));
         }
@@ -212,7 +220,7 @@ impl Operations {
         checked_hour(window.hour)?;
         if service.window != window {
             self.console.store.set_window(id, window)?;
-            let text = format!("its maintenance window is {}", window.text());
+            let text = format!("maintenance window set to {}", window.text());
             self.note(Some(id), "upgrade", &text);
             self.console.board.ring(id);
         }
@@ -228,7 +236,7 @@ impl Operations {
         checked_hour(hour)?;
         if service.backup_hour != Some(hour) {
             self.console.store.set_backup_hour(id, hour)?;
-            let text = format!("a base is taken each day after {hour:02}:00 UTC");
+            let text = format!("daily full backup scheduled for {hour:02}:00 UTC");
             self.note(Some(id), "backup", &text);
             self.console.board.ring(id);
         }
@@ -240,7 +248,7 @@ fn checked_hour(hour: u8) -> Result<(), Error> {
     match hour {
         0..24 => Ok(()),
         _ => Err(Error::Invalid(format!(
-            "{hour} is no hour: it is 0 to 23, UTC"
+            "invalid hour {hour}: must be between 0 and 23 (UTC)"
         ))),
     }
 }
