@@ -1,8 +1,8 @@
-//! Full backups of a million keys are taken while writes go on at half of what the cluster can take.
+//! Measures write latency during full backups, at half of the peak write rate.
 //!
-//! The latency of writes meanwhile is held against that of the same load before, over as long a time at least: one backup is over in
-//! seconds, and one stall of 100 ms would be its 99th percentile. Afterwards the last one is brought back, and its digest held against
-//! the one that was recorded.
+//! The latency is compared with that of the same load just before. Backups are repeated for at
+//! least as long as that baseline: a single backup takes seconds, so one stall of 100 ms would be
+//! its 99th percentile. The last backup is verified at the end.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -18,18 +18,18 @@ use pontoon_term::{ExitStatus, print};
 use super::impact::{self, HalfLoad};
 use super::workdir::Scratch;
 
-/// Measures how much writes are slowed down while full backups are taken, and proves the last one
+/// Measure write latency during full backups, and verify the last backup
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   pontoon bench backup
   pontoon bench backup --plan hobbyist --before 5 --pairs 3 --output json
-  pontoon bench backup --archive /dev/shm        what it costs where the disk has no archive to write")]
+  pontoon bench backup --archive /dev/shm        keep the archive off the data disk")]
 pub struct Args {
-    /// The cluster's plan
+    /// Plan of the cluster
     #[arg(long, value_enum, default_value_t = Plan::Premium)]
     plan: Plan,
-    /// The folder in which the archive is kept for as long as it takes [default: beside the data, on its disk]
+    /// Directory for the temporary archive [default: next to the data, on the same disk]
     #[arg(long, value_name = "DIR")]
     archive: Option<PathBuf>,
     #[command(flatten)]
@@ -60,12 +60,12 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         let taken = async {
             let until = Instant::now() + Duration::from_secs(args.half.before);
             while Instant::now() < until {
-                backup("take", &store, &of).await?;
+                backup("create", &store, &of).await?;
                 count += 1;
             }
             Ok(())
         };
-        pairs.push(half.pair("while backups were taken", taken).await?.0);
+        pairs.push(half.pair("during backups", taken).await?.0);
     }
     let slower = impact::slower(&pairs)?;
     let service = half.pontoon.service()?.cluster_id;
@@ -75,15 +75,19 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         format!("--scratch={}", path("scratch")),
     ];
     std::fs::create_dir_all(at("scratch"))?;
-    let proven = backup("prove", &store, &proof).await?;
+    let proven = backup("verify", &store, &proof).await?;
     print(
         args.half.output,
         || {
             format!(
-                "Full backups of {} keys, {}, under half of their peak\n\n{}\n{count} taken, p99 {} times as before; the last brought back: {proven}; the primary was {leader} and is {leads}",
+                "Full backups at half of the peak write rate: {} keys, plan {}\n\
+                 \n\
+                 {}\n\
+                 {count} backups; p99 ratio (during / before): {}; last backup verified: \
+                 {proven}; primary before: node {leader}, after: node {leads}",
                 keys,
                 args.plan.name(),
-                half.table("while they are taken", &pairs),
+                half.table("during backups", &pairs),
                 slower.text()
             )
         },
@@ -108,7 +112,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 async fn backup(verb: &str, store: &[String], args: &[String]) -> anyhow::Result<Json> {
     let words = ["backup".to_string(), verb.to_string()];
     let all = [&words, store, args].concat();
-    let said = ours(&all, impact::PATIENCE).await;
+    let said = ours(&all, impact::OPERATION_TIMEOUT).await;
     let said = said.with_context(|| format!("backup {verb}"))?;
     Ok(serde_json::from_slice(&said)?)
 }

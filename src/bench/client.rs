@@ -1,6 +1,7 @@
-//! A connection to one of the servers that are compared: TLS 1.3, one cipher suite, RESP2.
+//! A RESP2 client for the servers under test.
 //!
-//! Both sides meet the very same client, so the suite is the same for both: TLS_AES_128_GCM_SHA256.
+//! Both sides get the same client, and so the same cipher suite: TLS 1.3 with
+//! TLS_AES_128_GCM_SHA256.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -23,7 +24,7 @@ use super::replies::Counter;
 /// What is printed as the cipher of both sides.
 pub const CIPHER: &str = "TLS 1.3, TLS_AES_128_GCM_SHA256";
 /// How long connecting, or one answer to a question, may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where a server is and how it is entered.
 #[derive(Clone)]
@@ -88,9 +89,12 @@ impl Client {
             }
             anyhow::Ok(client)
         };
-        match tokio::time::timeout(PATIENCE, connect).await {
-            Ok(done) => done.with_context(|| format!("{} cannot be entered", target.addr)),
-            Err(_) => bail!("{} did not answer within {PATIENCE:?}", target.addr),
+        match tokio::time::timeout(REQUEST_TIMEOUT, connect).await {
+            Ok(done) => done.with_context(|| format!("cannot connect to {}", target.addr)),
+            Err(_) => bail!(
+                "connecting to {} timed out after {REQUEST_TIMEOUT:?}",
+                target.addr
+            ),
         }
     }
 
@@ -106,10 +110,10 @@ impl Client {
     pub async fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         self.stream.write_all(&request(words)).await?;
         self.stream.flush().await?;
-        match tokio::time::timeout(PATIENCE, self.answer()).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, self.answer()).await {
             Ok(Ok(Value::Error(text))) => bail!(text),
             Ok(answer) => answer,
-            Err(_) => bail!("no answer within {PATIENCE:?}"),
+            Err(_) => bail!("no reply within {REQUEST_TIMEOUT:?}"),
         }
     }
 
@@ -122,8 +126,8 @@ impl Client {
         self.stream.flush().await?;
         let mut values = Vec::new();
         while values.len() < count {
-            let next = tokio::time::timeout(PATIENCE, self.answer()).await;
-            values.push(next.with_context(|| format!("no answer within {PATIENCE:?}"))??);
+            let next = tokio::time::timeout(REQUEST_TIMEOUT, self.answer()).await;
+            values.push(next.with_context(|| format!("no reply within {REQUEST_TIMEOUT:?}"))??);
         }
         Ok(values)
     }
@@ -148,14 +152,14 @@ impl Client {
         self.stream.flush().await?;
         let (mut counter, mut came, mut piece) = (Counter::default(), 0, vec![0; 16 * 1024]);
         while came < count {
-            let n = tokio::time::timeout(PATIENCE, self.stream.read(&mut piece))
+            let n = tokio::time::timeout(REQUEST_TIMEOUT, self.stream.read(&mut piece))
                 .await
-                .with_context(|| format!("no answer within {PATIENCE:?}"))??;
+                .with_context(|| format!("no reply within {REQUEST_TIMEOUT:?}"))??;
             ensure!(n > 0, "the server closed the connection");
             came += counter.feed(&piece[..n])?;
         }
         if let Some(error) = counter.first_error() {
-            bail!("{} of {count} were refused: {error}", counter.errors());
+            bail!("{} of {count} requests failed: {error}", counter.errors());
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Pontoon as one side of a comparison: a cluster of `pontoon dev`, in real processes.
+//! The Pontoon side of a comparison: a `pontoon dev` cluster of real processes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ use super::process::Process;
 /// How the nodes of the cluster are to be.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Wanted {
-    /// The memory of a node's plan, MiB
+    /// Memory of each node, in MiB
     #[arg(long, value_name = "MB", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     pub memory: u64,
-    /// Opens the commands that a managed service refuses
+    /// Allow the commands that a managed service restricts
     #[arg(long)]
     pub unrestricted: bool,
-    /// A key of every node's configuration, for example --set heartbeat_ms=50
+    /// Set a configuration key on every node, such as --set heartbeat_ms=50
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = supervisor::parse_setting)]
     pub settings: Vec<(String, String)>,
 }
@@ -50,9 +50,9 @@ pub struct Counts {
 }
 
 /// How long the cluster may take to serve, or its stores to catch up.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Pontoon {
     /// Starts a cluster in `dir` and waits until it serves.
@@ -119,7 +119,7 @@ impl Pontoon {
     pub fn leader(&self) -> anyhow::Result<(u64, Target)> {
         let service = self.service()?;
         let node = service.nodes.iter().find(|n| n.role == "primary");
-        let node = node.context("no node of Pontoon is the primary")?;
+        let node = node.context("the Pontoon cluster has no primary")?;
         Ok((node.id, self.target(node.client_addr.parse()?, &service)?))
     }
 
@@ -175,16 +175,16 @@ impl Pontoon {
     /// # Errors
     /// When it does not answer.
     pub async fn operator_at(&self, id: u64, addr: &str) -> anyhow::Result<grpc::Client> {
-        Ok(grpc::connect(&self.credentials, addr, Some(id), ANSWER_WITHIN).await?)
+        Ok(grpc::connect(&self.credentials, addr, Some(id), REQUEST_TIMEOUT).await?)
     }
 
     async fn log_status(&self, id: u64, addr: &str) -> anyhow::Result<LogStatusReply> {
         let mut client = self.operator_at(id, addr).await?;
-        let asked = tokio::time::timeout(ANSWER_WITHIN, client.log_status(Empty {})).await;
+        let asked = tokio::time::timeout(REQUEST_TIMEOUT, client.log_status(Empty {})).await;
         match asked {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(anyhow!("node {id}: {}", status.message())),
-            Err(_) => Err(anyhow!("node {id} did not answer in time")),
+            Err(_) => Err(anyhow!("the request to node {id} timed out")),
         }
     }
 
@@ -195,10 +195,10 @@ impl Pontoon {
     pub async fn settled(&self) -> anyhow::Result<()> {
         let began = Instant::now();
         while self.counts().await?.backlog_bytes > BACKLOG_SETTLED {
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > READY_TIMEOUT {
                 bail!(
-                    "Pontoon's store has a backlog after {} s",
-                    PATIENCE.as_secs()
+                    "Pontoon's store still has a backlog after {} s",
+                    READY_TIMEOUT.as_secs()
                 );
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -220,12 +220,12 @@ async fn wait_whole(dir: &Path, mut process: Option<&mut Process>) -> anyhow::Re
             return Ok(());
         }
         ensure!(
-            began.elapsed() < PATIENCE,
-            "Pontoon does not serve after {} s; its logs are in {}/node-*/log",
-            PATIENCE.as_secs(),
+            began.elapsed() < READY_TIMEOUT,
+            "Pontoon is not ready after {} s; see the logs in {}/node-*/log",
+            READY_TIMEOUT.as_secs(),
             dir.display()
         );
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,4 +1,5 @@
-//! The comparison: every row in pairs, Redis and Pontoon in turns, the first of a pair changing.
+//! The throughput comparison. Each workload is measured in pairs of runs, and the side that runs
+//! first alternates.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,43 +31,43 @@ const BATCH_LEN_MAX: u64 = 16 * 1024 * 1024;
 /// What is compared, and how long.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Pontoon's plan: one node or three
+    /// Pontoon's plan, which sets the number of nodes
     #[arg(long, value_enum, default_value = "hobbyist")]
     plan: Plan,
     #[command(flatten)]
     pontoon: cluster::Wanted,
-    /// What is asked
+    /// Workloads to run
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["set", "get"])]
     mix: Vec<Workload>,
-    /// Requests that a connection sends before it waits
+    /// Pipeline depths: requests that a connection sends before it waits for replies
     #[arg(long, value_name = "N", value_delimiter = ',', default_values = ["1", "16"], value_parser = clap::value_parser!(u64).range(1..=1024))]
     pipeline: Vec<u64>,
-    /// Connections
+    /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
     #[command(flatten)]
     data: fill::Wanted,
-    /// What counts of each run, seconds
+    /// Measured time of each run, in seconds
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
     duration: u64,
-    /// What does not count at its beginning, seconds
+    /// Warm-up time before each run, in seconds
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     warm_up: u64,
-    /// Pairs of each row
+    /// Pairs of runs for each workload and pipeline depth
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=101))]
     pairs: u32,
-    /// The other side
+    /// Redis setup to compare with
     #[arg(long, value_enum, default_value = "redis")]
     peer: Peer,
-    /// Where Pontoon is asked
+    /// Pontoon addresses to measure
     #[arg(long, value_enum, value_delimiter = ',', default_values = ["leader", "gateway"])]
     via: Vec<Via>,
     #[command(flatten)]
     place: WorkDir,
-    /// Redis's program
+    /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -74,18 +75,18 @@ pub struct Args {
 /// The other side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Peer {
-    /// One redis-server that syncs before it answers
+    /// One redis-server that syncs before it replies
     Redis,
-    /// The same with two asynchronous replicas
+    /// The same, with two asynchronous replicas
     RedisReplicas,
 }
 
 /// Where Pontoon is asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Via {
-    /// The leader's own address
+    /// The primary's own address
     Leader,
-    /// The stable address
+    /// The service endpoint
     Gateway,
 }
 
@@ -115,12 +116,15 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let widest = args.pipeline.iter().max().copied().unwrap_or(1) * u64::from(args.data.value_size);
     ensure!(
         widest <= BATCH_LEN_MAX,
-        "--pipeline times --value-size is {widest} bytes; at most {BATCH_LEN_MAX} are sent at once"
+        "--pipeline times --value-size is {widest} bytes, but the limit is {BATCH_LEN_MAX}"
     );
     let scratch = args.place.scratch()?;
     let runs = args.mix.len() * args.pipeline.len() * (1 + args.via.len());
     let seconds = runs as u64 * u64::from(args.pairs) * (args.duration + args.warm_up);
-    progress!("about {} min, without filling", seconds.div_ceil(60));
+    progress!(
+        "this takes about {} min, plus the time to load the keys",
+        seconds.div_ceil(60)
+    );
 
     let redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
     let mut replicas = Vec::new();
@@ -214,7 +218,7 @@ async fn row(
     for pair in 0..args.pairs {
         let limit = noop_server::generator_limit(shape).await?.rate();
         progress!(
-            "{title}: the generator drives {} against TLS alone",
+            "{title}: the load generator reaches {}/s against a no-op server",
             rate(limit)
         );
         limits.push(limit);
@@ -248,7 +252,7 @@ async fn row(
     let mut wrong = Vec::new();
     if headroom < HEADROOM {
         wrong.push(format!(
-            "the generator's headroom is {headroom:.2}, below {HEADROOM}"
+            "the load generator's headroom is {headroom:.2}, below {HEADROOM}"
         ));
     }
     let grew = series
@@ -256,7 +260,7 @@ async fn row(
         .flat_map(|(_, runs)| runs)
         .filter_map(|r| r.backlog);
     if grew.clone().any(|(a, b)| b > a + STORE_WINDOW_BYTES as u64) {
-        wrong.push("the store's backlog grew by more than one window".to_string());
+        wrong.push("the store's backlog grew by more than one write buffer".to_string());
     }
     let mut cells = vec![
         [
@@ -306,7 +310,7 @@ async fn row(
         .flat_map(|(_, runs)| runs)
         .find_map(|r| r.kernel_syncs.as_ref().err());
     let mut lines = format!(
-        "{title}\n{}\n  generator: {} against TLS alone, headroom {headroom:.2}",
+        "{title}\n{}\n  load generator: {}/s against a no-op server, headroom {headroom:.2}",
         table(&cells),
         rate(limit)
     );
@@ -314,7 +318,7 @@ async fn row(
         lines.push_str(&format!("\n  syncs were not counted: {why}"));
     }
     for why in &wrong {
-        lines.push_str(&format!("\n  DOES NOT COUNT: {why}"));
+        lines.push_str(&format!("\n  INVALID: {why}"));
     }
     let doc = json!({
         "mix": shape.mix.name(), "pipeline": shape.pipeline, "sides": docs, "generator_rate": rounded(limit),

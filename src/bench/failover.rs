@@ -1,7 +1,9 @@
-//! Failover: the primary is killed under writes through the stable address, again and again.
+//! Measures failover time by repeatedly killing the primary while clients write through the service
+//! endpoint.
 //!
-//! Time runs from the kill to the first acknowledgement of a write that was sent after it. Every writer counts upwards in a key
-//! of its own, so that at the end its key must hold at least what was acknowledged last.
+//! The time runs from the kill to the first acknowledgement of a write sent after it. Each writer
+//! stores an increasing number in its own key, which at the end must be at least the last
+//! acknowledged number.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,7 +23,7 @@ use super::stats::Spread;
 use super::workdir::WorkDir;
 use super::{process, until};
 
-/// Measures how long writes wait when the primary of three nodes is killed
+/// Measure how long writes are unavailable after the primary of three nodes is killed
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -30,22 +32,22 @@ Examples:
 pub struct Args {
     #[command(flatten)]
     pontoon: cluster::Wanted,
-    /// Kills of the primary
+    /// Number of times to kill the primary
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     count: u32,
-    /// Clients that write, each one write at a time
+    /// Number of clients, each with one write in flight
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     writers: u32,
     #[command(flatten)]
     place: WorkDir,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
 /// How long writes may be missing.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+const RECONNECT_DELAY: Duration = Duration::from_millis(2);
 /// Writes that must be acknowledged between two kills.
 const BETWEEN: u64 = 200;
 
@@ -92,18 +94,18 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     for n in 1..=args.count {
         pontoon.whole().await?;
         let enough = told.acknowledged.load(Ordering::Relaxed) + BETWEEN;
-        until("writes between two kills", PATIENCE, || async {
+        until("writes between two kills", WRITE_TIMEOUT, || async {
             Ok((told.acknowledged.load(Ordering::Relaxed) >= enough).then_some(()))
         })
         .await?;
         let service = pontoon.service()?;
         let primary = service.nodes.iter().find(|n| n.role == "primary");
-        let primary = primary.context("no node is the primary")?;
-        let pid = primary.pid.context("the primary does not run")?;
+        let primary = primary.context("the cluster has no primary")?;
+        let pid = primary.pid.context("the primary is not running")?;
         let at = Instant::now();
         process::signal_pid(pid, Signal::KILL);
         told.struck(at);
-        let next = until("a write after the kill", PATIENCE, || async {
+        let next = until("a write after the kill", WRITE_TIMEOUT, || async {
             Ok(told.next())
         })
         .await?;
@@ -112,7 +114,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         let now = pontoon.leader()?.0;
         others += u32::from(now != primary.id);
         progress!(
-            "kill {n} of {}: node {}, writes again after {gap:.0} ms, node {now} leads",
+            "kill {n} of {}: killed node {}, writes resumed after {gap:.0} ms, node {now} is the \
+             primary",
             args.count,
             primary.id
         );
@@ -129,7 +132,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             .and_then(|b| std::str::from_utf8(b).ok()?.parse::<u64>().ok());
         if held.unwrap_or(0) < last {
             lost += 1;
-            progress!("LOST: writer {w} was told {last}, and {held:?} is there");
+            progress!("LOST WRITE: writer {w} had {last} acknowledged, but its key holds {held:?}");
         }
     }
     let acknowledged = told.acknowledged.load(Ordering::Relaxed);
@@ -138,7 +141,12 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         args.output,
         || {
             format!(
-                "{} kills of the primary of three nodes under {} writers: from the kill to the next acknowledged write that was sent after it\nmedian {:.0} ms, worst {:.0} ms, best {:.0} ms; another node led afterwards in {others}\n{acknowledged} writes acknowledged, {lost} writers lost some\ntimeouts in force: heartbeat {} ms, election {} to {} ms; {} cores",
+                "Time from killing the primary of three nodes to the next acknowledged write: {} \
+                 kills, {} writers\n\
+                 median {:.0} ms, worst {:.0} ms, best {:.0} ms; the primary changed {others} \
+                 times\n\
+                 {acknowledged} writes acknowledged, {lost} writers lost a write\n\
+                 heartbeat {} ms, election timeout {} to {} ms; {} cores",
                 args.count,
                 args.writers,
                 spread.median,
@@ -184,7 +192,7 @@ async fn write(target: Target, writer: u32, told: Arc<Told>) -> u64 {
             None => match Client::connect(&target).await {
                 Ok(client) => client,
                 Err(_) => {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                     continue;
                 }
             },

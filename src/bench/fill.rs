@@ -1,4 +1,4 @@
-//! Fills a server with keys whose values can be told later.
+//! Loads a server with keys whose values can be recomputed later.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ const KEYS_MAX: u64 = 100_000_000;
 /// What a server is filled with.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct Wanted {
-    /// Keys, of 16 bytes, all set before
+    /// Number of 16-byte keys to load beforehand
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     pub keys: u64,
-    /// Bytes of a value, random
+    /// Size of each random value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     pub value_size: u32,
 }
@@ -30,7 +30,7 @@ pub struct Wanted {
 /// As what the keys and values are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// A string each
+    /// One string per key
     Strings,
     /// Fields of one hash
     Hash,
@@ -38,7 +38,7 @@ pub enum Kind {
     Set,
     /// Members of one sorted set, each with a score, without the values
     Zset,
-    /// A hash each, the value divided among five fields
+    /// One hash per key, with the value split over five fields
     Hashes,
 }
 

@@ -1,8 +1,8 @@
-//! What something costs those who write at half of what a cluster can take: their latency while it goes on, held against that of
-//! the same load just before.
+//! Measures the impact of an operation on write latency at half of the cluster's peak rate,
+//! compared with the same load just before.
 //!
-//! Always: the two are measured in alternation, and what counts is the median of the pairs. One stall of a disk or a host is the 99th
-//! percentile of the seconds that it falls in, whichever those are.
+//! The two are measured in alternation and the median of the pairs is reported, because a single
+//! stall of a disk or host sets the 99th percentile of whichever run it falls in.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use super::workload::Workload;
 const SHARE: f64 = 0.5;
 const WARM_UP: Duration = Duration::from_secs(3);
 /// How long what is measured may take.
-pub const PATIENCE: Duration = Duration::from_secs(600);
+pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The cluster, its data and the load.
 #[derive(Debug, clap::Args)]
@@ -35,18 +35,18 @@ pub struct Args {
     pontoon: cluster::Wanted,
     #[command(flatten)]
     pub data: fill::Wanted,
-    /// Connections that write
+    /// Number of writing connections
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     connections: u32,
-    /// How long the peak, and the load before each time, are measured, seconds
+    /// Duration of the peak measurement and of each baseline, in seconds
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=600))]
     pub before: u64,
-    /// How often it is done, each time after the same load without it
+    /// Number of repetitions, each preceded by a baseline
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub pairs: u64,
     #[command(flatten)]
     place: WorkDir,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub output: Output,
 }
@@ -84,7 +84,7 @@ impl Pair {
 /// # Errors
 /// Where nothing was answered before.
 pub fn slower(pairs: &[Pair]) -> anyhow::Result<Spread> {
-    Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was answered")
+    Spread::of_ratios(pairs.iter().map(Pair::p99)).context("no write was acknowledged")
 }
 
 impl HalfLoad {
@@ -153,7 +153,7 @@ impl HalfLoad {
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<(Measured, T)> {
         let shape = Shape {
-            duration: PATIENCE,
+            duration: OPERATION_TIMEOUT,
             ..self.shape
         };
         let mut load = Load::begin(self.target.clone(), shape, rand::random())?;
@@ -175,7 +175,7 @@ impl HalfLoad {
             row.push(format!("{:.0} %", m.stolen * 100.0));
             row
         };
-        let head = ["", "s", "writes/s", "p50 ms", "p99 ms", "most ms", "stolen"];
+        let head = ["", "s", "writes/s", "p50 ms", "p99 ms", "max ms", "stolen"];
         let mut rows = vec![head.map(String::from).to_vec(), row("peak", &self.peak)];
         for pair in pairs {
             rows.extend([row("before", &pair.before), row(what, &pair.during)]);

@@ -1,7 +1,8 @@
-//! A node joins three that hold a million keys, by snapshot, while writes go on at half of what they can take.
+//! Measures write latency while a fourth node joins a three-node cluster by snapshot, at half of
+//! the peak write rate.
 //!
-//! The latency of writes while it joins is held against that of the same load before. At the end the node votes and all
-//! four hold the same data; then it is removed, and the next one joins.
+//! The latency is compared with that of the same load just before. After each join the node must be
+//! a voter and all four digests must match; the node is then removed and the next one joins.
 
 use std::path::{Path, PathBuf};
 
@@ -15,11 +16,11 @@ use pontoon_supervisor as supervisor;
 use pontoon_supervisor::self_exec::ours;
 use pontoon_term::{ExitStatus, print};
 
-use super::impact::{self, HalfLoad, PATIENCE};
+use super::impact::{self, HalfLoad, OPERATION_TIMEOUT};
 use super::process::Process;
 use super::until;
 
-/// Measures how much writes are slowed down while a fourth node joins three by snapshot
+/// Measure write latency while a fourth node joins by snapshot
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -48,7 +49,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let refused = |status: tonic::Status| anyhow!("node {leader}: {}", status.message());
     operator.clone().snapshot(Empty {}).await.map_err(refused)?;
     // A log that is short is not purged: more is written until it is long enough.
-    let purge = until("a purge of the log", PATIENCE, || async {
+    let purge = until("the log to be purged", OPERATION_TIMEOUT, || async {
         let log = operator.clone().log_status(Empty {}).await;
         let purged = log.map_err(refused)?.into_inner().purged;
         Ok((purged > 0).then_some(purged))
@@ -61,7 +62,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             let added = operator.clone().add_learner(node.member.clone()).await;
             added.map_err(refused)?;
             // Refused until it has caught up.
-            let promoted = until("the promotion", PATIENCE, || {
+            let promoted = until("the new node's promotion", OPERATION_TIMEOUT, || {
                 let (runs, mut asked) = (node.process.check(), operator.clone());
                 let lag_max = LAG_MAX;
                 async move {
@@ -73,17 +74,23 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             // It was promoted with some entries to go.
             let index = promoted.into_inner().log_index;
             let own = pontoon.operator_at(id, &node.member.peer_addr).await?;
-            until("the entries before its promotion", PATIENCE, || async {
-                let status = own.clone().status(Empty {}).await?;
-                Ok((status.into_inner().applied >= index).then_some(()))
-            })
+            until(
+                "the new node to apply its promotion",
+                OPERATION_TIMEOUT,
+                || async {
+                    let status = own.clone().status(Empty {}).await?;
+                    Ok((status.into_inner().applied >= index).then_some(()))
+                },
+            )
             .await?;
             Ok(node)
         };
-        let (pair, node) = half.pair("while it joined", joins).await?;
+        let (pair, node) = half.pair("during the join", joins).await?;
         pairs.push(pair);
+        // A node that had replayed the log would have no snapshot of the purged entries.
+        let mut own = pontoon.operator_at(id, &node.member.peer_addr).await?;
         ensure!(
-            std::fs::read_to_string(&node.log)?.contains("installing a snapshot"),
+            own.status(Empty {}).await?.into_inner().snapshot >= purged,
             "node {id} did not join by snapshot"
         );
         let digest = admin(dir, "digest").await?;
@@ -99,9 +106,14 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         args.half.output,
         || {
             format!(
-                "A fourth node joins three of {} keys by snapshot and is promoted, the log purged up to {purged}, under half of their peak\n\n{}\np99 {} times as before; four equal digests each time: {same}; the primary was {leader} and is {leads}",
+                "A fourth node joins by snapshot at half of the peak write rate: {} keys, log \
+                 purged up to index {purged}\n\
+                 \n\
+                 {}\n\
+                 p99 ratio (during / before): {}; all four digests matched each time: {same}; \
+                 primary before: node {leader}, after: node {leads}",
                 keys,
-                half.table("while it joins", &pairs),
+                half.table("during the join", &pairs),
                 slower.text()
             )
         },
@@ -127,7 +139,6 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 struct Node {
     member: AddRequest,
     data: PathBuf,
-    log: PathBuf,
     process: Process,
 }
 
@@ -139,8 +150,8 @@ impl Node {
             format!("--node={id}"),
             format!("--dir={}", dir.display()),
         ];
-        let made = ours(&certs, PATIENCE).await;
-        made.context("no certificate")?;
+        let made = ours(&certs, OPERATION_TIMEOUT).await;
+        made.context("cannot issue a certificate for the new node")?;
         let ports = supervisor::free_ports(3)?;
         let [peer, client, metrics] =
             [ports[0], ports[1], ports[2]].map(|port| format!("127.0.0.1:{port}"));
@@ -164,7 +175,7 @@ impl Node {
         ];
         let program = std::env::current_exe()?;
         let printed = dir.join(format!("node-{id}.printed"));
-        let process = Process::begin("the node that joins", &program, &args, &printed)?;
+        let process = Process::begin("the joining node", &program, &args, &printed)?;
         let member = AddRequest {
             id,
             peer_addr: peer,
@@ -175,7 +186,6 @@ impl Node {
         Ok(Node {
             member,
             data,
-            log,
             process,
         })
     }
@@ -189,7 +199,7 @@ async fn admin(dir: &Path, verb: &str) -> anyhow::Result<Json> {
         "--output=json".to_string(),
         format!("--dir={}", dir.display()),
     ];
-    let said = ours(&args, PATIENCE).await;
+    let said = ours(&args, OPERATION_TIMEOUT).await;
     let said = said.with_context(|| format!("admin {verb}"))?;
     Ok(serde_json::from_slice(&said)?)
 }

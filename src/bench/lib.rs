@@ -1,12 +1,16 @@
-//! `pontoon bench`: Pontoon and Redis side by side, on this machine, over TLS, on one disk.
+//! `pontoon bench`: runs Pontoon and Redis side by side on this machine, over TLS and on the same
+//! disk.
 //!
-//! - Only ratios of runs that followed each other count: a machine's speed changes more than a few percent by itself.
-//! - Both sides meet the same client, the same cipher suite, the same kind of certificate, and sync before they answer.
-//! - Everything that is begun listens on loopback, is stopped by its pid, and its folder is removed.
+//! - Only ratios of consecutive runs count, because a machine's speed drifts by more than a few
+//!   percent.
+//! - Both sides get the same client, cipher suite and kind of certificate, and both sync before
+//!   they reply.
+//! - Every process listens on loopback and is stopped by its pid, and its directory is removed.
 //!
-//! `load` is the generator (`mix` what it sends, `pipe` and `replies` how it reads), `null` measures its own limit;
-//! `pontoon` and `redis` are the sides; `versus` compares their rates, `memory` and `restart` what they are called after;
-//! `failover`, `join` and `backup` are of Pontoon alone, the last two under `half` of its peak.
+//! `load` generates the requests of a `workload`, using `tls_stream` and `replies`; `noop_server`
+//! measures the generator's own limit. `cluster` and `redis` run the two sides, which `compare`,
+//! `memory` and `restart` compare. `failover`, `join` and `backup` measure Pontoon alone, the last
+//! two through `impact`.
 
 /// Tells whoever waits what goes on, on standard error.
 macro_rules! progress {
@@ -40,25 +44,28 @@ use anyhow::{bail, ensure};
 
 use pontoon_term::{ExitStatus, shutdown_signal};
 
-/// Measures Pontoon against Redis on this machine: the same load on both in alternation, over TLS, on one disk.
+/// Benchmark Pontoon against Redis on this machine
 ///
-/// Each row is a mix with a pipeline. In each pair Redis and Pontoon are measured one after the other; the ratio is the
-/// median over the pairs, with its least and greatest. A row does not count, and the exit code is 3, where the
-/// generator could not drive 1.3 times the fastest rate of the row, or the store's backlog grew by more than a window.
+/// Both get the same load in alternation, over TLS and on the same disk. Each combination of --mix
+/// and --pipeline is measured in pairs of runs, and the median ratio of the pairs is reported with
+/// its minimum and maximum.
+///
+/// A result is invalid, and the exit code is 3, if the load generator cannot reach 1.3 times the
+/// fastest measured rate, or if the store's backlog grows by more than one write buffer.
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
     after_help = "\
 Examples:
-  pontoon bench                                          SET and GET, pipeline 1 and 16: an hour and a half
+  pontoon bench                       SET and GET, pipelines of 1 and 16 (90 minutes)
   pontoon bench --mix set --pipeline 16 --duration 10 --warm-up 3 --pairs 3
   pontoon bench --plan premium --peer redis-replicas --dir /var/tmp \\
       --output json
-  pontoon bench memory                                   resident memory of a million keys against Redis's
-  pontoon bench restart                                  kill -9 until values are right again, against Redis's
-  pontoon bench failover --count 20                      the primary killed until writes are acknowledged again
-  pontoon bench join                                     a node joins by snapshot under writes
-  pontoon bench backup                                   a full backup under writes"
+  pontoon bench memory                compare memory use with a million keys
+  pontoon bench restart               compare recovery time after kill -9
+  pontoon bench failover --count 20   measure failover time
+  pontoon bench join                  measure write latency while a node joins
+  pontoon bench backup                measure write latency during full backups"
 )]
 pub struct Args {
     #[command(flatten)]
@@ -93,13 +100,13 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         tokio::select! {
             done = measured => done,
             // What was begun is stopped as its values are dropped.
-            told = shutdown_signal() => { told?; bail!("told to stop") }
+            told = shutdown_signal() => { told?; bail!("interrupted") }
         }
     })
 }
 
 /// How often `until` asks.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Asks until there is an answer.
 async fn until<T, F: Future<Output = anyhow::Result<Option<T>>>>(
@@ -114,9 +121,9 @@ async fn until<T, F: Future<Output = anyhow::Result<Option<T>>>>(
         }
         ensure!(
             began.elapsed() < patience,
-            "{what}: not within {} s",
+            "timed out waiting for {what} after {} s",
             patience.as_secs()
         );
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

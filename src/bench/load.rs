@@ -1,9 +1,10 @@
-//! The load: connections that each send a batch, wait for all its answers, and send the next.
+//! The load generator. Each connection sends a batch, waits for all its replies and sends the next.
 //!
-//! - One thread does everything, so that what it can drive is known and it takes one core at most.
-//! - Closed loop: the latency of a request is from the sending of its batch to its own answer. With a rate to keep to it is
-//!   from the time at which the batch was due, so that waiting for a slow answer counts for what it delays.
-//! - Only answers within the window, after the warm-up, count.
+//! - One thread does all the work, so the generator's limit is known and it uses at most one core.
+//! - The loop is closed: a request's latency runs from the sending of its batch to its own reply.
+//!   At a fixed rate it runs from the time the batch was due, so a slow reply also counts against
+//!   the requests that it delays.
+//! - Only replies within the measured window, after the warm-up, are counted.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -86,7 +87,7 @@ pub struct Load {
 }
 
 /// How often the thread looks whether it is to stop.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long answers may be missing after the window.
 const GRACE: Duration = Duration::from_secs(15);
 /// Connections are made this many at a time: a TLS handshake costs the server most.
@@ -139,12 +140,15 @@ impl Load {
     /// # Errors
     /// When the connections could not be made.
     pub async fn began(&mut self) -> anyhow::Result<Instant> {
-        let began = self.began.take().context("asked twice")?;
+        let began = self
+            .began
+            .take()
+            .context("the load's start time was already read")?;
         match began.await {
             Ok(at) => Ok(at),
             Err(_) => match (&mut self.done).await? {
                 Err(why) => Err(why),
-                Ok(_) => bail!("the load ended before it began"),
+                Ok(_) => bail!("the load generator stopped before it started"),
             },
         }
     }
@@ -154,7 +158,9 @@ impl Load {
     /// # Errors
     /// When a connection failed, or requests were refused.
     pub async fn done(mut self) -> anyhow::Result<Measured> {
-        (&mut self.done).await.context("the load's thread ended")?
+        (&mut self.done)
+            .await
+            .context("the load generator's thread exited")?
     }
 }
 
@@ -166,7 +172,7 @@ impl Drop for Load {
 
 async fn told(stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
 }
 
@@ -256,7 +262,10 @@ async fn drive(
     };
     match tokio::time::timeout_at((until + GRACE).into(), all).await {
         Ok(ended) => ended?,
-        Err(_) => bail!("answers were missing {} s after the end", GRACE.as_secs()),
+        Err(_) => bail!(
+            "replies were still missing {} s after the run",
+            GRACE.as_secs()
+        ),
     }
     let (cpu, stolen) = cpu.await?;
     let tally = tally.borrow();
@@ -316,7 +325,7 @@ impl Session {
                 }
                 left = left
                     .checked_sub(came)
-                    .context("more answers than requests came")?;
+                    .context("received more replies than requests")?;
                 let now = Instant::now();
                 let tally = &mut *self.tally.borrow_mut();
                 if now >= tally.until {
@@ -329,7 +338,7 @@ impl Session {
                 }
             }
             if let Some(error) = counter.first_error() {
-                bail!("a request was refused: {error}");
+                bail!("a request failed: {error}");
             }
         }
     }

@@ -1,7 +1,8 @@
-//! Resident memory: the same keys at Redis, at the primary and at the standbys, in one run.
+//! Compares the resident memory of Redis, the primary and the standbys, with the same keys in one
+//! run.
 //!
-//! Settled is what a process holds once its stores have written everything and some time has passed; peak is the greatest
-//! that the system ever saw of it, the filling included.
+//! "Settled" is the memory of a process after its store has written everything and an idle period
+//! has passed. "Peak" is its maximum at any time, including while the keys were loaded.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use super::stats::rounded;
 use super::workdir::WorkDir;
 use super::{client::Client, fill};
 
-/// Compares the resident memory of a million keys with Redis's
+/// Compare resident memory with Redis
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,25 +28,25 @@ Examples:
   pontoon bench memory --kind hashes --plan hobbyist
   pontoon bench memory --keys 100000 --plan premium --output json")]
 pub struct Args {
-    /// Pontoon's plan: with three nodes standbys are measured, too
+    /// Pontoon's plan; standbys are measured too
     #[arg(long, value_enum, default_value = "premium")]
     plan: Plan,
     #[command(flatten)]
     pontoon: cluster::Wanted,
     #[command(flatten)]
     data: fill::Wanted,
-    /// As what keys and values are stored
+    /// Data type in which to store the keys and values
     #[arg(long, value_enum, default_value = "strings")]
     kind: fill::Kind,
-    /// How long nothing is asked before memory counts as settled, seconds
+    /// Idle time before memory is measured, in seconds
     #[arg(long, value_name = "S", default_value_t = 20, value_parser = clap::value_parser!(u64).range(0..=600))]
     settle: u64,
     #[command(flatten)]
     place: WorkDir,
-    /// Redis's program
+    /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -76,7 +77,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     }
     redis.settled().await?;
     pontoon.settled().await?;
-    progress!("nothing is asked for {} s", args.settle);
+    progress!("idling for {} s", args.settle);
     tokio::time::sleep(Duration::from_secs(args.settle)).await;
 
     let mut sides = Vec::new();

@@ -1,6 +1,7 @@
-//! A server that does nothing but TLS: what the generator drives against it is more than any real server lets it.
+//! A server that only terminates TLS and sends canned replies. The rate against it is the load
+//! generator's upper limit.
 //!
-//! It has the certificate of the kind that the real ones have, in a thread of its own.
+//! It runs on its own thread, with the same kind of certificate as the real servers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
@@ -62,7 +63,7 @@ impl NoopServer {
                     tokio::select! {
                         ended = serve(listener, acceptor, reply) => {
                             if let Err(error) = ended {
-                                tracing::warn!("the server without data ended: {error:#}");
+                                tracing::warn!("no-op server failed: {error:#}");
                             }
                         }
                         _ = stopped => {}
@@ -124,6 +125,10 @@ pub async fn generator_limit(shape: Shape) -> anyhow::Result<Measured> {
         ..shape
     };
     let mut load = Load::begin(null.target.clone(), shape, 1)?;
-    load.began().await.context("the generator against itself")?;
-    load.done().await.context("the generator against itself")
+    load.began()
+        .await
+        .context("cannot measure the load generator's limit")?;
+    load.done()
+        .await
+        .context("cannot measure the load generator's limit")
 }

@@ -1,6 +1,6 @@
-//! The processes that a benchmark begins, and what the system knows of them.
+//! The benchmark's child processes, and their statistics from `/proc`.
 //!
-//! Each is stopped when its value is dropped, by its own pid, and waited for.
+//! Dropping a `Process` stops it by its pid and waits for it to exit.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
@@ -12,8 +12,8 @@ use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// How long a process may take to stop before it is killed.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A process that this one began.
 pub struct Process {
@@ -42,7 +42,7 @@ impl Process {
             // A Ctrl-C is meant for this process, which then stops that one in order.
             .process_group(0)
             .spawn()
-            .with_context(|| format!("{name} ({}) cannot be started", program.display()))?;
+            .with_context(|| format!("cannot start {name} ({})", program.display()))?;
         Ok(Process {
             name: name.to_string(),
             child,
@@ -67,7 +67,7 @@ impl Process {
         let text = String::from_utf8_lossy(&text);
         let mut last: Vec<&str> = text.lines().rev().take(5).collect();
         last.reverse();
-        bail!("{} ended ({status}): {}", self.name, last.join(" | "));
+        bail!("{} exited ({status}): {}", self.name, last.join(" | "));
     }
 
     /// Sends it a signal.
@@ -88,7 +88,7 @@ impl Process {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return true;
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         false
     }
@@ -98,8 +98,8 @@ impl Drop for Process {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             self.signal(Signal::TERM);
-            if !self.wait(PATIENCE) {
-                eprintln!("{} did not stop in time and is killed", self.name);
+            if !self.wait(STOP_TIMEOUT) {
+                eprintln!("{} did not stop in time; killing it", self.name);
                 self.kill();
             }
         }
@@ -131,7 +131,7 @@ pub fn resident(pid: u32) -> anyhow::Result<(u64, u64)> {
         Some(kib * 1024)
     };
     let both = field("VmRSS").zip(field("VmHWM"));
-    both.with_context(|| format!("process {pid} has no memory"))
+    both.with_context(|| format!("cannot read the memory usage of process {pid}"))
 }
 
 /// The processor time that processes have used, seconds.

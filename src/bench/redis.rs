@@ -1,4 +1,5 @@
-//! Debian's `redis-server` as the other side: TLS alone, a log that is synced before each answer.
+//! The Redis side of a comparison: Debian's `redis-server`, with TLS only and an append-only file
+//! that is synced before each reply.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,8 +16,8 @@ use super::process::Process;
 pub const PROGRAM: &str = "redis-server";
 
 /// How long it may take to answer, or to finish rewriting its log.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One server that runs.
 pub struct Redis {
@@ -59,7 +60,7 @@ impl Redis {
         redis.answers().await?;
         if primary.is_some() {
             redis
-                .until("it has its primary's data", |field| {
+                .until("the initial replication", |field| {
                     (field == "master_link_status").then_some("up")
                 })
                 .await?;
@@ -102,7 +103,7 @@ impl Redis {
     /// # Errors
     /// When that takes too long.
     pub async fn settled(&mut self) -> anyhow::Result<()> {
-        self.until("it rewrote its log", |field| {
+        self.until("the append-only file rewrite", |field| {
             ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
                 .contains(&field)
                 .then_some("0")
@@ -117,10 +118,10 @@ impl Redis {
             let answered = async { Client::connect(&self.target).await?.ask(&[b"PING"]).await };
             match answered.await {
                 Ok(_) => return Ok(()),
-                Err(why) if began.elapsed() > PATIENCE => {
-                    return Err(why.context("redis-server does not answer"));
+                Err(why) if began.elapsed() > READY_TIMEOUT => {
+                    return Err(why.context("redis-server is not responding"));
                 }
-                Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -144,15 +145,15 @@ impl Redis {
                 .collect::<Vec<bool>>();
             ensure!(
                 !fits.is_empty(),
-                "redis-server's INFO cannot tell whether {what}"
+                "redis-server's INFO does not report on {what}"
             );
             if fits.iter().all(|f| *f) {
                 return Ok(());
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > READY_TIMEOUT {
                 bail!(
-                    "redis-server: not after {} s that {what}",
-                    PATIENCE.as_secs()
+                    "redis-server: timed out after {} s waiting for {what}",
+                    READY_TIMEOUT.as_secs()
                 );
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -163,7 +164,8 @@ impl Redis {
 fn begin(program: &Path, dir: &Path) -> anyhow::Result<Process> {
     let args = [dir.join("redis.conf").display().to_string()];
     Process::begin("redis-server", program, &args, &dir.join("printed")).with_context(|| {
-        "the other side is Debian's redis-server: install it (apt install redis-server) or give --redis-server PATH"
+        "the comparison needs redis-server; install it (apt install redis-server) or pass \
+         --redis-server PATH"
     })
 }
 

@@ -1,14 +1,14 @@
-//! Counts replies as they arrive, in pieces of any size, without making values of them.
+//! Counts replies in a byte stream, however it is split, without building values.
 //!
-//! - RESP2: the five kinds of reply, arrays nested to any depth. No memory grows with what arrives.
-//! - It counts requests as well: a request is an array of bulk strings.
+//! - It reads the five RESP2 types, with arrays nested to any depth, in constant memory.
+//! - It also counts requests, which are arrays of bulk strings.
 
 /// The longest line that is looked at: a length or a number; an error's text is kept up to this.
 const LINE_MAX: usize = 128;
 
 /// What is not RESP2.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the answer is not RESP2 at {0:?}")]
+#[error("invalid RESP2 in a reply: {0:?}")]
 pub struct NotResp(String);
 
 /// The state between two pieces.

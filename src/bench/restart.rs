@@ -1,7 +1,8 @@
-//! How long a server is gone after kill -9: until it has its data back and random values of it are right.
+//! Measures the time from kill -9 until a server returns correct values for random keys again.
 //!
-//! Both have their data on the same disk and are asked in the same way. Pontoon's node is begun again by its supervisor,
-//! whose part counts; Redis by this process, at once.
+//! Both sides keep their data on the same disk and get the same requests. Pontoon's node is
+//! restarted by its supervisor, whose delay is included; Redis is restarted at once by this
+//! process.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use super::workdir::WorkDir;
 use super::workload::{Random, key, value_of};
 use super::{fill, process};
 
-/// Compares the time from kill -9 until random values are right again with Redis's, one node each
+/// Compare recovery time after kill -9 with Redis, on one node each
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,28 +35,29 @@ pub struct Args {
     pontoon: cluster::Wanted,
     #[command(flatten)]
     data: fill::Wanted,
-    /// Random keys that must have their values
+    /// Number of random keys that must return their values
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     gets: u32,
-    /// Kills of each
+    /// Number of kills of each server
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     runs: u32,
-    /// Between two kills, seconds; the supervisor waits before it begins a node that dies twice within 30 s
+    /// Pause between kills, in seconds; the supervisor delays the restart of a node that exits
+    /// twice within 30 s
     #[arg(long, value_name = "S", default_value_t = 31, value_parser = clap::value_parser!(u64).range(0..=600))]
     pause: u64,
     #[command(flatten)]
     place: WorkDir,
-    /// Redis's program
+    /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
-    /// How to print the result
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
 /// How long a server may take.
-const PATIENCE: Duration = Duration::from_secs(600);
-const AGAIN_AFTER: Duration = Duration::from_millis(5);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Carries it out.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
@@ -94,7 +96,12 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         args.output,
         || {
             format!(
-                "From kill -9 until {} random GETs are right, Pontoon on one node and redis-server {version} with its append-only file, {} keys, values of {} bytes, {} runs\n\n{}\nratio {}",
+                "Time from kill -9 until {} random GETs succeed: one Pontoon node and \
+                 redis-server {version} with an append-only file, {} keys, values of {} bytes, \
+                 {} runs\n\
+                 \n\
+                 {}\n\
+                 ratio {}",
                 args.gets,
                 args.data.keys,
                 args.data.value_size,
@@ -149,17 +156,17 @@ impl Wanted {
                     .count();
                 ensure!(
                     right == self.values.len(),
-                    "only {right} of {} values are right",
+                    "only {right} of {} values are correct",
                     self.values.len()
                 );
                 return Ok(began.elapsed().as_secs_f64());
             }
             ensure!(
-                began.elapsed() < PATIENCE,
-                "no values after {} s",
-                PATIENCE.as_secs()
+                began.elapsed() < RESTART_TIMEOUT,
+                "the server returned no values within {} s",
+                RESTART_TIMEOUT.as_secs()
             );
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -184,7 +191,7 @@ async fn restart_pontoon(
     pontoon.whole().await?;
     ensure!(
         pontoon.pids(false)? != pids,
-        "the node that was killed answered"
+        "the killed node was not restarted, so the measurement is invalid"
     );
     Ok(seconds)
 }

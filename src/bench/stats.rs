@@ -1,4 +1,4 @@
-//! Medians, ratios and how far they spread.
+//! Medians, ratios and ranges of measurements.
 
 use serde_json::{Value, json};
 

@@ -1,8 +1,9 @@
-//! Counts what processes sync, as the kernel sees it: for both sides the same way.
+//! Counts the syncs of processes in the kernel, in the same way for both sides.
 //!
-//! Redis counts its fdatasyncs nowhere (INFO has only those that were delayed), and strace would slow each of them
-//! down. `perf stat` counts the system calls in the kernel, at the cost of an increment. It needs root or
-//! `kernel.perf_event_paranoid` of -1; where it cannot count, that is said and Pontoon's own count remains.
+//! Redis does not count its fdatasync calls (INFO reports only delayed ones), and strace would slow
+//! each of them down. `perf stat` counts system calls at the cost of an increment. It needs root or
+//! `kernel.perf_event_paranoid` set to -1; otherwise the report says so and only Pontoon's own
+//! count remains.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Counting {
         let printed = dir.join("perf.printed");
         let args = ["stat", "-x,", "-e", EVENTS, "-p", &pids.join(",")].map(String::from);
         let process = Process::begin("perf stat", Path::new("perf"), &args, &printed)
-            .context("fdatasync is counted with perf: install it (apt install linux-perf)")?;
+            .context("counting syncs requires perf (apt install linux-perf)")?;
         Ok(Counting { process, printed })
     }
 

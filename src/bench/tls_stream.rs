@@ -1,6 +1,6 @@
-//! A TLS connection driven by hand: no task, no copy and no lock beyond what TLS itself needs.
+//! A TLS stream that is driven directly, with no task, copy or lock beyond what TLS needs.
 //!
-//! It is what the generator and the server that it is measured against have in common.
+//! The load generator and the no-op server both use it.
 
 use std::io::{self, Read, Write};
 use std::ops::DerefMut;

@@ -1,4 +1,4 @@
-//! The folders that a benchmark makes, on a real disk, and removes.
+//! The benchmark's work directories, which are on a real disk and are removed afterwards.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ pub struct Scratch {
 /// Where that is.
 #[derive(Debug, clap::Args)]
 pub struct WorkDir {
-    /// The folder in which all data is kept for as long as it takes; not tmpfs
+    /// Directory for temporary data; it must not be on tmpfs
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }
@@ -46,7 +46,8 @@ impl Scratch {
             .f_type as u64;
         if MEMORY_FILE_SYSTEMS.contains(&kind) {
             bail!(
-                "{} is on a file system in memory (tmpfs), where fdatasync costs nothing; give --dir DIR on a disk",
+                "{} is on an in-memory file system (tmpfs), where fdatasync costs nothing; pass \
+                 a --dir on a disk",
                 parent.display()
             );
         }
@@ -92,7 +93,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            eprintln!("{} could not be removed: {error}", self.path.display());
+            eprintln!("cannot remove {}: {error}", self.path.display());
         }
     }
 }

@@ -1,7 +1,9 @@
-//! What is asked: the kinds of request, and the bytes of one with a key and value drawn at random.
+//! The workloads: the kinds of request, and their encoding with random keys and values.
 //!
-//! - A request is a copy of a template with its key's digits and its value overwritten: nothing is formatted.
-//! - Keys are 16 bytes, uniform over the range. Values are random bytes, which no one can compress.
+//! - A request is a copy of a template with the key's digits and the value overwritten; nothing is
+//!   formatted.
+//! - Keys are 16 bytes and uniformly distributed. Values are random bytes, so they cannot be
+//!   compressed.
 
 use clap::ValueEnum;
 
@@ -50,7 +52,7 @@ pub enum Workload {
     Incr,
     /// INCR of one counter
     Incr1,
-    /// LPUSH to one of 1,000 lists, and LPOP as often
+    /// 50 % LPUSH, 50 % LPOP, over 1,000 lists
     Lpush,
     /// ZADD of a random member to one sorted set
     Zadd,
@@ -60,17 +62,18 @@ pub enum Workload {
     Mset,
     /// MGET of ten random keys
     Mget,
-    /// SADD to one of 1,000 sets, and SPOP as often
+    /// 50 % SADD, 50 % SPOP, over 1,000 sets
     Sadd,
-    /// ZADD to one of 1,000 sorted sets of 100 members at most, and ZRANGE of ten as often
+    /// 50 % ZADD, 50 % ZRANGE of ten members, over 1,000 sorted sets of up to 100 members
     Zrange,
-    /// HSET of one of ten fields of one of 1,000 hashes, and HGETALL as often
+    /// 50 % HSET, 50 % HGETALL, over 1,000 hashes of ten fields
     Hgetall,
-    /// XADD to one of 1,000 streams of some 100 entries, and XREAD of ten as often
+    /// 50 % XADD, 50 % XREAD of ten entries, over 1,000 streams of about 100 entries
     Xadd,
     /// EVAL of a script that sets a random key
     Eval,
-    /// PUBLISH to 100 subscribers, whom the same generator reads for: its headroom is less than it says
+    /// PUBLISH to 100 subscribers; the load generator also reads for them, so its headroom is
+    /// overstated
     Publish,
 }
 
