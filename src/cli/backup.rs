@@ -1,4 +1,4 @@
-//! `pontoon backup`: a cluster's data and log into an archive, and a new cluster from it.
+//! `pontoon backup`: writes a cluster's data and log to an archive, and restores a cluster from it.
 
 pub(super) mod rules;
 
@@ -29,15 +29,18 @@ use pontoon_supervisor as supervisor;
 use pontoon_term::table;
 use pontoon_term::{ExitStatus, Output, print};
 
-/// Backs a cluster up into an encrypted archive, and makes a new cluster from it as it was at a time or log index.
+/// Create, verify and restore encrypted backups
 ///
-/// An archive is a chain of bases (checkpoints) and of the log between them. It lies in a folder, or with s3://, az:// or gs://
-/// in an object store, whose provider's environment variables are used.
+/// An archive is a chain of full backups and the log between them, from which a cluster can be
+/// restored to any point in time or log index. It is kept in a directory or in an object store
+/// (s3://, az:// or gs://). Object store credentials come from the provider's usual environment
+/// variables.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  pontoon backup key --out master.key
-  pontoon backup take --dir ./cluster --store ./archive --master-key master.key
+  pontoon backup keygen --out master.key
+  pontoon backup create --dir ./cluster --store ./archive \\
+      --master-key master.key
   pontoon backup archive --dir ./cluster --store ./archive \\
       --master-key master.key
   pontoon backup list --store ./archive --master-key master.key \\
@@ -52,37 +55,30 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Makes a master key. Whoever has it reads the backups; without it nobody does
-    #[command(after_help = "Example:\n  pontoon backup key --out master.key")]
-    Key {
-        /// The file, which must not exist
-        #[arg(long, value_name = "FILE")]
-        out: PathBuf,
-    },
-    /// Has all archives of a store open by another master key instead of the one that they have
+    /// Generate a master key, without which the backups cannot be read
+    Keygen(KeygenArgs),
+    /// Rotate the master key of all archives in a store
     ///
-    /// Stop the console first, and start it with the new key.
+    /// Stop the console first, and restart it with the new key afterwards.
     #[command(
         after_help = "Example:\n  pontoon backup rekey --store ./archive --master-key master.key \\\n      --new-master-key new.key"
     )]
     Rekey {
         #[command(flatten)]
         place: ArchiveArgs,
-        /// The file of the new master key
+        /// File that holds the new master key
         #[arg(long, value_name = "FILE")]
         new_master_key: PathBuf,
     },
-    /// Takes a base: a checkpoint of a standby, or of the only node
-    #[command(
-        after_help = "Example:\n  pontoon backup take --dir ./cluster --store ./archive --master-key master.key"
-    )]
-    Take(Cluster),
-    /// Archives the log since what the archive has
+    /// Create a full backup, from a standby if one is available
+    #[command(after_help = CREATE_EXAMPLE)]
+    Create(Cluster),
+    /// Archive the log entries written since the last backup
     #[command(
         after_help = "Example:\n  pontoon backup archive --dir ./cluster --store ./archive \\\n      --master-key master.key"
     )]
     Archive(Cluster),
-    /// Shows what an archive holds, and checks its chain
+    /// List the backups in an archive and check that their chain is intact
     #[command(
         after_help = "Example:\n  pontoon backup list --store ./archive --master-key master.key \\\n      --service dev-0123abcd"
     )]
@@ -92,23 +88,9 @@ enum Action {
         #[command(flatten)]
         of: Of,
     },
-    /// Proves a base: brings it back, loads it, and holds its digest against the one that was recorded
-    #[command(
-        after_help = "Example:\n  pontoon backup prove --store ./archive --master-key master.key \\\n      --service dev-0123abcd"
-    )]
-    Prove {
-        #[command(flatten)]
-        place: ArchiveArgs,
-        #[command(flatten)]
-        of: Of,
-        /// The manifest's number [default: the newest base]
-        #[arg(long, value_name = "N")]
-        number: Option<u64>,
-        /// Where it is brought to for as long as it takes, in plain: memory, or a folder on an encrypted disk
-        #[arg(long, value_name = "DIR", default_value = MEMORY)]
-        scratch: PathBuf,
-    },
-    /// Removes what is not needed any more to restore any time from one on
+    /// Verify a full backup: restore it and compare its checksum with the recorded one
+    Verify(VerifyArgs),
+    /// Delete the backups that are needed only to restore to before a given time
     #[command(
         after_help = "Example:\n  pontoon backup prune --store ./archive --master-key master.key \\\n      --service dev-0123abcd --before 2026-11-12T00:00:00Z"
     )]
@@ -117,25 +99,18 @@ enum Action {
         place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
-        /// The earliest time that can be restored afterwards
+        /// Earliest point in time that must remain restorable (RFC 3339)
         #[arg(long, value_name = "TIME")]
         before: String,
     },
-    /// Brings the newest copy of a console's own database back: put it into the console's folder as console.db, and start the console
-    #[command(
-        after_help = "Example:\n  pontoon backup console --store ./console/archive --master-key master.key \\\n      --to ./console/console.db"
-    )]
-    Console {
-        #[command(flatten)]
-        place: ArchiveArgs,
-        /// The file, which must not exist
-        #[arg(long, value_name = "FILE")]
-        to: PathBuf,
-        /// How many days before the newest, up to 6
-        #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..7))]
-        days: u64,
-    },
-    /// Makes a new cluster of one node from an archive, which `pontoon dev --dir` then starts
+    /// Restore the console's own database
+    ///
+    /// Save the result as console.db in the console's directory, then start the console.
+    RestoreConsole(RestoreConsoleArgs),
+    /// Restore an archive as a single-node cluster
+    ///
+    /// Without --time or --index, everything in the archive is restored. The command prints how to
+    /// start the restored cluster.
     #[command(
         group(clap::ArgGroup::new("where").args(["to", "in_place"]).required(true)),
         after_help = "Example:\n  pontoon backup restore --store ./archive --master-key master.key \\\n      --service dev-0123abcd --to ./restored --port 6400 --index 12345"
@@ -145,40 +120,42 @@ enum Action {
         place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
-        /// The new cluster's folder
+        /// Directory for the new cluster
         #[arg(long, value_name = "DIR", requires = "port")]
         to: Option<PathBuf>,
-        /// The folder of a cluster that is stopped: its data and nodes are replaced; its URI, CA, users, allow-list and settings stay
+        /// Replace the data and nodes of the stopped cluster in this directory. Its URI, CA, users,
+        /// allow-list and settings are kept
         #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "port", "plan", "memory", "bind", "service_host", "engines", "name"])]
         in_place: Option<PathBuf>,
-        /// The port of its stable address
+        /// Port of the new service endpoint
         #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
         port: Option<u16>,
-        /// Its plan, of one node
+        /// Plan of the new cluster; it must be a single-node plan
         #[arg(long, value_enum, default_value_t = Plan::Hobbyist)]
         plan: Plan,
-        /// The memory of its node's plan, MiB
+        /// Memory of the node, in MiB
         #[arg(long, value_name = "MB")]
         memory: Option<u64>,
-        /// The address that clients reach its gateway at [default: 127.0.0.1]
+        /// Address on which the gateway listens [default: 127.0.0.1]
         #[arg(long, value_name = "ADDR")]
         bind: Option<IpAddr>,
-        /// The host in its URI, for clients of other machines [default: localhost, or the address of --bind]
+        /// Host name in the service URI, for remote clients [default: localhost, or --bind]
         #[arg(long, value_name = "HOST", value_parser = supervisor::parse_host)]
         service_host: Option<String>,
-        /// The file of Docker engines on which its nodes run as containers [default: none, they are processes of this machine]
+        /// File that lists the Docker hosts for the nodes [default: run them as local processes]
         #[arg(long, value_name = "FILE")]
         engines: Option<PathBuf>,
-        /// Its domain name, for its certificates [default: none]
+        /// Domain name to include in the certificates [default: none]
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
-        /// Up to that log index
+        /// Restore up to this log index
         #[arg(long, value_name = "N", conflicts_with = "time")]
         index: Option<u64>,
-        /// Up to that time, for example 2026-11-25T14:03:07Z: what the primary stamped on its writes counts
+        /// Restore up to this time by the primary's clock, such as 2026-11-25T14:03:07Z
         #[arg(long, value_name = "TIME")]
         time: Option<String>,
-        /// Keys have as much time left as they had then; otherwise they expire when they did
+        /// Give keys the TTL that they had at the restore point, instead of their original expiry
+        /// time
         #[arg(long)]
         shift_expiry: bool,
         /// Start with the users, allow-list and settings in this file, the rules.json of a service
@@ -189,27 +166,83 @@ enum Action {
         #[arg(long, conflicts_with = "in_place")]
         new_password: bool,
     },
+    /// Alias for `create`
+    #[command(after_help = CREATE_EXAMPLE)]
+    Take(Cluster),
+    /// Alias for `keygen`
+    Key(KeygenArgs),
+    /// Alias for `verify`
+    Prove(VerifyArgs),
+    /// Alias for `restore-console`
+    Console(RestoreConsoleArgs),
+}
+
+const CREATE_EXAMPLE: &str = "\
+Example:
+  pontoon backup create --dir ./cluster --store ./archive \\
+      --master-key master.key";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  pontoon backup keygen --out master.key")]
+struct KeygenArgs {
+    /// File to write; it must not exist
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  pontoon backup verify --store ./archive --master-key master.key \\
+      --service dev-0123abcd")]
+struct VerifyArgs {
+    #[command(flatten)]
+    place: ArchiveArgs,
+    #[command(flatten)]
+    of: Of,
+    /// Manifest number of the backup [default: the newest full backup]
+    #[arg(long, value_name = "N")]
+    number: Option<u64>,
+    /// Directory for the temporary, unencrypted copy; use memory or an encrypted disk
+    #[arg(long, value_name = "DIR", default_value = MEMORY)]
+    scratch: PathBuf,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  pontoon backup restore-console --store ./console/archive \\
+      --master-key master.key --to ./console/console.db")]
+struct RestoreConsoleArgs {
+    #[command(flatten)]
+    place: ArchiveArgs,
+    /// File to write; it must not exist
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    /// Restore the daily copy from this many days before the newest, 0 to 6
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..7))]
+    days: u64,
 }
 
 #[derive(Debug, clap::Args)]
 struct ArchiveArgs {
-    /// The archives: a folder, or s3://bucket/path, az://container/path, gs://bucket/path
+    /// Backup store: a directory, s3://bucket/path, az://container/path or gs://bucket/path
     #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = parse_store)]
     store: String,
-    /// The file of the master key
+    /// File that holds the master key
     #[arg(long, value_name = "FILE", env = "PONTOON_MASTER_KEY")]
     master_key: PathBuf,
-    /// How to print the answer
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
 #[derive(Debug, clap::Args)]
 struct Of {
-    /// Whose archive: the cluster's id [default: the only one there is]
+    /// Cluster id that names the archive [default: the only archive in the store]
     #[arg(long, value_name = "ID")]
     service: Option<String>,
-    /// The newest manifest that is known to have been written: an older archive is refused
+    /// Highest manifest number known to exist; an archive that ends earlier is rejected
     #[arg(long, value_name = "N", default_value_t = 0)]
     seen: u64,
 }
@@ -218,7 +251,7 @@ struct Of {
 struct Cluster {
     #[command(flatten)]
     place: ArchiveArgs,
-    /// The cluster's folder
+    /// Cluster directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
@@ -234,16 +267,17 @@ pub fn parse_store(text: &str) -> Result<String, String> {
     };
     match is_store {
         true => Ok(text.to_string()),
-        false => {
-            Err("give a folder, or s3://bucket/path, az://container/path, gs://bucket/path".into())
-        }
+        false => Err(
+            "expected a directory, s3://bucket/path, az://container/path or gs://bucket/path"
+                .into(),
+        ),
     }
 }
 
 /// How long a node may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often it is noted how far a restore has come.
-const LOOK: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
@@ -253,16 +287,17 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
 
 async fn act(action: Action) -> anyhow::Result<()> {
     match action {
-        Action::Key { out } => {
+        Action::Keygen(args) | Action::Key(args) => {
+            let out = args.out;
             ensure!(
                 !out.exists(),
-                "{} exists: a master key is never written over",
+                "{} already exists; refusing to overwrite a master key",
                 out.display()
             );
             let key: [u8; 32] = rand::random();
             secret::write(&out, &hex::encode(key)).with_context(|| out.display().to_string())?;
             eprintln!(
-                "made {}: keep a copy where the backups are not",
+                "created {}; keep a copy of it separate from the backups",
                 out.display()
             );
         }
@@ -281,19 +316,24 @@ async fn act(action: Action) -> anyhow::Result<()> {
             // Who hears that all went well may throw the old key away.
             ensure!(
                 count > 0,
-                "{} has no archive: nothing was changed",
+                "{} has no archive; nothing was changed",
                 place.store
             );
             let file = new_master_key.display();
             print(
                 place.output,
-                || format!("{count} archives open by {file} alone: keep a copy of it elsewhere"),
+                || {
+                    format!(
+                        "{count} archives now open only with {file}; keep a copy of that key \
+                     separate from the backups"
+                    )
+                },
                 || json!({ "archives": count }),
             );
         }
-        Action::Take(cluster) => {
+        Action::Create(cluster) | Action::Take(cluster) => {
             let (vault, mut clients) = cluster.open().await?;
-            eprintln!("backup: a checkpoint is being taken");
+            eprintln!("backup: creating a full backup");
             let made = backup::base(&vault, clients.swap_remove(0)).await?;
             cluster.place.tell(&vault, std::slice::from_ref(&made));
         }
@@ -307,14 +347,15 @@ async fn act(action: Action) -> anyhow::Result<()> {
             let chain = vault.chain(of.seen).await?;
             place.tell(&vault, &chain);
         }
-        Action::Prove {
-            place,
-            of,
-            number,
-            scratch,
-        } => {
+        Action::Verify(args) | Action::Prove(args) => {
+            let VerifyArgs {
+                place,
+                of,
+                number,
+                scratch,
+            } = args;
             let vault = place.vault(of.service, false).await?;
-            eprintln!("backup: the base is being brought back and loaded");
+            eprintln!("backup: restoring the full backup to verify it");
             let (base, keys) =
                 pontoon_node::verify::verify(&vault, of.seen, number, &scratch).await?;
             let (number, index) = (base.number, base.part.last.index);
@@ -322,30 +363,34 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 place.output,
                 || {
                     format!(
-                        "base {number} at log index {index} is proven: {keys} keys, its digest is the one that was recorded"
+                        "full backup {number} at log index {index} verified: {keys} keys, \
+                         checksum matches"
                     )
                 },
                 || json!({"number": number, "index": index, "keys": keys, "digest": base.part.digest}),
             );
         }
-        Action::Console { place, to, days } => {
-            ensure!(!to.exists(), "{} exists: give a new file", to.display());
+        Action::RestoreConsole(args) | Action::Console(args) => {
+            let RestoreConsoleArgs { place, to, days } = args;
+            ensure!(
+                !to.exists(),
+                "{} already exists; choose another file",
+                to.display()
+            );
             let vault = place.vault(Some(backup::CONSOLE.into()), false).await?;
             let kept = vault.kept_names("db-").await?;
             let Some((name, at_ms)) = kept.get(usize::try_from(days)?) else {
-                bail!("{} copies are kept: give fewer --days", kept.len());
+                bail!(
+                    "only {} copies of the console's database exist; lower --days",
+                    kept.len()
+                );
             };
             let plain = vault.kept(name).await?;
             secret::write_new(&to, &plain).with_context(|| to.display().to_string())?;
             let at = stamp(*at_ms);
             print(
                 place.output,
-                || {
-                    format!(
-                        "{} is the console's database as it was at {at}",
-                        to.display()
-                    )
-                },
+                || format!("wrote {}: the console's database as of {at}", to.display()),
                 || json!({"file": to, "time": at}),
             );
         }
@@ -355,7 +400,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
             let gone = vault.prune(of.seen, before).await?;
             print(
                 place.output,
-                || format!("{gone} parts were removed"),
+                || format!("deleted {gone} backup files"),
                 || json!({"removed": gone}),
             );
         }
@@ -379,7 +424,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
         } => {
             ensure!(
                 plan.nodes() == 1,
-                "a cluster is restored with one node: --plan hobbyist or startup, not {}",
+                "cannot restore with --plan {}: a restored cluster has one node, so use hobbyist \
+                 or startup",
                 plan.name()
             );
             let target = match (index, time) {
@@ -414,7 +460,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                     (into_folder(&vault, target, &to, &wanted, &rules).await?, to)
                 }
                 (None, Some(dir), None) => (in_the_place(&vault, target, &dir, given).await?, dir),
-                _ => bail!("give --to DIR and --port PORT, or --in-place DIR"),
+                _ => bail!("pass --to DIR and --port PORT, or --in-place DIR"),
             };
             let at = stamp(done.time_ms);
             let report = Report::of(&installed);
@@ -422,10 +468,12 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 place.output,
                 || {
                     let shifted = done.shifted_ms.map_or(String::new(), |ms| {
-                        format!("; keys expire {} s later than they did", ms / 1000)
+                        format!("; expiry times shifted by {} s", ms / 1000)
                     });
                     format!(
-                        "restored to log index {} of {at}, from the base at {}{shifted}; start it with: pontoon dev --dir {}\n{}",
+                        "restored to log index {} ({at}) from the full backup at index \
+                         {}{shifted}; start the cluster with: pontoon dev --dir {}\n\
+                         {}",
                         done.index,
                         done.base,
                         to.display(),
@@ -455,7 +503,7 @@ async fn into_folder(
     ensure!(
         // A try that failed left its lock.
         !to.exists() || std::fs::read_dir(to)?.all(|e| e.is_ok_and(|e| e.file_name() == "lock")),
-        "{} is not empty: give a new folder",
+        "{} is not empty; choose a new directory",
         to.display()
     );
     let mut folder = supervisor::ClusterDir::open(to, wanted)?;
@@ -463,7 +511,7 @@ async fn into_folder(
         .spec
         .nodes
         .first()
-        .context("the folder has no node")?;
+        .context("the cluster directory lists no node")?;
     let client = folder.spec.client_addr(node);
     let own = Member {
         peer_addr: folder.spec.peer_addr(node),
@@ -476,7 +524,7 @@ async fn into_folder(
     let cluster = folder.spec.cluster_id.clone();
     // Before it is: what is left of one that was broken off is a node whose disk is gone, and no new cluster that begins empty.
     folder.set_formed(&[id])?;
-    eprintln!("backup: the archive is being read");
+    eprintln!("backup: reading the archive");
     let restore =
         pontoon_node::restore::restore_with(vault, target, &data, (id, own), &cluster, rules);
     match noted(vault, to, restore).await {
@@ -499,7 +547,7 @@ async fn into_folder(
 /// Removes what came of a restore that failed. Why that was is what is to be said, also where something stays, such as a mount point.
 fn discard(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
-        eprintln!("backup: {} could not be removed: {error}", dir.display());
+        eprintln!("backup: cannot remove {}: {error}", dir.display());
     }
 }
 
@@ -509,7 +557,7 @@ async fn noted<T>(vault: &Repository, dir: &Path, restore: impl Future<Output = 
     let file = dir.join(PROGRESS);
     tokio::pin!(restore);
     let done = loop {
-        if let Ok(done) = tokio::time::timeout(LOOK, &mut restore).await {
+        if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut restore).await {
             break done;
         }
         // Nothing depends on it.
@@ -548,7 +596,7 @@ async fn in_the_place(
         _ => {}
     }
     let cluster = supervisor::new_cluster_id();
-    eprintln!("backup: the archive is being read");
+    eprintln!("backup: reading the archive");
     let restore =
         pontoon_node::restore::restore_with(vault, target, &data, (node.id, own), &cluster, &rules);
     let done = noted(vault, dir, restore).await;
@@ -583,7 +631,7 @@ impl ArchiveArgs {
     fn ensure_there(&self) -> anyhow::Result<()> {
         ensure!(
             self.store.contains("://") || Path::new(&self.store).is_dir(),
-            "there is no folder {}",
+            "no such directory: {}",
             self.store
         );
         Ok(())
@@ -601,7 +649,7 @@ impl ArchiveArgs {
                     [one] => one.clone(),
                     [] => bail!("{} has no archive", self.store),
                     _ => bail!(
-                        "{} has archives of {} services: say which by --service ({})",
+                        "{} has archives of {} services; select one with --service ({})",
                         self.store,
                         all.len(),
                         all.join(", ")
@@ -613,7 +661,7 @@ impl ArchiveArgs {
         if let Err(error @ backup::Error::Reach(_)) = &opened {
             let all = Repository::services(&self.store).await.unwrap_or_default();
             if !all.is_empty() {
-                bail!("{error}; it has those of {}", all.join(", "));
+                bail!("{error}; the store has archives of {}", all.join(", "));
             }
         }
         Ok(opened?)
@@ -622,16 +670,16 @@ impl ArchiveArgs {
     fn tell(&self, vault: &Repository, parts: &[Manifest]) {
         let text = || {
             if parts.is_empty() {
-                return format!("nothing new of {}", vault.service());
+                return format!("no new backups of {}", vault.service());
             }
             let mut rows = vec![
-                ["manifest", "part", "first", "last", "time", "bytes"]
+                ["manifest", "kind", "first", "last", "time", "bytes"]
                     .map(String::from)
                     .to_vec(),
             ];
             for m in parts {
                 let kind = match m.part.kind {
-                    Kind::Base => "base",
+                    Kind::Base => "full",
                     Kind::Log => "log",
                 };
                 let (first, last) = (m.part.first.index, m.part.last.index);
@@ -655,14 +703,15 @@ impl Cluster {
     /// The archive, and the nodes to fill it from, at least one: standbys that answer first.
     async fn open(&self) -> anyhow::Result<(Repository, Vec<Client>)> {
         let spec = supervisor::read_spec(&self.dir)?
-            .with_context(|| format!("{} holds no cluster", self.dir.display()))?;
+            .with_context(|| format!("no cluster found in {}", self.dir.display()))?;
         let credentials = Credentials::open(&spec.cluster_id, supervisor::credentials(&self.dir))?;
         let mut found: Vec<Client> = Vec::new();
         let mut reasons = Vec::new();
         for node in &spec.nodes {
             let addr = spec.peer_addr(node);
             let asked = async {
-                let mut client = grpc::connect(&credentials, &addr, Some(node.id), CONNECT).await?;
+                let mut client =
+                    grpc::connect(&credentials, &addr, Some(node.id), CONNECT_TIMEOUT).await?;
                 let status = client
                     .status(Empty {})
                     .await
@@ -678,7 +727,7 @@ impl Cluster {
         }
         ensure!(
             !found.is_empty(),
-            "no node with data answers: {}",
+            "no primary or standby is reachable: {}",
             reasons.join("; ")
         );
         let vault = self.place.vault(Some(spec.cluster_id), true).await?;
@@ -710,7 +759,10 @@ mod tests {
         let key = dir.path().join("key");
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         std::fs::create_dir(dir.path().join("archive")).unwrap();
-        for (folder, wrong) in [("archive", "has no archive"), ("archiv", "no folder")] {
+        for (folder, wrong) in [
+            ("archive", "has no archive"),
+            ("archiv", "no such directory"),
+        ] {
             let place = ArchiveArgs {
                 store: dir.path().join(folder).display().to_string(),
                 master_key: key.clone(),

@@ -1,4 +1,4 @@
-//! `pontoon completion`: a script that completes this program's command line in a shell.
+//! `pontoon completion`: prints a shell completion script.
 
 use clap::CommandFactory;
 
@@ -6,14 +6,14 @@ use pontoon_term::ExitStatus;
 
 use super::Cli;
 
-/// Prints a script that completes this program's command line in a shell.
+/// Print a shell completion script
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   source <(pontoon completion bash)
   pontoon completion fish > ~/.config/fish/completions/pontoon.fish")]
 pub struct Args {
-    /// The shell
+    /// Shell to generate the script for
     #[arg(value_enum)]
     shell: clap_complete::Shell,
 }

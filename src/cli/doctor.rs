@@ -1,7 +1,7 @@
-//! `pontoon doctor`: what is wrong with a host before a node runs on it, and what mends it.
+//! `pontoon doctor`: checks whether a host is fit to run a node, and suggests fixes.
 //!
-//! Always: the host is looked at first (`Facts`), and judged by a pure function after that; nothing of it is changed, but for a
-//! file that is written and removed in the folder that is asked about.
+//! The host is inspected first (`Facts`); a pure function then derives the findings. Nothing is
+//! changed, except for one temporary file in the data directory.
 
 use std::fs::File;
 use std::io::Write;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 
@@ -17,7 +18,9 @@ use pontoon_common::limits;
 use pontoon_config as config;
 use pontoon_term::{ExitStatus, Output, print};
 
-/// Finds what is wrong with this host for a node, and says what mends it; exit code 3 where something has to be mended.
+/// Check whether this host is fit to run a node, and suggest fixes
+///
+/// Exits with 3 if a problem must be fixed.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -25,16 +28,16 @@ Examples:
   pontoon doctor --data-dir /var/lib/pontoon --listen 0.0.0.0:6379 \\
       --listen 0.0.0.0:7379 --output json")]
 pub struct Args {
-    /// The folder that a node's log and store are to be in; its disk is measured there
+    /// Data directory of the node; disk latency is measured there
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
-    /// The memory of the node's plan, MiB
+    /// Memory of the node's plan, in MiB
     #[arg(long, value_name = "MB", default_value_t = 1024)]
     memory: u64,
-    /// An address that the node or a gateway is to listen on; give it again for more
+    /// Address on which the node or a gateway will listen; repeat for more
     #[arg(long = "listen", value_name = "ADDR:PORT")]
     listens: Vec<SocketAddr>,
-    /// How to print the findings
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -99,8 +102,8 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let dir = args
         .data_dir
         .canonicalize()
-        .with_context(|| format!("{} cannot be used", args.data_dir.display()))?;
-    eprintln!("doctor: {SYNCS} syncs are measured in {}", dir.display());
+        .with_context(|| format!("cannot use the data directory {}", args.data_dir.display()))?;
+    eprintln!("doctor: timing {SYNCS} syncs in {}", dir.display());
     let findings = judge(&look(&dir, &args.listens), args.memory);
     let worst = findings.iter().map(|f| f.grade).max();
     let text = || {
@@ -234,10 +237,6 @@ fn wrong(
     }
 }
 
-fn gib(bytes: u64) -> String {
-    format!("{:.1} GiB", bytes as f64 / (1u64 << 30) as f64)
-}
-
 /// What is to be said of a host, for a node of `memory_mib`.
 fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
     use Grade::{Bad, Note};
@@ -247,23 +246,30 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
     let relayed = needed + clients;
     let raise = |files: u64| {
         format!(
-            "`ulimit -n {files}`, or LimitNOFILE={files} in the unit, or nofile in /etc/security/limits.conf"
+            "run `ulimit -n {files}`, set LimitNOFILE={files} in the systemd unit, or raise \
+             nofile in /etc/security/limits.conf"
         )
     };
     all.push(match facts.files {
         has if has < needed => wrong(
             Bad,
             "open files",
-            format!("a process may open {has}, and the plan's clients need {needed}"),
+            format!("the limit is {has}, but the plan's clients need {needed}"),
             raise(needed),
         ),
         has if has < relayed => wrong(
             Note,
             "open files",
-            format!("a process may open {has}, and a standby that relays the plan's clients needs {relayed}"),
+            format!(
+                "the limit is {has}, but a standby that forwards the plan's clients needs \
+                 {relayed}"
+            ),
             raise(relayed),
         ),
-        has => good("open files", format!("{has}, and {relayed} are needed")),
+        has => good(
+            "open files",
+            format!("the limit is {has}; {relayed} needed"),
+        ),
     });
     all.push(disk(facts));
     let room = (memory_mib << 20) * 3;
@@ -271,13 +277,13 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
         free if free < room => wrong(
             Note,
             "free disk",
-            gib(free),
+            HumanBytes(free).to_string(),
             format!(
-                "log, store and their merging take up to {} with this plan's memory",
-                gib(room)
+                "the log, the store and compaction can use up to {} with this plan",
+                HumanBytes(room)
             ),
         ),
-        free => good("free disk", gib(free)),
+        free => good("free disk", HumanBytes(free).to_string()),
     }));
     if let (Some(available), Some(total)) = (facts.memory_available, facts.memory_total) {
         let wanted = memory_mib << 20;
@@ -285,24 +291,24 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             _ if total < wanted => wrong(
                 Bad,
                 "memory",
-                gib(total),
+                HumanBytes(total).to_string(),
                 format!(
-                    "the plan is of {}: a smaller plan, or more memory",
-                    gib(wanted)
+                    "the plan needs {}; choose a smaller plan or add memory",
+                    HumanBytes(wanted)
                 ),
             ),
             a if a < wanted => wrong(
                 Note,
                 "memory",
-                format!("{} of {} are available", gib(a), gib(total)),
+                format!("{} of {} available", HumanBytes(a), HumanBytes(total)),
                 format!(
-                    "the plan is of {}: what else runs here may have to go",
-                    gib(wanted)
+                    "the plan needs {}; stop other processes to free memory",
+                    HumanBytes(wanted)
                 ),
             ),
             a => good(
                 "memory",
-                format!("{} of {} are available", gib(a), gib(total)),
+                format!("{} of {} available", HumanBytes(a), HumanBytes(total)),
             ),
         });
     }
@@ -311,20 +317,26 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             Note,
             "processors",
             "1",
-            "clients and replication share it: two or more are better",
+            "clients and replication share one CPU; use two or more",
         ),
         n => good("processors", n.to_string()),
     });
     all.extend(facts.clock_synchronized.map(|kept| match kept {
-        true => good("clock", "something keeps it right"),
-        false => wrong(Note, "clock", "nothing is seen that keeps it right", "run chrony or systemd-timesyncd: expiry times, backups' times and certificates follow it"),
+        true => good("clock", "time synchronization is running"),
+        false => wrong(
+            Note,
+            "clock",
+            "no time synchronization detected",
+            "run chrony or systemd-timesyncd: key expiry, backup times and certificates depend \
+             on the clock",
+        ),
     }));
     all.extend(facts.clock_source.as_deref().map(|source| match source {
         "hpet" | "acpi_pm" | "jiffies" => wrong(
             Note,
             "clock source",
             source,
-            "reading it is slow: tsc or kvm-clock, if the machine can",
+            "this clock source is slow to read; use tsc or kvm-clock if available",
         ),
         source => good("clock source", source),
     }));
@@ -333,16 +345,31 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             Note,
             "vm.overcommit_memory",
             "2",
-            "`sysctl vm.overcommit_memory=0`: an allocation may fail though memory is free",
+            "run `sysctl vm.overcommit_memory=0`, or allocations may fail while memory is still \
+             free",
         ),
         mode => good("vm.overcommit_memory", mode.to_string()),
     }));
     all.extend(facts.huge_pages.as_deref().map(|mode| match mode {
-        "always" => wrong(Note, "transparent huge pages", "always", "`echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`: memory grows in steps of 2 MiB"),
+        "always" => wrong(
+            Note,
+            "transparent huge pages",
+            "always",
+            "run `echo madvise > /sys/kernel/mm/transparent_hugepage/enabled`, or memory use grows \
+         in steps of 2 MiB",
+        ),
         mode => good("transparent huge pages", mode),
     }));
     all.extend(facts.backlog.map(|most| match most {
-        most if most < BACKLOG => wrong(Note, "net.core.somaxconn", most.to_string(), format!("`sysctl net.core.somaxconn={BACKLOG}`: many clients that reconnect at once are refused")),
+        most if most < BACKLOG => wrong(
+            Note,
+            "net.core.somaxconn",
+            most.to_string(),
+            format!(
+                "run `sysctl net.core.somaxconn={BACKLOG}`, or connections are refused when many \
+             clients reconnect at once"
+            ),
+        ),
         most => good("net.core.somaxconn", most.to_string()),
     }));
     all.extend(facts.swappiness.filter(|s| *s > 60).map(|s| {
@@ -350,7 +377,7 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             Note,
             "vm.swappiness",
             s.to_string(),
-            "`sysctl vm.swappiness=10`: data that was not used for a while goes to the disk",
+            "run `sysctl vm.swappiness=10`, or rarely used data is swapped to disk",
         )
     }));
     for (at, refused) in &facts.listens {
@@ -358,12 +385,21 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             .outgoing_ports
             .filter(|(low, high)| (*low..=*high).contains(&at.port()));
         all.push(match (refused, taken) {
-            (Some(why), _) => wrong(Bad, "listening", format!("{at}: {why}"), "stop what listens there, or choose another address"),
+            (Some(why), _) => wrong(
+                Bad,
+                "listening",
+                format!("{at}: {why}"),
+                "stop the process that listens there, or choose another address",
+            ),
             (None, Some((low, high))) => wrong(
                 Note,
                 "listening",
-                format!("{at} is free, and within the ports of outgoing connections ({low} to {high})"),
-                format!("`sysctl net.ipv4.ip_local_reserved_ports={}`, or another port: an outgoing connection may take it before a restart", at.port()),
+                format!("{at} is free, but in the ephemeral port range ({low} to {high})"),
+                format!(
+                    "run `sysctl net.ipv4.ip_local_reserved_ports={}` or choose another port: an \
+                     outgoing connection could take this one during a restart",
+                    at.port()
+                ),
             ),
             (None, None) => good("listening", format!("{at} is free")),
         });
@@ -374,28 +410,28 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
 fn disk(facts: &Facts) -> Finding {
     use Grade::{Bad, Note};
     if facts.in_memory {
-        let fix = "choose a folder on a disk: what is acknowledged must outlive a power cut";
-        return wrong(Bad, "disk", "the folder is in memory (tmpfs)", fix);
+        let fix = "choose a directory on a disk: acknowledged writes must survive a power failure";
+        return wrong(Bad, "disk", "the directory is in memory (tmpfs)", fix);
     }
     let took = match &facts.syncs {
         Ok(took) if !took.is_empty() => took,
         Ok(_) => return good("disk", "not measured"),
-        Err(why) => return wrong(Bad, "disk", why.clone(), "the folder must be writable"),
+        Err(why) => return wrong(Bad, "disk", why.clone(), "the directory must be writable"),
     };
     let at = |share: usize| Duration::from_micros(took[(took.len() - 1) * share / 100]);
-    let found = format!("a sync takes {:?}, one in a hundred {:?}", at(50), at(99));
+    let found = format!("sync latency is {:?} (median), {:?} (p99)", at(50), at(99));
     match took[(took.len() - 1) * 99 / 100] {
         us if us > SYNC_BAD_US => wrong(
             Bad,
             "disk",
             found,
-            "every write waits for a sync: another disk, or nothing beside it",
+            "every write waits for a sync; use another disk, or move other workloads off this one",
         ),
         us if us > SYNC_SLOW_US => wrong(
             Note,
             "disk",
             found,
-            "every write waits for a sync: an SSD with power-loss protection takes below 1 ms",
+            "every write waits for a sync; an SSD with power-loss protection stays below 1 ms",
         ),
         _ => good("disk", found),
     }
@@ -478,13 +514,13 @@ mod tests {
                 |f| f.disk_free = Some(1 << 30),
                 "free disk",
                 Grade::Note,
-                "3.0 GiB",
+                "3.00 GiB",
             ),
             (
                 |f| f.memory_available = Some(1 << 20),
                 "memory",
                 Grade::Note,
-                "may have to go",
+                "stop other processes",
             ),
             (
                 |f| f.memory_total = Some(1 << 20),

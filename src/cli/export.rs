@@ -1,7 +1,8 @@
-//! `pontoon export`: a service's data as an RDB file.
+//! `pontoon export`: writes a service's data to an RDB file.
 //!
-//! **Invariants.** The file appears whole, under its name, or not at all, and was read back before. Value and
-//! expiry of a key are of one moment; keys are of the moments at which each was read.
+//! **Invariants.** The file appears under its final name only when it is complete and has been read
+//! back. A key's value and expiry time are read atomically, but different keys are read at
+//! different times.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
+use indicatif::HumanBytes;
 use pontoon_keyspace::rdb::{Reader, Record, Writer, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::Value;
@@ -26,10 +28,10 @@ const KEYS_PER_SCAN: &[u8] = b"256";
 /// Bytes between file and disk.
 const BUFFER: usize = 1024 * 1024;
 
-/// Writes all keys of a service, and its functions, to an RDB file that Redis 7.2 reads.
+/// Export a service's data to an RDB file
 ///
-/// Keys that change while the file is written are in it as they were when they were read, once each. For the data of
-/// one moment, stop the writers first.
+/// The file contains all keys and functions, and Redis 7.2 can load it. Each key appears once, with
+/// the value that it had when it was read. For a consistent snapshot, stop the writers first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -37,14 +39,14 @@ Examples:
   pontoon export dump.rdb --service rediss://default:PASSWORD@db:6379 \\
       --ca ca.pem --output json")]
 pub struct Args {
-    /// The file to write
+    /// File to write
     file: PathBuf,
     #[command(flatten)]
     service: Service,
-    /// Replace the file if it is there
+    /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
-    /// How to print the report
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -53,7 +55,10 @@ pub struct Args {
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let file = &args.file;
     if file.exists() && !args.force {
-        bail!("{} is there already; --force replaces it", file.display());
+        bail!(
+            "{} already exists; pass --force to overwrite it",
+            file.display()
+        );
     }
     let told = Arc::<AtomicBool>::default();
     let mut service = args.service.open_until(told.clone())?;
@@ -101,18 +106,21 @@ fn raise_when_told(told: Arc<AtomicBool>) -> anyhow::Result<()> {
 
 /// Writes the file. Where this fails, or `told` is raised, nothing of it stays.
 fn export(file: &Path, service: &mut Conn, told: &AtomicBool) -> anyhow::Result<Counts> {
-    let mut name = file.file_name().context("the file has no name")?.to_owned();
+    let mut name = file
+        .file_name()
+        .context("the path has no file name")?
+        .to_owned();
     name.push(".part");
     let part = file.with_file_name(name);
     let written = write(&part, service).and_then(|counts| {
-        check(&part, &counts, told).context("the file was read back")?;
+        check(&part, &counts, told).context("verification of the exported file failed")?;
         std::fs::rename(&part, file)?;
         Ok(counts)
     });
     written.map_err(|error| {
         let _ = std::fs::remove_file(&part);
         match told.load(Relaxed) {
-            true => anyhow!("told to stop: nothing was exported"),
+            true => anyhow!("interrupted; nothing was exported"),
             false => error,
         }
     })
@@ -145,9 +153,9 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
             writer.functions(payload::open(dump).context("FUNCTION DUMP")?)?;
         }
         // A service without functions refuses this, and so it does to a user without the right.
-        Err(why) => eprintln!("functions are not in the file: {why:#}"),
+        Err(why) => eprintln!("warning: functions were not exported: {why:#}"),
     }
-    let mut progress = Progress::new("keys");
+    let progress = Progress::new("keys");
     for (db, keys, expires) in service.databases()? {
         service.ask(&[b"SELECT", db.to_string().as_bytes()])?;
         writer.database(db, keys, expires)?;
@@ -156,7 +164,7 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
         loop {
             let answer = service.ask(&[b"SCAN", &cursor, b"COUNT", KEYS_PER_SCAN])?;
             let [next, keys] = answer.as_slice().unwrap_or_default() else {
-                bail!("SCAN was answered {answer:?}");
+                bail!("unexpected reply to SCAN: {answer:?}");
             };
             for key in keys.as_slice().unwrap_or_default() {
                 let key = key.as_bytes().unwrap_or_default();
@@ -170,10 +178,9 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
                 let key = key.as_bytes().unwrap_or_default();
                 if put(&mut writer, service, db, key)? {
                     *written += 1;
-                    progress.add(1);
+                    progress.advance(1, || HumanBytes(writer.written()).to_string());
                 }
             }
-            progress.show(&format!("{} bytes", grouped(writer.written())));
             cursor = next.as_bytes().unwrap_or(b"0").to_vec();
             if cursor == b"0" {
                 break;
@@ -182,7 +189,7 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
     }
     let file = writer.finish()?.into_inner()?;
     file.sync_all()?;
-    progress.end();
+    drop(progress);
     counts.functions = count_functions(path)?;
     Ok(counts)
 }
@@ -196,12 +203,12 @@ fn put(
 ) -> anyhow::Result<bool> {
     for _ in 0..3 {
         if let Value::Error(text) = service.reply()? {
-            bail!("DUMP of a key was refused: {text}");
+            bail!("the service refused to dump a key: {text}");
         }
     }
     let answer = service.reply()?;
     let [dump, expire_at] = answer.as_slice().unwrap_or_default() else {
-        bail!("EXEC was answered {answer:?}");
+        bail!("unexpected reply to EXEC: {answer:?}");
     };
     let Some(dump) = dump.as_bytes() else {
         if let Some(error) = dump.as_error() {
@@ -209,7 +216,7 @@ fn put(
         }
         return Ok(false);
     };
-    let opened = payload::open(dump).context("a payload's checksum is wrong")?;
+    let opened = payload::open(dump).context("wrong checksum in a DUMP payload")?;
     let expire_at = expire_at.as_int().unwrap_or(0).max(0) as u64;
     writer.key_opened(db, key, opened, expire_at)?;
     Ok(true)
@@ -237,7 +244,7 @@ fn check(path: &Path, counts: &Counts, told: &AtomicBool) -> anyhow::Result<()> 
     let mut reader = records(path)?;
     let mut found = BTreeMap::<u32, u64>::new();
     while let Some(record) = reader.next_record()? {
-        ensure!(!told.load(Relaxed), "told to stop");
+        ensure!(!told.load(Relaxed), "interrupted");
         match record {
             Record::Key(key) => *found.entry(key.db).or_default() += 1,
             Record::Skipped { why, .. } => bail!(why),
@@ -247,7 +254,7 @@ fn check(path: &Path, counts: &Counts, told: &AtomicBool) -> anyhow::Result<()> 
     let expected = counts.databases.iter().filter(|(_, keys)| **keys > 0);
     ensure!(
         found.iter().eq(expected),
-        "it does not hold as many keys as were written"
+        "the number of keys in the file differs from the number written"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `pontoon gateway`: a cluster's stable address.
+//! `pontoon gateway`: runs a cluster's service endpoint.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,10 +16,10 @@ use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_net::tls::proxy::Key;
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
-/// Serves a cluster's stable address: takes connections and forwards them, encrypted as they are, to the primary.
+/// Run a service endpoint that routes connections to the primary
 ///
-/// It follows the primary by what the nodes themselves say over mutual TLS, and needs a gateway's certificate for
-/// that, which allows nothing else. It never sees what clients send.
+/// The gateway finds the primary by querying the nodes over mutual TLS, with a gateway certificate
+/// that permits nothing else. It forwards client traffic without decrypting it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -27,53 +27,55 @@ Example:
       --cert gateway.pem --key gateway.key --node 1=db1:6379,db1:7379 \\
       --node 2=db2:6379,db2:7379 --node 3=db3:6379,db3:7379")]
 pub struct Args {
-    /// Where clients connect
+    /// Address on which to listen for clients
     #[arg(long, value_name = "ADDR:PORT", env = "PONTOON_GATEWAY_LISTEN")]
     listen: SocketAddr,
-    /// A node: its id, and the host:port of its listeners for clients and for peers
+    /// A node's id, client address and peer address; repeat for each node
     #[arg(long = "node", value_name = "ID=CLIENT,PEER", required = true, value_parser = parse_node,
           env = "PONTOON_GATEWAY_NODES", value_delimiter = ' ')]
     nodes: Vec<(u64, Address)>,
-    /// The cluster's id
+    /// Cluster id
     #[arg(long, env = "PONTOON_CLUSTER_ID")]
     cluster_id: String,
-    /// The CA of the cluster's nodes, PEM
+    /// CA certificate of the cluster (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_ADMIN_CA")]
     ca: PathBuf,
-    /// A gateway's certificate, PEM; an operator's does, too
+    /// Gateway certificate (PEM); an admin certificate also works
     #[arg(long, value_name = "FILE", env = "PONTOON_ADMIN_CERT")]
     cert: PathBuf,
-    /// Its private key, PEM
+    /// Private key of that certificate (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_ADMIN_KEY")]
     key: PathBuf,
-    /// An operator's certificate, PEM, for nodes of earlier releases: they refuse a gateway's
+    /// Admin certificate (PEM), for nodes of older releases that reject a gateway certificate
     #[arg(long, value_name = "FILE", requires = "operator_key")]
     operator_cert: Option<PathBuf>,
-    /// Its private key, PEM
+    /// Private key of that certificate (PEM)
     #[arg(long, value_name = "FILE", requires = "operator_cert")]
     operator_key: Option<PathBuf>,
-    /// How long a connection waits while there is no primary, ms
+    /// How long a new connection waits for a primary, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     wait_ms: u64,
-    /// Threads that move bytes; 0: as many as there are cores
+    /// Number of forwarding threads; 0 = one per CPU core
     #[arg(long, value_name = "N", default_value_t = 0)]
     threads: usize,
-    /// Lets several gateway processes share the address
+    /// Let several gateway processes listen on the same address
     #[arg(long)]
     shared: bool,
-    /// How log lines are written
+    /// Log format
     #[arg(long, value_enum, default_value_t, env = "PONTOON_LOG_FORMAT")]
     log_format: LogFormat,
-    /// A file of 64 hexadecimal digits that the nodes have too (proxy_key_file): they are told who the clients are
+    /// Key file (64 hexadecimal digits) for passing client addresses to the nodes; it must match
+    /// their proxy_key_file
     #[arg(long, value_name = "FILE", env = "PONTOON_GATEWAY_PROXY_KEY")]
     proxy_key: Option<PathBuf>,
-    /// Writes the log into this file instead of standard error; it is kept to a bounded size
+    /// Log to this file instead of standard error; the file is rotated by size
     #[arg(long, value_name = "FILE", env = "PONTOON_LOG_FILE")]
     log_file: Option<PathBuf>,
 }
 
 fn parse_node(text: &str) -> Result<(u64, Address), String> {
-    let wrong = || format!("{text:?} is not ID=CLIENT,PEER; give for example 1=db1:6379,db1:7379");
+    let wrong =
+        || format!("expected ID=CLIENT,PEER, such as 1=db1:6379,db1:7379, but got {text:?}");
     let (id, addresses) = text.split_once('=').ok_or_else(wrong)?;
     let (client, peer) = addresses.split_once(',').ok_or_else(wrong)?;
     let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(wrong)?;
@@ -119,7 +121,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         let watch = Watcher::for_gateway(credentials, operator, nodes);
         let gateway = Gateway::start(options, watch.view())
             .with_context(|| format!("the gateway cannot listen on {listen}"))?;
-        tracing::info!(addr = %gateway.addr(), connections_max, "the gateway listens");
+        tracing::info!(addr = %gateway.addr(), connections_max, "gateway listening");
         shutdown_signal().await
     })?;
     Ok(ExitStatus::Yes)

@@ -1,4 +1,4 @@
-//! `pontoon health`: whether a listener for clients answers. What a container's health check calls.
+//! `pontoon health`: checks that a client listener responds. Container health checks run this.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,17 +12,18 @@ use tokio::net::TcpStream;
 use pontoon_net::tls;
 use pontoon_term::{ExitStatus, Output, print};
 
-/// Asks a listener for clients, over TLS, whether it answers.
+/// Check that a node or gateway responds to clients
 ///
-/// Without a password, that one is asked for is an answer too: the listener lives. With one, PING must be answered:
-/// through a gateway or a standby that is the primary's answer.
+/// Connects over TLS and sends PING. Without a password, any reply counts as healthy, including a
+/// request to authenticate. With --password-file, PING must succeed; through a gateway or a
+/// standby, that shows that a primary is available.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   pontoon health --addr localhost:6379 --ca ca.pem
-  pontoon health --addr localhost:6379 --ca ca.pem --password-file password      a primary serves")]
+  pontoon health --addr localhost:6379 --ca ca.pem --password-file password      requires a primary")]
 pub struct Args {
-    /// The listener; the host is verified against its certificate
+    /// Address to check; the server's certificate must be valid for its host
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -30,13 +31,13 @@ pub struct Args {
         env = "PONTOON_HEALTH_ADDR"
     )]
     addr: String,
-    /// The CA that its certificate is verified with, PEM
+    /// CA certificate that verifies the server (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_HEALTH_CA")]
     ca: PathBuf,
-    /// A file whose first line is the password of the user `default`
+    /// File whose first line is the password of the `default` user
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// How long it may take, ms
+    /// Timeout, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 2500)]
     timeout_ms: u64,
 }
@@ -46,12 +47,12 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeout = Duration::from_millis(args.timeout_ms);
     let line = pontoon_term::runtime(1)?
         .block_on(async { tokio::time::timeout(timeout, ask(args)).await })
-        .map_err(|_| anyhow!("no answer within {} ms", args.timeout_ms))
+        .map_err(|_| anyhow!("timed out after {} ms", args.timeout_ms))
         .and_then(|answer| answer)
         .with_context(|| format!("{} is not healthy", args.addr))?;
     print(
         Output::Text,
-        || format!("{} answers {line}", args.addr),
+        || format!("{} is healthy: {line}", args.addr),
         || serde_json::Value::Null,
     );
     Ok(ExitStatus::Yes)
@@ -74,11 +75,11 @@ async fn ask(args: &Args) -> anyhow::Result<String> {
         let password = text.lines().next().unwrap_or("");
         let auth = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
         let line = exchange(&mut stream, auth.as_bytes()).await?;
-        ensure!(line.starts_with('+'), "AUTH was answered {line}");
+        ensure!(line.starts_with('+'), "AUTH failed: {line}");
     }
     let line = exchange(&mut stream, b"*1\r\n$4\r\nPING\r\n").await?;
     let fits = line.starts_with('+') || args.password_file.is_none() && line.starts_with('-');
-    ensure!(fits, "PING was answered {line:?}");
+    ensure!(fits, "unexpected reply to PING: {line:?}");
     Ok(line)
 }
 
@@ -91,12 +92,12 @@ async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
     stream.flush().await?;
     let mut answer = Vec::new();
     while !answer.ends_with(b"\r\n") {
-        ensure!(answer.len() < 512, "the answer is no line of RESP");
+        ensure!(answer.len() < 512, "the reply is not valid RESP");
         answer.push(
             stream
                 .read_u8()
                 .await
-                .context("the connection ended without an answer")?,
+                .context("the connection was closed without a reply")?,
         );
     }
     Ok(String::from_utf8_lossy(&answer).trim().to_string())

@@ -1,4 +1,4 @@
-//! `pontoon node`: one node, from its configuration to its end.
+//! `pontoon node`: loads the configuration and runs one node until it is stopped.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -12,30 +12,31 @@ use pontoon_config as config;
 use pontoon_node as node;
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
-/// Runs one node until SIGTERM, SIGINT or SIGHUP.
+/// Run one node
 ///
-/// Every key of the configuration can be given in the file, as a variable (PONTOON_<KEY>) and as a flag;
-/// flags win over variables, variables over the file. `--print-config` prints a documented file.
+/// The node runs until it receives SIGTERM, SIGINT or SIGHUP. Each configuration key can be set in
+/// the file, in an environment variable (`PONTOON_<KEY>`) or with a flag. Flags override variables,
+/// and variables override the file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  pontoon node --print-config > node.toml       a documented configuration to start from
+  pontoon node --print-config > node.toml       write a commented configuration file
   pontoon node --config node.toml
   PONTOON_NODE_ID=2 pontoon node --config node.toml --client-addr 10.0.0.2:6379")]
 pub struct Args {
-    /// The configuration, TOML
+    /// Configuration file (TOML)
     #[arg(long, value_name = "FILE", env = "PONTOON_CONFIG")]
     config: Option<PathBuf>,
-    /// Prints a configuration with every key, its meaning and its default, and ends
+    /// Print every configuration key with its description and default, then exit
     #[arg(long)]
     print_config: bool,
-    /// Checks the configuration and ends
+    /// Validate the configuration, then exit
     #[arg(long)]
     check: bool,
-    /// How log lines are written
+    /// Log format
     #[arg(long, value_enum, default_value_t, env = "PONTOON_LOG_FORMAT")]
     log_format: LogFormat,
-    /// Writes the log into this file instead of standard error; it is kept to a bounded size
+    /// Log to this file instead of standard error; the file is rotated by size
     #[arg(long, value_name = "FILE", env = "PONTOON_LOG_FILE")]
     log_file: Option<PathBuf>,
     #[command(flatten)]
@@ -69,7 +70,7 @@ impl clap::Args for Overrides {
                     .value_name(value)
                     .help(doc[0])
                     .long_help(doc.join("\n"))
-                    .help_heading("Keys of the configuration")
+                    .help_heading("Configuration keys")
                     .hide_short_help(true)
                     .allow_hyphen_values(true),
             );
@@ -110,13 +111,13 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let variables = config::Node::variables();
     if args.config.is_none() && variables.is_empty() && args.overrides.0.is_empty() {
         return Err(anyhow!(
-            "give --config FILE; `pontoon node --print-config` prints one to start from"
+            "no configuration: pass --config FILE; `pontoon node --print-config` prints a template"
         ));
     }
     let config = config::Node::load(args.config.as_deref(), &variables, &args.overrides.0)?;
     node::check(&config)?;
     if args.check {
-        eprintln!("the configuration of node {} is good", config.node_id);
+        eprintln!("the configuration of node {} is valid", config.node_id);
         return Ok(ExitStatus::Yes);
     }
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
@@ -125,34 +126,36 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let files = clients + limits::CLIENTS_RESERVED + limits::FILES_RESERVED;
     pontoon_common::rlimit::ensure_open_files(
         files,
-        &format!("{clients} clients and its own files"),
+        &format!("{clients} clients and the node's own files"),
     )
     .map_err(|e| anyhow!(e))
-    .context("this node cannot keep what its plan promises")?;
+    .context("the open file limit is too low for this node's plan")?;
     // It starts all the same: they seldom all come to one standby.
-    let purpose = format!("{clients} clients at a standby, where each that it relays takes two");
+    let purpose =
+        format!("{clients} clients on a standby, which uses two files per forwarded client");
     if let Err(why) = pontoon_common::rlimit::ensure_open_files(files + clients, &purpose) {
         tracing::warn!("{why}");
     }
     if let Some(addr) = config.insecure_plaintext {
-        tracing::warn!(%addr, "PLAINTEXT: this node also listens WITHOUT TLS; never use that for more than development");
+        tracing::warn!(%addr, "PLAINTEXT listener enabled: connections to it are not encrypted; use it only for \
+             development");
     }
     tracing::info!(
         id = config.node_id,
         cluster = config.cluster_id,
         version = super::VERSION,
-        "the node starts"
+        "node starting"
     );
     memory::set_plan(config.memory_mib);
     let id = config.node_id;
     let ended = pontoon_term::runtime(config.raft_threads())?.block_on(node::run(config, async {
         if let Err(error) = shutdown_signal().await {
-            tracing::error!(%error, "signals cannot be received: this node stops");
+            tracing::error!(%error, "cannot install signal handlers; stopping the node");
         }
     }));
     match &ended {
-        Ok(()) => tracing::info!(id, "the node has stopped"),
-        Err(error) => tracing::error!(id, "the node has failed: {error:#}"),
+        Ok(()) => tracing::info!(id, "node stopped"),
+        Err(error) => tracing::error!(id, "node failed: {error:#}"),
     }
     ended.map(|()| ExitStatus::Yes)
 }

@@ -1,4 +1,4 @@
-//! The service that data are carried into or out of, as the options of a command name it.
+//! The options that select the service for `pontoon import` and `pontoon export`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ pub use pontoon_psync::{Conn, Uri};
 /// The service that data are carried into or out of.
 #[derive(Debug, clap::Args)]
 pub struct Service {
-    /// The service; without it, the one of --dir
+    /// Service URI; alternatively, use --dir
     #[arg(long, value_name = "URI", env = "PONTOON_URI", hide_env_values = true)]
     service: Option<String>,
-    /// The CA that its certificate is verified with, PEM
+    /// CA certificate that verifies the service (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_CA")]
     ca: Option<PathBuf>,
-    /// The folder of a cluster of `pontoon dev`, which says both
+    /// Cluster directory from which to read the service URI and CA
     #[arg(long, value_name = "DIR", conflicts_with_all = ["service", "ca"])]
     dir: Option<PathBuf>,
 }
@@ -33,16 +33,19 @@ impl Service {
             return Ok((Uri::parse(uri).context("--service")?, self.ca.clone()));
         }
         let dir = self.dir.clone();
-        let dir = dir.context(
-            "give --service URI and --ca FILE, or --dir DIR of a cluster of `pontoon dev`",
-        )?;
+        let dir =
+            dir.context("specify the service with --service URI and --ca FILE, or with --dir DIR")?;
         let path = dir.join("service.json");
-        let text = std::fs::read(&path)
-            .with_context(|| format!("{} is no folder of a cluster that has run", dir.display()))?;
+        let text = std::fs::read(&path).with_context(|| {
+            format!(
+                "{} is not the directory of a cluster that has been started",
+                dir.display()
+            )
+        })?;
         let service: serde_json::Value = serde_json::from_slice(&text)?;
         let field = |name: &str| {
             let text = service[name].as_str().map(str::to_string);
-            text.with_context(|| format!("{} has no {name}", path.display()))
+            text.with_context(|| format!("{} has no field {name:?}", path.display()))
         };
         Ok((Uri::parse(&field("uri")?)?, Some(field("ca")?.into())))
     }

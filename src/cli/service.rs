@@ -1,4 +1,4 @@
-//! `pontoon service`: what the console's pages do, from a shell, by its REST API.
+//! `pontoon service`: manages services through the console's REST API.
 
 mod inside;
 mod text;
@@ -12,12 +12,12 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value as Json, json};
 
 use pontoon_net::tls;
-use pontoon_term::progress::{SILENCE, waited};
+use pontoon_term::progress::{NOTICE_DELAY, waited};
 use pontoon_term::{ExitStatus, Output, print};
 
 use text::{events_of, left_of, parts_of, rfc3339, rows_of, text_of, word};
 
-/// Creates, shows and changes services by a console's REST API.
+/// Manage services through a console's REST API
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,216 +34,220 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Shows all services
+    /// List all services
     #[command(after_help = "Example:\n  pontoon service list --dir ./console")]
     List(Where),
-    /// Shows a service: how to connect, and its nodes; exit code 3 where it does not serve
+    /// Show a service's connection details and nodes; exit with 3 if it is unavailable
     #[command(after_help = "Example:\n  pontoon service show s-0123456789 --dir ./console")]
     Show(One),
-    /// Creates a service
+    /// Create a service
     #[command(
         after_help = "Example:\n  pontoon service create --name sessions --plan premium --cloud aws \\\n      --region us-east-1 --wait --dir ./console"
     )]
     Create {
         #[command(flatten)]
         place: Where,
-        /// The name that people see
+        /// Display name
         #[arg(long)]
         name: String,
-        /// The plan's id in the catalog: hobbyist, startup, business, premium
+        /// Plan from the catalog, such as hobbyist, startup, business or premium
         #[arg(long)]
         plan: String,
-        /// The cloud's id in the catalog
+        /// Cloud from the catalog
         #[arg(long)]
         cloud: String,
-        /// The region's id in the catalog
+        /// Region from the catalog
         #[arg(long)]
         region: String,
-        /// Waits until it serves with all its nodes
+        /// Wait until all nodes are running
         #[arg(long)]
         wait: bool,
     },
-    /// Gives a service another name
+    /// Rename a service
     #[command(
         after_help = "Example:\n  pontoon service rename s-0123456789 --name carts --dir ./console"
     )]
     Rename {
         #[command(flatten)]
         one: One,
-        /// The new name
+        /// New name
         #[arg(long)]
         name: String,
     },
-    /// Powers a service off or on; its data and URI stay
+    /// Power a service off or on; its data and URI are kept
     #[command(after_help = "Example:\n  pontoon service power s-0123456789 off --dir ./console")]
     Power {
         #[command(flatten)]
         one: One,
-        /// on or off
+        /// Power state
         #[arg(value_parser = ["on", "off"])]
         power: String,
     },
-    /// Hands the primary's place to a standby
-    #[command(after_help = "Example:\n  pontoon service hand-over s-0123456789 --dir ./console")]
-    HandOver {
-        #[command(flatten)]
-        one: One,
-        /// The standby's id [default: the one that lags least]
-        #[arg(long, value_name = "ID")]
-        node: Option<u64>,
-    },
-    /// Gives a service another plan, while it serves; its nodes follow one by one
+    /// Make a standby the primary
+    Switchover(Switchover),
+    /// Change a service's plan online, one node at a time
     #[command(
         after_help = "Example:\n  pontoon service plan s-0123456789 --to premium --wait --dir ./console"
     )]
     Plan {
         #[command(flatten)]
         one: One,
-        /// The plan's id in the catalog: hobbyist, startup, business, premium
+        /// Plan from the catalog, such as hobbyist, startup, business or premium
         #[arg(long, value_name = "PLAN")]
         to: String,
-        /// Waits until all nodes are as the plan has it
+        /// Wait until all nodes match the new plan
         #[arg(long)]
         wait: bool,
     },
-    /// Brings a service to a release of the catalog, node by node while it serves; in its maintenance window unless --now is given
+    /// Upgrade a service online, one node at a time
+    ///
+    /// The upgrade starts in the next maintenance window, unless --now is given.
     #[command(
         after_help = "Example:\n  pontoon service upgrade s-0123456789 --to 0.2.0 --now --wait --dir ./console"
     )]
     Upgrade {
         #[command(flatten)]
         one: One,
-        /// The release's id in the catalog
+        /// Release from the catalog
         #[arg(long, value_name = "RELEASE")]
         to: String,
-        /// Now, and not in the maintenance window
+        /// Start now instead of in the maintenance window
         #[arg(long)]
         now: bool,
-        /// Waits until all nodes run it
+        /// Wait until all nodes run the new release
         #[arg(long, requires = "now")]
         wait: bool,
     },
-    /// Gives a service another maintenance window: the hour of the week in which an upgrade that waits is begun
+    /// Set the weekly maintenance window in which pending upgrades start
     #[command(
         after_help = "Example:\n  pontoon service window s-0123456789 --day sunday --hour 3 --dir ./console"
     )]
     Window {
         #[command(flatten)]
         one: One,
-        /// monday to sunday
+        /// Day of the week, monday to sunday
         #[arg(long, value_name = "DAY")]
         day: String,
-        /// 0 to 23, UTC
+        /// Hour in UTC, 0 to 23
         #[arg(long, value_name = "HOUR", value_parser = clap::value_parser!(u8).range(0..24))]
         hour: u8,
     },
-    /// Begins a node anew; a primary hands over first where it can
+    /// Restart a node; a primary switches over first if possible
     #[command(
         after_help = "Example:\n  pontoon service restart-node s-0123456789 --node 2 --dir ./console"
     )]
     RestartNode {
         #[command(flatten)]
         one: One,
-        /// The node's id
+        /// Node id
         #[arg(long, value_name = "ID")]
         node: u64,
     },
-    /// Replaces what a service holds by what it held at a log index or time; its URI stays
+    /// Restore a service to a point in time or log index
+    ///
+    /// This replaces the current data. The URI stays the same, and the service is unavailable
+    /// during the restore.
     #[command(
         after_help = "Example:\n  pontoon service restore s-0123456789 --time 2026-11-25T14:03:07Z --yes \\\n      --wait --dir ./console"
     )]
     Restore {
         #[command(flatten)]
         one: One,
-        /// Up to that log index
+        /// Restore up to this log index
         #[arg(long, value_name = "N", conflicts_with = "time")]
         index: Option<u64>,
-        /// Up to that time [default: the newest]
+        /// Restore up to this time (RFC 3339) [default: the end of the archive]
         #[arg(long, value_name = "TIME")]
         time: Option<String>,
-        /// Keys have as much time left as they had then; otherwise they expire when they did
+        /// Give keys the TTL that they had at the restore point, instead of their original expiry
+        /// time
         #[arg(long)]
         shift_expiry: bool,
-        /// That what was written since goes is meant
+        /// Confirm that later writes are discarded
         #[arg(long)]
         yes: bool,
-        /// Waits until it serves
+        /// Wait until the service is running
         #[arg(long)]
         wait: bool,
     },
-    /// Has a service that lost a majority of its disks for good go on with a disk that is left, or with its archive
+    /// Recover a service that has permanently lost a majority of its disks
     ///
-    /// Without --confirm it changes nothing and prints how far each of them reaches.
+    /// The service continues from a surviving disk or from its archive. Without --confirm, this
+    /// changes nothing and lists the options with the last log index of each.
     #[command(
         after_help = "Example:\n  pontoon service recover s-0123456789 --dir ./console\n  pontoon service recover s-0123456789 --confirm node-3@1234 --wait \\\n      --dir ./console"
     )]
     Recover {
         #[command(flatten)]
         one: One,
-        /// What it is to go on with, as this command prints it when it is left out
+        /// Option to recover from, as this command prints it without --confirm
         #[arg(long, value_name = "WHAT@INDEX")]
         confirm: Option<String>,
-        /// Waits until it serves
+        /// Wait until the service is running
         #[arg(long, requires = "confirm")]
         wait: bool,
     },
-    /// Deletes a service with its data
+    /// Delete a service and its data
     #[command(after_help = "Example:\n  pontoon service delete s-0123456789 --yes --dir ./console")]
     Delete {
         #[command(flatten)]
         one: One,
-        /// That its data goes is meant
+        /// Confirm that the data is deleted
         #[arg(long)]
         yes: bool,
     },
-    /// Shows what a service's backups hold
+    /// List a service's backups
     #[command(after_help = "Example:\n  pontoon service backups s-0123456789 --dir ./console")]
     Backups(One),
-    /// Backs a service up now: the log since the last part, or a base
+    /// Back up a service now: the log since the last backup, or a full backup
     #[command(
-        after_help = "Example:\n  pontoon service backup s-0123456789 --base --dir ./console"
+        after_help = "Example:\n  pontoon service backup s-0123456789 --full --dir ./console"
     )]
     Backup {
         #[command(flatten)]
         one: One,
-        /// A base
+        /// Create a full backup
+        #[arg(long)]
+        full: bool,
+        /// Alias for --full
         #[arg(long)]
         base: bool,
     },
-    /// Makes a new service of what another held at a log index or time
+    /// Create a new service from another's data at a point in time or log index
     #[command(
         after_help = "Example:\n  pontoon service fork s-0123456789 --name before --plan startup \\\n      --time 2026-11-25T14:03:07Z --dir ./console"
     )]
     Fork {
         #[command(flatten)]
         one: One,
-        /// The new service's name
+        /// Name of the new service
         #[arg(long)]
         name: String,
-        /// Its plan: hobbyist, startup, business or premium
+        /// Plan of the new service, such as hobbyist, startup, business or premium
         #[arg(long)]
         plan: String,
-        /// Up to that log index
+        /// Restore up to this log index
         #[arg(long, value_name = "N", conflicts_with = "time")]
         index: Option<u64>,
-        /// Up to that time [default: the newest]
+        /// Restore up to this time (RFC 3339) [default: the end of the archive]
         #[arg(long, value_name = "TIME")]
         time: Option<String>,
-        /// Keys have as much time left as they had then; otherwise they expire when they did
+        /// Give keys the TTL that they had at the restore point, instead of their original expiry
+        /// time
         #[arg(long)]
         shift_expiry: bool,
-        /// Waits until it serves
+        /// Wait until the service is running
         #[arg(long)]
         wait: bool,
     },
-    /// Carries a running Redis into a service and follows it until the cut-over
+    /// Import a running Redis into a service and follow it until the cut-over
     #[command(
         after_help = "Example:\n  PONTOON_IMPORT_SOURCE=redis://:PASSWORD@old:6379 \\\n      pontoon service import s-0123456789 --dir ./console\n  pontoon service show s-0123456789 --dir ./console\n  pontoon service cut-over s-0123456789 --dir ./console"
     )]
     Import {
         #[command(flatten)]
         one: One,
-        /// redis://[user:password@]host:port, or rediss:// for TLS
+        /// Source URI: redis://[user:password@]host:port, or rediss:// for TLS
         #[arg(
             long,
             value_name = "URI",
@@ -251,31 +255,43 @@ enum Action {
             hide_env_values = true
         )]
         source: String,
-        /// Empties the service first
+        /// Delete the service's existing data first
         #[arg(long)]
         replace: bool,
     },
-    /// Pauses an import's source, carries over the rest, compares, and ends it
+    /// Finish an import: pause the source's writers, apply the last changes and compare
     #[command(after_help = "Example:\n  pontoon service cut-over s-0123456789 --dir ./console")]
     CutOver(One),
-    /// Shows what happened, the newest first
+    /// List events, newest first
     #[command(after_help = "Example:\n  pontoon service events --dir ./console")]
     Events {
-        /// The service's id [default: all]
+        /// Service id [default: all services]
         id: Option<String>,
         #[command(flatten)]
         place: Where,
-        /// How many
+        /// Maximum number of events
         #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
         count: u16,
     },
     #[command(flatten)]
     Inside(inside::Action),
+    /// Alias for `switchover`
+    HandOver(Switchover),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  pontoon service switchover s-0123456789 --dir ./console")]
+struct Switchover {
+    #[command(flatten)]
+    one: One,
+    /// Id of the new primary [default: the standby with the least lag]
+    #[arg(long, value_name = "ID")]
+    node: Option<u64>,
 }
 
 #[derive(Debug, clap::Args)]
 struct One {
-    /// The service's id
+    /// Service id
     id: String,
     #[command(flatten)]
     place: Where,
@@ -283,7 +299,7 @@ struct One {
 
 #[derive(Debug, clap::Args)]
 struct Where {
-    /// The console's address
+    /// Console URL
     #[arg(
         long,
         default_value = "https://localhost:8443",
@@ -291,16 +307,16 @@ struct Where {
         value_parser = parse_url
     )]
     url: String,
-    /// The console's folder on this machine: its CA and token are there
+    /// Console directory on this machine, from which the CA and API token are read
     #[arg(long, value_name = "DIR", env = "PONTOON_CONSOLE_DIR", required_unless_present_all = ["ca", "token_file"])]
     dir: Option<PathBuf>,
-    /// The CA that the console is verified with, PEM
+    /// CA certificate that verifies the console (PEM)
     #[arg(long, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// A file whose first line is an API token
+    /// File whose first line is an API token
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// How to print the answer
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -311,14 +327,14 @@ fn parse_url(text: &str) -> Result<String, String> {
         Ok(url) if url.scheme() == "https" && url.has_host() => {
             Ok(text.trim_end_matches('/').to_string())
         }
-        _ => Err("give https://HOST:PORT".into()),
+        _ => Err("expected https://HOST:PORT".into()),
     }
 }
 
-/// How long an answer may take.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for connecting to the console; also the TCP keepalive interval.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a new service may take until it serves.
-const START: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
@@ -368,19 +384,21 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
         }
         Action::Rename { one, name } => one.change(json!({ "name": name }), false).await?,
         Action::Power { one, power } => one.change(json!({ "power": power }), false).await?,
-        Action::HandOver { one, node } => {
+        Action::Switchover(Switchover { one, node })
+        | Action::HandOver(Switchover { one, node }) => {
             let to = json!({ "node": node });
+            // Consoles of every release serve this route; older ones lack `/switchover`.
             let done = one.ask(Method::POST, "/hand-over", Some(to)).await?;
             print(
                 one.place.output,
-                || format!("node {} leads", done["node"]),
+                || format!("node {} is now the primary", done["node"]),
                 || done.clone(),
             );
         }
         Action::Delete { one, yes } => {
             if !yes {
                 bail!(
-                    "{} and its data would be deleted: say --yes if that is meant",
+                    "this deletes service {} and its data; pass --yes to confirm",
                     one.id
                 );
             }
@@ -405,7 +423,7 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
         Action::RestartNode { one, node } => {
             let what = format!("/nodes/{node}/restart");
             let done = one.ask(Method::POST, &what, None).await?;
-            let text = || format!("node {node} was begun anew");
+            let text = || format!("node {node} restarted");
             print(one.place.output, text, || done.clone());
         }
         Action::Restore {
@@ -418,7 +436,7 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
         } => {
             if !yes {
                 bail!(
-                    "what {} holds now would be replaced: say --yes if that is meant",
+                    "this replaces the current data of service {}; pass --yes to confirm",
                     one.id
                 );
             }
@@ -429,7 +447,7 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
             }
             let text = || {
                 format!(
-                    "{} is {}; `pontoon service events {0}` says to what",
+                    "{} is {}; see `pontoon service events {0}` for the restore point",
                     one.id,
                     if wait { "restored" } else { "being restored" }
                 )
@@ -447,15 +465,15 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
             if wait {
                 seen = serving(&one.place, &one.id).await?;
             }
-            let text = || format!("{} goes on with {confirm}", one.id);
+            let text = || format!("recovery of {} from {confirm} accepted", one.id);
             print(one.place.output, text, || seen.clone());
         }
         Action::Backups(one) => {
             let all = one.ask(Method::GET, "/backups", None).await?;
             print(one.place.output, || parts_of(&all), || all.clone());
         }
-        Action::Backup { one, base } => {
-            let wish = json!({ "base": base });
+        Action::Backup { one, full, base } => {
+            let wish = json!({ "base": full || base });
             let made = one.ask(Method::POST, "/backups", Some(wish)).await?;
             print(one.place.output, || parts_of(&made), || made.clone());
         }
@@ -476,7 +494,7 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
             }
             let text = || {
                 format!(
-                    "{id} has the data up to log index {}, time {}",
+                    "created {id} with the data up to log index {} ({})",
                     made["index"],
                     rfc3339(&made["time_ms"])
                 )
@@ -492,7 +510,7 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
             let begun = one.ask(Method::POST, "/import", Some(from)).await?;
             let text = || {
                 format!(
-                    "{} is being imported; cut over with `pontoon service cut-over {}`",
+                    "importing from {}; finish with `pontoon service cut-over {}`",
                     word(&begun, "source"),
                     one.id
                 )
@@ -502,7 +520,11 @@ async fn act(action: Action) -> anyhow::Result<ExitStatus> {
         Action::CutOver(one) => {
             let done = one.ask(Method::POST, "/import/cut-over", None).await?;
             let id = &one.id;
-            let text = || format!("{id}: `pontoon service events {id}` says what came of it");
+            let text = || {
+                format!(
+                    "cut-over of {id} requested; see `pontoon service events {id}` for the result"
+                )
+            };
             print(one.place.output, text, || done.clone());
         }
         Action::Events { id, place, count } => {
@@ -532,7 +554,7 @@ impl One {
         }
         print(
             self.place.output,
-            || format!("{} is changed", self.id),
+            || format!("{} updated", self.id),
             || seen.clone(),
         );
         Ok(())
@@ -545,7 +567,7 @@ impl Where {
         given
             .cloned()
             .or_else(there)
-            .context("give --dir, or both --ca and --token-file")
+            .context("pass --dir, or both --ca and --token-file")
     }
 
     /// The token, and the file that has it.
@@ -554,10 +576,10 @@ impl Where {
         if let (None, Some(dir), Ok(false)) = (&self.token_file, &self.dir, file.try_exists()) {
             let within = dir.join("console");
             let right = match within.join("token").exists() {
-                true => format!("that of this cluster's console is {}", within.display()),
-                false => "give the --dir that `pontoon console` has".into(),
+                true => format!("this cluster's console uses {}", within.display()),
+                false => "pass the same --dir as to `pontoon console`".into(),
             };
-            bail!("{} is no console's folder: {right}", dir.display());
+            bail!("{} is not a console directory: {right}", dir.display());
         }
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         let token = text.lines().next().unwrap_or_default().trim().to_string();
@@ -574,14 +596,14 @@ impl Where {
         if let Some(body) = body {
             request = request.json(&body);
         }
-        let answered = waited("waiting for the console's answer", request.send());
+        let answered = waited("waiting for the console...", request.send());
         let response = answered.await.map_err(|error| {
             let was_reached = !error.is_connect();
             let error = anyhow::Error::from(error);
             let why = error.root_cause().to_string();
             let right = right_for(&why, was_reached, changes);
             anyhow!(
-                "the console at {} does not answer: {why}; {right}",
+                "no response from the console at {}: {why}; {right}",
                 self.url
             )
         })?;
@@ -590,7 +612,10 @@ impl Where {
         let answer: Json = match body.is_empty() {
             true => Json::Null,
             false => serde_json::from_slice(&body).with_context(|| {
-                format!("{url} answered {status} and no JSON: is that a console?")
+                format!(
+                    "{url} returned {status} with a body that is not JSON; check that --url \
+                     points to a console"
+                )
             })?,
         };
         if !status.is_success() {
@@ -608,12 +633,13 @@ impl Where {
 fn right_for(why: &str, was_reached: bool, changes: bool) -> &'static str {
     match (was_reached, changes) {
         _ if why.contains("certificate") => {
-            "give the --url that its certificate is for, and its own CA by --dir or --ca"
+            "use a --url that matches the console's certificate, and pass its CA with --dir or \
+             --ca"
         }
-        (false, _) => "start it, or say by --url where it listens",
+        (false, _) => "start the console, or pass its address with --url",
         // It ends what it has begun, whoever waits for it.
-        (true, true) => "what was asked for may be done all the same: look before you ask again",
-        (true, false) => "ask again",
+        (true, true) => "the request may still have been applied, so check before you retry",
+        (true, false) => "try again",
     }
 }
 
@@ -622,15 +648,15 @@ fn client(ca: &Path) -> anyhow::Result<reqwest::Client> {
         .tls_backend_preconfigured(tls::trusting(tls::files::roots(ca)?)?)
         .https_only(true)
         // A fork is answered when it is done.
-        .connect_timeout(PATIENCE)
-        .tcp_keepalive(PATIENCE);
+        .connect_timeout(CONNECT_TIMEOUT)
+        .tcp_keepalive(CONNECT_TIMEOUT);
     Ok(client.build()?)
 }
 
 /// Waits until a service serves with all its nodes, and says meanwhile what is done.
 async fn serving(place: &Where, id: &str) -> anyhow::Result<Json> {
     // Whoever breaks this off is to know of which.
-    eprintln!("{id}: waiting until it serves; Ctrl-C ends the waiting alone");
+    eprintln!("{id}: waiting until the service is running (Ctrl-C stops only the wait)");
     let (mut said, mut told) = (String::new(), None::<Instant>);
     let mut began = Instant::now();
     loop {
@@ -641,7 +667,8 @@ async fn serving(place: &Where, id: &str) -> anyhow::Result<Json> {
             return Ok(seen);
         }
         let doing = word(&seen, "doing");
-        if !doing.is_empty() && doing != said && told.is_none_or(|at| at.elapsed() >= SILENCE) {
+        if !doing.is_empty() && doing != said && told.is_none_or(|at| at.elapsed() >= NOTICE_DELAY)
+        {
             eprintln!("{id}: {doing}");
             (said, told) = (doing.to_string(), Some(Instant::now()));
         }
@@ -651,10 +678,10 @@ async fn serving(place: &Where, id: &str) -> anyhow::Result<Json> {
         if works {
             began = Instant::now();
         }
-        if began.elapsed() > START {
+        if began.elapsed() > START_TIMEOUT {
             bail!(
-                "{id} does not serve after {} s; `pontoon service events {id}` says more",
-                START.as_secs()
+                "{id} is not running after {} s; see `pontoon service events {id}`",
+                START_TIMEOUT.as_secs()
             );
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -676,7 +703,10 @@ mod tests {
             output: Output::Text,
         };
         let error = place.token().unwrap_err().to_string();
-        assert!(error.contains("that `pontoon console` has"), "{error}");
+        assert!(
+            error.contains("same --dir as to `pontoon console`"),
+            "{error}"
+        );
         // As `pontoon dev --console` has it.
         let own = dir.path().join("console");
         std::fs::create_dir(&own).unwrap();
@@ -702,9 +732,9 @@ mod tests {
     #[test]
     fn who_was_not_answered_is_told_what_helps() {
         let refused = right_for("Connection refused", false, true);
-        assert!(refused.starts_with("start it"), "{refused}");
+        assert!(refused.starts_with("start the console"), "{refused}");
         let lost = right_for("connection reset", true, true);
-        assert!(lost.contains("look before you ask again"), "{lost}");
+        assert!(lost.contains("check before you retry"), "{lost}");
         let strange = right_for("invalid peer certificate: UnknownIssuer", false, true);
         assert!(strange.contains("--ca"), "{strange}");
     }

@@ -1,6 +1,6 @@
 //! What every command shares: output formats, exit status, tables, progress, the shutdown signal.
 //!
-//! Always: a command's result goes to standard output, and everything else to standard error.
+//! A command's result goes to standard output, and everything else to standard error.
 
 pub mod progress;
 mod table;
@@ -9,23 +9,23 @@ use clap::ValueEnum;
 
 pub use table::table;
 
-/// How an answer is printed.
+/// The format of a command's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum Output {
-    /// For people
+    /// Human-readable text
     #[default]
     Text,
     /// One JSON document
     Json,
 }
 
-/// How log lines are printed.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     #[default]
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
@@ -38,7 +38,7 @@ impl From<LogFormat> for pontoon_common::telemetry::Format {
     }
 }
 
-/// What a command that was carried out says to its caller.
+/// The outcome of a command that ran to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExitStatus {
     /// Exit code 0.
@@ -47,7 +47,7 @@ pub enum ExitStatus {
     No,
 }
 
-/// Prints one answer. A reader that went away is no error.
+/// Prints a command's result. A closed standard output is not an error.
 pub fn print(
     output: Output,
     text: impl FnOnce() -> String,
@@ -70,8 +70,8 @@ pub fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
         .build()?)
 }
 
-/// Ready at SIGTERM, SIGINT (Ctrl-C), or SIGHUP (the terminal is gone) unless this process was told to ignore it. From the
-/// call on none of them ends the process by itself.
+/// Completes at SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under nohup). From this call
+/// on, those signals no longer terminate the process.
 pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let (term, int) = (
@@ -88,9 +88,9 @@ pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
             }
         };
         tokio::select! {
-            _ = term.recv() => tracing::info!("told to stop (SIGTERM)"),
-            _ = int.recv() => tracing::info!("told to stop (SIGINT)"),
-            () = hangup => tracing::info!("told to stop (SIGHUP)"),
+            _ = term.recv() => tracing::info!("shutting down (SIGTERM)"),
+            _ = int.recv() => tracing::info!("shutting down (SIGINT)"),
+            () = hangup => tracing::info!("shutting down (SIGHUP)"),
         }
         Ok(())
     }

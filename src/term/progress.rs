@@ -1,84 +1,62 @@
-//! How far something has come, on a terminal: one line of standard error that is written over; and that something takes long.
+//! Progress reporting on standard error.
+//!
+//! The progress line is drawn only on a terminal. A pipe or log file receives whole lines and no
+//! control characters, and a parent process can rely on the last line being the error.
 
-use std::io::{IsTerminal, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(200);
-/// After this long somebody is told what is waited for.
-pub const SILENCE: Duration = Duration::from_secs(2);
+use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 
-/// Counts, and shows the count where a person looks.
-pub struct Progress {
-    what: &'static str,
-    count: u64,
-    began: Instant,
-    shown: Option<Instant>,
-    is_terminal: bool,
-}
+/// Redraws of the progress line per second, at most.
+const REDRAWS_PER_SECOND: u8 = 5;
+/// How long an operation runs before the user is told what it waits for.
+pub const NOTICE_DELAY: Duration = Duration::from_secs(2);
+
+/// A counter with its rate, on a line that is cleared when this is dropped.
+pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// Nothing yet, of `what`.
-    pub fn new(what: &'static str) -> Progress {
-        Progress {
-            what,
-            count: 0,
-            began: Instant::now(),
-            shown: None,
-            is_terminal: std::io::stderr().is_terminal(),
-        }
+    /// Starts counting `unit`, such as "keys".
+    pub fn new(unit: &'static str) -> Progress {
+        let target = ProgressDrawTarget::stderr_with_hz(REDRAWS_PER_SECOND);
+        let style = ProgressStyle::with_template("{human_pos} {prefix} ({per_sec:0}), {msg}");
+        let bar = ProgressBar::with_draw_target(None, target)
+            .with_style(style.expect("the template is valid"))
+            .with_prefix(unit)
+            .with_finish(ProgressFinish::AndClear);
+        Progress(bar)
     }
 
-    /// So many more.
-    pub fn add(&mut self, count: u64) {
-        self.count += count;
-    }
-
-    /// Shows the count, with `more`, if that was not done just now.
-    pub fn show(&mut self, more: &str) {
-        if !self.is_terminal || self.shown.is_some_and(|t| t.elapsed() < PAUSE) {
-            return;
-        }
-        self.shown = Some(Instant::now());
-        let rate = self.count as f64 / self.began.elapsed().as_secs_f64().max(0.001);
-        let (count, rate) = (grouped(self.count), grouped(rate as u64));
-        eprint!("\r\x1b[K{count} {} ({rate}/s), {more}", self.what);
-        let _ = std::io::stderr().flush();
-    }
-
-    /// Clears the line.
-    pub fn end(&mut self) {
-        if self.shown.take().is_some() {
-            eprint!("\r\x1b[K");
+    /// Adds to the count, and shows `detail` after it.
+    pub fn advance(&self, count: u64, detail: impl FnOnce() -> String) {
+        if !self.0.is_hidden() {
+            self.0.set_message(detail());
+            self.0.inc(count);
         }
     }
 }
 
-/// Does `work`, and says on standard error what it is that takes long, where it does.
-pub async fn waited<T>(what: &str, work: impl Future<Output = T>) -> T {
-    told_after(SILENCE, || eprintln!("{what}"), work).await
+/// Runs `work`, and prints `notice` once if it takes longer than [`NOTICE_DELAY`].
+pub async fn waited<T>(notice: &str, work: impl Future<Output = T>) -> T {
+    notify_after(NOTICE_DELAY, || eprintln!("{notice}"), work).await
 }
 
-async fn told_after<T>(silence: Duration, tell: impl FnOnce(), work: impl Future<Output = T>) -> T {
+async fn notify_after<T>(
+    delay: Duration,
+    notify: impl FnOnce(),
+    work: impl Future<Output = T>,
+) -> T {
     tokio::pin!(work);
-    if let Ok(done) = tokio::time::timeout(silence, &mut work).await {
+    if let Ok(done) = tokio::time::timeout(delay, &mut work).await {
         return done;
     }
-    tell();
+    notify();
     work.await
 }
 
-/// A number with its digits in groups of three.
+/// Formats a number with thousands separators.
 pub fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    HumanCount(number).to_string()
 }
 
 #[cfg(test)]
@@ -86,11 +64,11 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test]
-    async fn what_takes_long_is_told_and_done() {
-        // It ends once that was told, and not before.
+    async fn slow_work_is_announced_and_completed() {
+        // The work completes only after the notice.
         let (out, work) = tokio::sync::oneshot::channel();
-        let tell = || out.send(7).expect("it is waited for");
-        let done = super::told_after(Duration::from_millis(1), tell, work).await;
+        let notify = || out.send(7).expect("the receiver is waiting");
+        let done = super::notify_after(Duration::from_millis(1), notify, work).await;
         assert_eq!(done, Ok(7));
     }
 

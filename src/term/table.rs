@@ -1,25 +1,15 @@
 //! Aligned tables of text.
 
-/// Rows of text, aligned. The first is the header.
+use comfy_table::{Table, presets};
+
+/// Formats rows as left-aligned columns, two spaces apart. Cells are not wrapped to the terminal.
 pub fn table(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |c: usize| {
-        rows.iter()
-            .filter_map(|r| r.get(c))
-            .map(|s| s.chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let line = |row: &Vec<String>| {
-        let cells: Vec<String> = row
-            .iter()
-            .zip(&widths)
-            .map(|(s, w)| format!("{s:<w$}"))
-            .collect();
-        cells.join("  ").trim_end().to_string()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt()
 }
 
 #[cfg(test)]
@@ -41,5 +31,10 @@ mod tests {
             1     primary
             22    standby  7"#]]
         .assert_eq(&table(&rows));
+    }
+
+    #[test]
+    fn a_table_without_rows_is_empty() {
+        assert_eq!(table(&[]), "");
     }
 }

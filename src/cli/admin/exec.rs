@@ -1,4 +1,4 @@
-//! Redis's commands as an operator.
+//! `pontoon admin command`: runs a Redis command in an admin session and prints the reply.
 
 use anyhow::bail;
 use serde_json::{Value as Json, json};
@@ -12,10 +12,10 @@ use super::target::Cluster;
 /// A command.
 #[derive(Debug, clap::Args)]
 pub struct Command {
-    /// The node's id [default: the primary]
+    /// Id of the node that runs the command [default: the primary]
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
-    /// The command and its arguments
+    /// The Redis command and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }

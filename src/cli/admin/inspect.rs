@@ -1,10 +1,11 @@
-//! What changes nothing: status, members, digests, snapshots, the log.
+//! Read-only admin commands: status, members, digests, snapshots and log statistics.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
+use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use pontoon_control::colocation::sharing;
@@ -18,7 +19,7 @@ use super::target::{Cluster, Node};
 /// A node, or the command's usual choice.
 #[derive(Debug, clap::Args)]
 pub struct Which {
-    /// The node's id
+    /// Node id
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
 }
@@ -26,7 +27,7 @@ pub struct Which {
 /// How to compare digests.
 #[derive(Debug, clap::Args)]
 pub struct Digest {
-    /// How often to ask again where writes keep the nodes from being seen at the same index
+    /// Maximum number of attempts to read all nodes at the same log index
     #[arg(long, value_name = "N", default_value_t = 20)]
     rounds: u32,
 }
@@ -40,16 +41,6 @@ fn none_or(id: u64) -> String {
         "-".to_string()
     } else {
         id.to_string()
-    }
-}
-
-/// A size for people.
-fn bytes(n: u64) -> String {
-    match n {
-        0..1024 => format!("{n} B"),
-        1024..1_048_576 => format!("{:.1} KiB", n as f64 / 1024.0),
-        1_048_576..1_073_741_824 => format!("{:.1} MiB", n as f64 / 1_048_576.0),
-        _ => format!("{:.2} GiB", n as f64 / 1_073_741_824.0),
     }
 }
 
@@ -138,32 +129,31 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
                     &s.applied,
                     &s.durable,
                     &s.purged,
-                    &bytes(s.log_bytes),
+                    &HumanBytes(s.log_bytes),
                     &s.keys,
-                    &bytes(s.used_memory),
+                    &HumanBytes(s.used_memory),
                     &format!("{} s", s.uptime_s),
                     &n.addr,
                 ]));
             }
             let mut text = table(&rows);
             let known = answers.nodes.values().map(|n| &n.status);
-            let known = known.map(|s| format!("node {} knows {}", s.id, s.vocabulary_known.max(1)));
+            let known =
+                known.map(|s| format!("node {} supports {}", s.id, s.vocabulary_known.max(1)));
             let known = known.collect::<Vec<_>>().join(", ");
-            text.push_str(&format!(
-                "\nversion of the mutations in force: {vocabulary}; {known}"
-            ));
+            text.push_str(&format!("\ncluster version: {vocabulary} ({known})"));
             let leader = answers.nodes.values().find(|n| n.status.serving);
             for said in leader.map_or(Vec::new(), |n| shared(&n.status.members)) {
                 text.push_str(&format!("\n{said}"));
             }
             for (addr, why) in &answers.silent {
-                text.push_str(&format!("\n{addr} does not answer: {why}"));
+                text.push_str(&format!("\n{addr} is unreachable: {why}"));
             }
             for notice in &notices {
                 text.push_str(&format!("\n{notice}"));
             }
             if !serves {
-                text.push_str("\nno primary serves");
+                text.push_str("\nno primary is available");
             }
             text
         },
@@ -261,7 +251,7 @@ pub async fn digest(
         .collect();
     if !absent.is_empty() {
         bail!(
-            "nodes {absent:?} do not answer: their data cannot be compared; bring them back or remove them first"
+            "cannot compare digests: nodes {absent:?} are unreachable; start or remove them first"
         );
     }
     let timeout_ms = u64::try_from(cluster.timeout.as_millis())?;
@@ -298,9 +288,9 @@ pub async fn digest(
                         "{}\n{}",
                         table(&rows),
                         if same {
-                            "all are the same"
+                            "all digests match"
                         } else {
-                            "THE DATA DIFFER"
+                            "DIGESTS DIFFER"
                         }
                     )
                 },
@@ -317,7 +307,7 @@ pub async fn digest(
             });
         }
         eprintln!(
-            "round {round}: nodes answered at {}: writes go on; asked again",
+            "round {round}: nodes replied at different log indexes ({}); retrying",
             replies
                 .iter()
                 .map(|(id, r)| format!("{id}@{}", r.applied))
@@ -327,7 +317,8 @@ pub async fn digest(
         at = highest;
     }
     bail!(
-        "the nodes were never seen at the same index in {} rounds; pause the writes, or give --rounds",
+        "the nodes were not at the same log index in any of {} rounds; pause writes or raise \
+         --rounds",
         args.rounds
     )
 }
@@ -361,7 +352,7 @@ pub async fn snapshot(
             format!(
                 "node {id}: snapshot at index {}, {}{place}",
                 reply.index,
-                bytes(reply.bytes)
+                HumanBytes(reply.bytes)
             )
         },
         || json!({ "id": id, "index": reply.index, "bytes": reply.bytes, "path": reply.path }),
@@ -376,13 +367,13 @@ pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Re
         None => {
             let answers = cluster.ask_all().await;
             for (addr, why) in &answers.silent {
-                eprintln!("{addr} does not answer: {why}");
+                eprintln!("{addr} is unreachable: {why}");
             }
             answers.nodes.into_values().collect()
         }
     };
     if nodes.is_empty() {
-        bail!("no node answers");
+        bail!("no node is reachable");
     }
     let mut logs = Vec::new();
     for node in &mut nodes {
@@ -416,7 +407,7 @@ pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Re
                     &l.purged,
                     &l.durable_in_store,
                     &l.segments,
-                    &bytes(l.bytes),
+                    &HumanBytes(l.bytes),
                     &l.syncs,
                     &format!("{} us", l.sync_p50_us),
                     &format!("{} us", l.sync_p99_us),
@@ -457,22 +448,11 @@ mod tests {
             member(3, "10.0.0.11:31000", true),
             member(4, "10.0.0.12:31000", false),
         ];
-        let said = "nodes 1 and 3 share the host 10.0.0.11: with it they are gone together";
+        let said = "nodes 1 and 3 share the host 10.0.0.11: if it goes down, so do they";
         assert_eq!(shared(&members), [said]);
         members.remove(0);
         assert!(shared(&members).is_empty(), "one that does not vote");
         let local = [1, 2].map(|id| member(id, &format!("127.0.0.1:3100{id}"), true));
         assert!(shared(&local).is_empty(), "`pontoon dev` has no other host");
-    }
-
-    #[test]
-    fn sizes_are_for_people() {
-        assert_eq!(
-            ["0 B", "1.0 KiB", "1.5 MiB", "2.00 GiB"],
-            [0, 1024, 3 << 19, 2 << 30]
-                .map(bytes)
-                .each_ref()
-                .map(String::as_str)
-        );
     }
 }

@@ -1,7 +1,7 @@
-//! What changes the membership, or who leads.
+//! Membership changes and switchovers.
 //!
-//! Each change is asked for once, of the leader. A change whose answer did not come may have been made: that is said,
-//! and nothing is asked again.
+//! Each change is sent to the primary once. If no reply arrives, the change may still have been
+//! applied: the command says so and does not retry.
 
 use std::time::Duration;
 
@@ -18,19 +18,19 @@ use super::target::{Cluster, Node};
 /// A node that is to join. It runs already, with an empty disk.
 #[derive(Debug, Clone, clap::Args)]
 pub struct NewNode {
-    /// Its id, which no member had before
+    /// Id of the new node; it must not have been used in this cluster before
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// The host:port of its peer listener
+    /// Peer address of the new node
     #[arg(long, value_name = "HOST:PORT")]
     peer_addr: String,
-    /// The host:port of its listener for clients, as gateways reach it
+    /// Client address of the new node, as gateways reach it
     #[arg(long, value_name = "HOST:PORT")]
     client_addr: String,
-    /// The host:port that clients are told [default: as --client-addr]
+    /// Address announced to clients [default: --client-addr]
     #[arg(long, value_name = "HOST:PORT")]
     announced: Option<String>,
-    /// What it is for: a witness keeps the log and no data
+    /// Role of the new node
     #[arg(long, value_enum, default_value_t)]
     role: Role,
 }
@@ -38,10 +38,10 @@ pub struct NewNode {
 /// What a node is for, as in its configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// Keeps the data
+    /// Stores the log and the data
     #[default]
     Data,
-    /// Keeps the log alone
+    /// Stores only the log
     Witness,
 }
 
@@ -55,7 +55,7 @@ impl NewNode {
         ] {
             ensure!(
                 config::is_host_port(addr),
-                "--{flag} {addr}: give host:port"
+                "invalid --{flag} {addr}: expected host:port"
             );
         }
         Ok(AddRequest {
@@ -71,7 +71,7 @@ impl NewNode {
 /// A member.
 #[derive(Debug, clap::Args)]
 pub struct One {
-    /// Its id
+    /// Node id
     #[arg(long, value_name = "ID")]
     pub id: u64,
 }
@@ -79,10 +79,10 @@ pub struct One {
 /// A learner that is to vote.
 #[derive(Debug, clap::Args)]
 pub struct Promote {
-    /// Its id
+    /// Node id
     #[arg(long, value_name = "ID")]
     id: u64,
-    /// By how many entries it may be behind
+    /// Maximum number of log entries by which the learner may lag
     #[arg(long, value_name = "ENTRIES", default_value_t = LAG_MAX)]
     lag_max: u64,
 }
@@ -90,7 +90,7 @@ pub struct Promote {
 /// Who is to lead.
 #[derive(Debug, clap::Args)]
 pub struct Transfer {
-    /// The voter's id [default: the one that is furthest]
+    /// Id of the new primary [default: the most up-to-date standby]
     #[arg(long, value_name = "ID")]
     to: Option<u64>,
 }
@@ -98,18 +98,18 @@ pub struct Transfer {
 /// One node for another.
 #[derive(Debug, clap::Args)]
 pub struct Replace {
-    /// The id of the member that goes
+    /// Id of the member to remove
     #[arg(long, value_name = "ID")]
     old: u64,
     #[command(flatten)]
     new: NewNode,
-    /// How long the new node may take to catch up, s
+    /// Time limit for the new node to catch up, in seconds
     #[arg(long, value_name = "S", default_value_t = 600)]
     timeout_s: u64,
 }
 
 /// Changes of membership wait for a majority's disks, and a transfer for an election.
-const CHANGE: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn done(output: Output, what: &str, reply: &ChangeReply) -> ExitStatus {
     let text = if reply.text.is_empty() {
@@ -131,7 +131,7 @@ fn done(output: Output, what: &str, reply: &ChangeReply) -> ExitStatus {
 /// `add`.
 pub async fn add(cluster: &Cluster, node: NewNode, output: Output) -> anyhow::Result<ExitStatus> {
     let request = node.request()?;
-    let what = format!("node {} is a learner", request.id);
+    let what = format!("node {} added as a learner", request.id);
     let reply = ask_add(cluster, &mut cluster.leader().await?, request).await?;
     Ok(done(output, &what, &reply))
 }
@@ -142,11 +142,11 @@ async fn ask_add(
     request: AddRequest,
 ) -> anyhow::Result<ChangeReply> {
     let id = request.id;
-    let timeout = CHANGE.max(cluster.timeout);
+    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     cluster
         .call_within(timeout, leader.client.add_learner(request))
         .await
-        .with_context(|| format!("node {id} was not added"))
+        .with_context(|| format!("cannot add node {id}"))
 }
 
 /// `promote`.
@@ -158,7 +158,7 @@ pub async fn promote(
     let reply = ask_promote(cluster, &mut cluster.leader().await?, args.id, args.lag_max).await?;
     Ok(done(
         output,
-        &format!("node {} is a voter", args.id),
+        &format!("node {} promoted to voter", args.id),
         &reply,
     ))
 }
@@ -169,28 +169,28 @@ async fn ask_promote(
     id: u64,
     lag_max: u64,
 ) -> anyhow::Result<ChangeReply> {
-    let timeout = CHANGE.max(cluster.timeout);
+    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     cluster
         .call_within(
             timeout,
             leader.client.promote(PromoteRequest { id, lag_max }),
         )
         .await
-        .with_context(|| format!("node {id} was not promoted"))
+        .with_context(|| format!("cannot promote node {id}"))
 }
 
 /// `remove`.
 pub async fn remove(cluster: &Cluster, id: u64, output: Output) -> anyhow::Result<ExitStatus> {
     let reply = ask_remove(cluster, &mut cluster.leader().await?, id).await?;
-    Ok(done(output, &format!("node {id} is no member"), &reply))
+    Ok(done(output, &format!("node {id} removed"), &reply))
 }
 
 async fn ask_remove(cluster: &Cluster, leader: &mut Node, id: u64) -> anyhow::Result<ChangeReply> {
-    let timeout = CHANGE.max(cluster.timeout);
+    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     cluster
         .call_within(timeout, leader.client.remove(NodeRequest { id }))
         .await
-        .with_context(|| format!("node {id} was not removed"))
+        .with_context(|| format!("cannot remove node {id}"))
 }
 
 /// `transfer`.
@@ -211,23 +211,27 @@ pub async fn transfer(
                 .filter(|m| m.voter && m.id != own && m.role != "witness");
             match others.max_by_key(|m| m.matched) {
                 Some(member) => member.id,
-                None => bail!("node {own} leads and there is no other voter to hand over to"),
+                None => bail!("cannot switch over: node {own} is the only voter that holds data"),
             }
         }
     };
-    ensure!(to != own, "node {own} leads already");
-    let timeout = CHANGE.max(cluster.timeout);
+    ensure!(to != own, "node {own} is already the primary");
+    let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     let reply = cluster
         .call_within(timeout, leader.client.transfer(NodeRequest { id: to }))
         .await
-        .with_context(|| format!("leadership was not handed over to node {to}"))?;
+        .with_context(|| format!("switchover to node {to} failed"))?;
     // A node of an earlier build names none, and refuses where it is another.
     let leads = if reply.leader == 0 { to } else { reply.leader };
     ensure!(
         args.to.is_none_or(|id| id == leads),
-        "node {leads} was quicker than node {to} and leads now: ask again"
+        "node {leads} was elected instead of node {to}; try again"
     );
-    Ok(done(output, &format!("node {leads} leads"), &reply))
+    Ok(done(
+        output,
+        &format!("node {leads} is now the primary"),
+        &reply,
+    ))
 }
 
 /// `replace`: the leader adds the new node, waits for it, and exchanges the two in one change, so that the group is
@@ -241,7 +245,7 @@ pub async fn replace(
     let new = node.id;
     ensure!(
         new != args.old,
-        "the new node needs an id of its own: ids are never used again"
+        "--id and --old are both {new}; the new node needs an unused id"
     );
     let mut leader = cluster.leader().await?;
     let limit = Duration::from_secs(args.timeout_s);
@@ -251,7 +255,7 @@ pub async fn replace(
         timeout_ms: u64::try_from(limit.as_millis())?,
     };
     let mut looked = leader.client.clone();
-    let asked = cluster.call_within(limit + CHANGE, leader.client.replace(request));
+    let asked = cluster.call_within(limit + CHANGE_TIMEOUT, leader.client.replace(request));
     tokio::pin!(asked);
     let mut said = None;
     let reply = loop {
@@ -272,10 +276,10 @@ pub async fn replace(
             said = behind;
         }
     }
-    .with_context(|| format!("node {} was not replaced", args.old))?;
+    .with_context(|| format!("cannot replace node {}", args.old))?;
     Ok(done(
         output,
-        &format!("node {new} is in the place of node {}", args.old),
+        &format!("node {new} replaced node {}", args.old),
         &reply,
     ))
 }

@@ -1,10 +1,12 @@
-//! `pontoon admin`: an operator looks at a cluster and changes it, over mutual TLS.
+//! `pontoon admin`: inspects and manages a cluster over mutual TLS.
 //!
-//! - Each command does one thing, once. What is refused is shown with its reason; nothing is tried again silently.
-//! - A change goes to the leader, which is found by asking the nodes. Where none is known, the answers of all are shown.
+//! - Each command makes one attempt. A refusal is shown with its reason; nothing is retried
+//!   silently.
+//! - Changes go to the primary, which is found by querying the nodes. If there is none, the error
+//!   lists what each node reported.
 //!
-//! `target` finds nodes and the leader; `look` shows; `change` changes; `talk` runs Redis's commands;
-//! `recover` works on a stopped node's disk.
+//! `target` finds the nodes, `inspect` reports their state, `membership` changes members and the
+//! primary, `exec` runs Redis commands, and `recover` works on a stopped node's disk.
 
 mod exec;
 mod inspect;
@@ -19,14 +21,15 @@ use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, Output};
 use target::TargetArgs;
 
-/// Looks at a cluster and changes it, over mutual TLS with an operator's certificate.
+/// Inspect and manage a cluster
 ///
-/// For a cluster of `pontoon dev`, --dir is enough. Otherwise give --addr, --cluster-id, --ca, --cert and --key.
+/// Connects to the nodes over mutual TLS with the admin certificate. For a cluster directory on
+/// this machine, --dir is enough. Otherwise pass --addr, --cluster-id, --ca, --cert and --key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   pontoon admin status --dir ./cluster
-  pontoon admin transfer --dir ./cluster --to 2
+  pontoon admin switchover --dir ./cluster --to 2
   pontoon admin members --addr db1:7379 --cluster-id c-1 --ca ca.pem \\
       --cert admin.pem --key admin.key --output json")]
 pub struct Args {
@@ -34,64 +37,70 @@ pub struct Args {
     action: Action,
     #[command(flatten)]
     place: TargetArgs,
-    /// How to print the answer
+    /// Output format
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Shows how every node is; exit code 3 where no primary serves
+    /// Show node status; exit with 3 if no primary is available
     #[command(after_help = "Example:\n  pontoon admin status --dir ./cluster --output json")]
     Status,
-    /// Lists the members as the leader knows them, with how far each is
+    /// List the members and their replication progress
     #[command(after_help = "Example:\n  pontoon admin members --dir ./cluster")]
     Members,
-    /// Adds a running node as a learner: it gets all data and has no vote
+    /// Add a running node as a learner, which replicates the data but does not vote
     #[command(
         after_help = "Example:\n  pontoon admin add --dir ./cluster --id 4 --peer-addr db4:7379 \\\n      --client-addr db4:6379"
     )]
     Add(membership::NewNode),
-    /// Makes a learner a voter; refused until it has caught up
+    /// Promote a learner to a voter; fails if it has not caught up
     #[command(after_help = "Example:\n  pontoon admin promote --dir ./cluster --id 4")]
     Promote(membership::Promote),
-    /// Removes a member; its id is never used again
+    /// Remove a member; its id cannot be reused
     #[command(after_help = "Example:\n  pontoon admin remove --dir ./cluster --id 2")]
     Remove(membership::One),
-    /// Hands leadership over to another voter
-    #[command(after_help = "Example:\n  pontoon admin transfer --dir ./cluster --to 3")]
-    Transfer(membership::Transfer),
-    /// Adds a node, waits until it has caught up, promotes it, and removes another
+    /// Make another voter the primary
+    #[command(after_help = SWITCHOVER_EXAMPLE)]
+    Switchover(membership::Transfer),
+    /// Replace a member with a new node, once the new node has caught up
     #[command(
         after_help = "Example:\n  pontoon admin replace --dir ./cluster --old 2 --id 4 --peer-addr db4:7379 \\\n      --client-addr db4:6379"
     )]
     Replace(membership::Replace),
-    /// Compares the data of all data nodes at one applied index; exit code 3 where they differ
+    /// Compare the data of all nodes at the same log index; exit with 3 if it differs
     #[command(after_help = "Example:\n  pontoon admin digest --dir ./cluster")]
     Digest(inspect::Digest),
-    /// Takes a snapshot at a node
+    /// Create a snapshot on a node [default: the primary]
     #[command(after_help = "Example:\n  pontoon admin snapshot --dir ./cluster --node 2")]
     Snapshot(inspect::Which),
-    /// Shows the state of every node's log, or of one
+    /// Show log statistics [default: of all nodes]
     #[command(after_help = "Example:\n  pontoon admin log --dir ./cluster")]
     Log(inspect::Which),
-    /// Runs a command at the primary, or at a node, as an operator: policy refuses it nothing
+    /// Run a Redis command with admin rights, including restricted commands
     ///
-    /// What is set by CONFIG SET is the service's: every node takes it, and it stays after a restart and a failover. Besides
-    /// Redis's parameters there are allow-list (addresses and CIDR blocks that may connect), restricted-commands,
-    /// lua-scripting, functions, redirect and close-subscribers-on-failover.
+    /// CONFIG SET applies to the whole service: every node receives the setting, and it survives
+    /// restarts and failovers. In addition to Redis's parameters, you can set allow-list (the
+    /// addresses and CIDR blocks that may connect), restricted-commands, lua-scripting, functions,
+    /// redirect and close-subscribers-on-failover.
     #[command(
         after_help = "Examples:\n  pontoon admin command --dir ./cluster \\\n      CONFIG SET allow-list '10.0.0.0/8 192.168.1.7'\n  pontoon admin command --dir ./cluster CLIENT LIST"
     )]
     Command(exec::Command),
-    /// Makes one stopped survivor a new cluster of its own, after a majority was lost for good
+    /// Form a new cluster from one stopped node after the permanent loss of a majority
     ///
-    /// Without --confirm it changes nothing and prints what would be given up.
+    /// Without --confirm, this changes nothing and explains what would be lost.
     #[command(
         after_help = "Example:\n  pontoon admin recover --config /etc/pontoon/node.toml\n  pontoon admin recover --config /etc/pontoon/node.toml --confirm node-2@7-1234"
     )]
     Recover(recover::Recover),
+    /// Alias for `switchover`
+    #[command(after_help = SWITCHOVER_EXAMPLE)]
+    Transfer(membership::Transfer),
 }
+
+const SWITCHOVER_EXAMPLE: &str = "Example:\n  pontoon admin switchover --dir ./cluster --to 3";
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
@@ -110,11 +119,13 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             Action::Add(node) => membership::add(&cluster, node, output).await,
             Action::Promote(promote) => membership::promote(&cluster, &promote, output).await,
             Action::Remove(one) => membership::remove(&cluster, one.id, output).await,
-            Action::Transfer(transfer) => membership::transfer(&cluster, &transfer, output).await,
+            Action::Switchover(transfer) | Action::Transfer(transfer) => {
+                membership::transfer(&cluster, &transfer, output).await
+            }
             Action::Replace(replace) => membership::replace(&cluster, replace, output).await,
             Action::Command(command) => exec::command(&cluster, &command, output).await,
             Action::Recover(_) => Ok(ExitStatus::No),
         }
     };
-    pontoon_term::runtime(1)?.block_on(waited("this takes a while", done))
+    pontoon_term::runtime(1)?.block_on(waited("waiting for the cluster...", done))
 }

@@ -1,7 +1,9 @@
-//! `pontoon admin recover`: the loss of a majority is accepted, and one survivor becomes a new cluster.
+//! `pontoon admin recover`: turns one surviving node into a new cluster after the loss of a
+//! majority.
 //!
-//! It asks no node. It works on the survivor's stopped disk, first without changing anything: what it prints names
-//! the node and its last log id, and only who repeats both goes on.
+//! The command contacts no node; it works on the stopped survivor's disk. The first run changes
+//! nothing and prints the node id and its last log id. Recovery proceeds only when --confirm
+//! repeats both.
 
 use std::path::{Path, PathBuf};
 
@@ -20,16 +22,17 @@ use crate::cli::backup::rules;
 /// A majority is lost for good.
 #[derive(Debug, clap::Args)]
 pub struct Recover {
-    /// The configuration of the node that survives, which must be stopped; the node's variables (PONTOON_DATA_DIR, ...) count too
+    /// Configuration file of the surviving node, which must be stopped. Its environment variables
+    /// (PONTOON_DATA_DIR and others) also apply
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
     config: Option<PathBuf>,
-    /// With --dir: the id of the node that survives; the cluster must be stopped
+    /// Id of the surviving node, with --dir. The cluster must be stopped
     #[arg(long, value_name = "ID")]
     id: Option<u64>,
-    /// The id of the new cluster [default: made up]
+    /// Id of the new cluster [default: generated]
     #[arg(long, value_name = "ID")]
     new_cluster_id: Option<String>,
-    /// The node and its last log id, as this command prints them when it is left out
+    /// Confirm the recovery with the value that this command prints without --confirm
     #[arg(long, value_name = "NODE@TERM-INDEX")]
     confirm: Option<String>,
 }
@@ -38,7 +41,7 @@ pub struct Recover {
 pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<ExitStatus> {
     let held = match (dir, args.id) {
         (Some(dir), Some(id)) => Some((supervisor::hold(dir)?, id)),
-        (Some(_), None) => bail!("--dir needs --id: which node survives"),
+        (Some(_), None) => bail!("--dir requires --id, the id of the surviving node"),
         _ => None,
     };
     if let Some((folder, id)) = &held {
@@ -54,7 +57,9 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         (Some((folder, id)), _) => Some(folder.config_path(*id)),
         (None, Some(path)) => Some(path.clone()),
         (None, None) if variables.iter().any(|(key, _)| key == "data_dir") => None,
-        (None, None) => bail!("give --config FILE of the node that survives, or --dir and --id"),
+        (None, None) => {
+            bail!("specify the surviving node with --config FILE, or with --dir and --id")
+        }
     };
     let node = config::Node::load(path.as_deref(), &variables, &[])?;
     let survivor = Survivor::open(&node.data_dir, node.node_id, node.log_segment_bytes as u32)?;
@@ -66,7 +71,7 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         }
         Some(given) => ensure!(
             *given == needed,
-            "--confirm {given} is not what this disk holds, which is {needed}: nothing was changed"
+            "--confirm {given} does not match this disk, which is at {needed}; nothing was changed"
         ),
     }
     let new = args.new_cluster_id.clone().unwrap_or_else(|| {
@@ -79,9 +84,10 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     });
     ensure!(
         new != node.cluster_id,
-        "the new cluster needs an id of its own: the old one's nodes must not reach it"
+        "--new-cluster-id {new} is the old cluster's id; choose another, so that the old nodes \
+         cannot connect"
     );
-    config::check_cluster_id(&new).map_err(|e| anyhow!("--new-cluster-id {new}: {e}"))?;
+    config::check_cluster_id(&new).map_err(|e| anyhow!("invalid --new-cluster-id {new}: {e}"))?;
     say_loudly(&survivor, &new);
     // The console's copy of the rules may be newer than this disk.
     let saved = held.as_ref().and_then(|(folder, _)| rules::saved(folder));
@@ -104,15 +110,19 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         output,
         || {
             let next = if by_folder {
-                "start it with `pontoon dev` on the same folder".to_string()
+                "start the cluster from the same directory".to_string()
             } else {
-                let place = path.map_or("its variables".into(), |p| p.display().to_string());
+                let place =
+                    path.map_or("the node's environment".into(), |p| p.display().to_string());
                 format!(
-                    "issue certificates for cluster {new}, set cluster_id = \"{new}\" and bootstrap = false in {place}, start it"
+                    "issue certificates for cluster {new}, set cluster_id = \"{new}\" and \
+                     bootstrap = false in {place}, start the node"
                 )
             };
             format!(
-                "node {} is now the only member of the new cluster {new} (log id {}-{})\n{next}, then add nodes under new ids\n{}",
+                "node {} is now the only member of the new cluster {new} (log id {}-{})\n\
+                 {next}, then add nodes with new ids\n\
+                 {}",
                 node.node_id,
                 last.term,
                 last.index,
@@ -131,7 +141,8 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
 
 fn say_loudly(survivor: &Survivor, new: &str) {
     eprintln!(
-        "FORCED RECOVERY: node {} leaves its cluster of {} voters and becomes cluster {new}. Writes that only the others had are lost.",
+        "FORCED RECOVERY: node {} is leaving its cluster of {} voters to form cluster {new}. \
+         Writes that reached only the other nodes will be lost.",
         survivor.id,
         survivor.voters.len()
     );
@@ -144,11 +155,14 @@ fn show(survivor: &Survivor, cluster: &str, output: Output) {
         output,
         || {
             format!(
-                "NOTHING WAS CHANGED. Forced recovery gives up the other voters of cluster {cluster} for good:\n\
-                 every write that was acknowledged by them and is not on this node's disk is lost, and nobody can say which.\n\
-                 Do it only when a majority of the disks of {voters:?} is destroyed, and on the survivor whose last log id is highest.\n\
-                 node {}: last log id {}-{}, known to be committed up to {}, in the store up to {}\n\
-                 To go on: --confirm {confirm}",
+                "NOTHING WAS CHANGED. Forced recovery permanently removes the other voters of \
+                 cluster {cluster}.\n\
+                 Acknowledged writes that are not on this node's disk will be lost, and cannot \
+                 be identified.\n\
+                 Use it only if a majority of the disks of nodes {voters:?} is destroyed, and \
+                 run it on the survivor with the highest last log id.\n\
+                 node {}: last log id {}-{}, known committed index {}, store index {}\n\
+                 To proceed, add --confirm {confirm}",
                 survivor.id,
                 survivor.last.term,
                 survivor.last.index,

@@ -1,4 +1,4 @@
-//! Which nodes an operator's command talks to, and which of them leads.
+//! Finds the nodes that an admin command connects to, and the primary among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,10 +19,11 @@ use pontoon_supervisor as supervisor;
 /// Where the cluster is and who asks.
 #[derive(Debug, clap::Args)]
 pub struct TargetArgs {
-    /// The folder of a cluster of `pontoon dev` [default: pontoon/dev in the user's data folder, unless --addr is given]
+    /// Cluster directory [default: pontoon/dev in the user's data directory, unless --addr is
+    /// given]
     #[arg(long, value_name = "DIR", global = true, conflicts_with_all = ["addr", "cluster_id", "ca", "cert", "key"])]
     dir: Option<PathBuf>,
-    /// The host:port of a node's peer listener; give it again for more nodes
+    /// Peer address of a node; repeat for more nodes
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -31,19 +32,19 @@ pub struct TargetArgs {
         value_delimiter = ','
     )]
     addr: Vec<String>,
-    /// The cluster's id
+    /// Cluster id
     #[arg(long, value_name = "ID", global = true, env = "PONTOON_CLUSTER_ID")]
     cluster_id: Option<String>,
-    /// The CA of the cluster's nodes, PEM
+    /// CA certificate of the cluster (PEM)
     #[arg(long, value_name = "FILE", global = true, env = "PONTOON_ADMIN_CA")]
     ca: Option<PathBuf>,
-    /// The operator's certificate, PEM
+    /// Admin certificate (PEM)
     #[arg(long, value_name = "FILE", global = true, env = "PONTOON_ADMIN_CERT")]
     cert: Option<PathBuf>,
-    /// Its private key, PEM
+    /// Private key of the admin certificate (PEM)
     #[arg(long, value_name = "FILE", global = true, env = "PONTOON_ADMIN_KEY")]
     key: Option<PathBuf>,
-    /// How long one answer may take, ms
+    /// Timeout for each request, in milliseconds
     #[arg(long, value_name = "MS", global = true, default_value_t = 10_000)]
     timeout_ms: u64,
 }
@@ -61,7 +62,8 @@ impl TargetArgs {
             let dir = self.dir.map_or_else(supervisor::default_dir, Ok)?;
             let spec = supervisor::read_spec(&dir)?.ok_or_else(|| {
                 anyhow!(
-                    "{} holds no cluster; give --dir DIR of one, or --addr, --cluster-id, --ca, --cert and --key",
+                    "no cluster found in {}; pass --dir DIR, or --addr, --cluster-id, --ca, \
+                     --cert and --key",
                     dir.display()
                 )
             })?;
@@ -75,10 +77,11 @@ impl TargetArgs {
         }
         for addr in &self.addr {
             if !config::is_host_port(addr) {
-                bail!("--addr {addr}: give host:port of a node's peer listener");
+                bail!("invalid --addr {addr}: expected the host:port of a node's peer listener");
             }
         }
-        let missing = |flag: &str| anyhow!("--addr needs --{flag} too; see `pontoon admin --help`");
+        let missing =
+            |flag: &str| anyhow!("--addr also requires --{flag}; see `pontoon admin --help`");
         let cluster_id = self.cluster_id.ok_or_else(|| missing("cluster-id"))?;
         let files = Files {
             ca: self.ca.ok_or_else(|| missing("ca"))?,
@@ -164,7 +167,8 @@ impl Cluster {
                 Err(anyhow!("{text} ({})", status.code()))
             }
             Err(_) => Err(anyhow!(
-                "no answer within {} ms: whether it was done is unknown; look with `pontoon admin status`",
+                "timed out after {} ms; the request may still have been applied, so check with \
+                 `pontoon admin status`",
                 timeout.as_millis()
             )),
         }
@@ -210,7 +214,7 @@ impl Cluster {
         match leader.and_then(|id| answers.nodes.remove(&id)) {
             Some(node) => Ok(node),
             None => Err(anyhow!("{}", answers.summary()))
-                .context("no leader is known, and only a leader can do this"),
+                .context("this command needs a primary, and none was found"),
         }
     }
 
@@ -227,8 +231,8 @@ impl Cluster {
             let said = answers.nodes.values().flat_map(|n| &n.status.members);
             let members: BTreeSet<u64> = said.map(|m| m.id).collect();
             match members.is_empty() || members.contains(&id) {
-                true => anyhow!("node {id} does not answer: {}", answers.summary()),
-                false => anyhow!("node {id} is no member: the members are {members:?}"),
+                true => anyhow!("node {id} is unreachable: {}", answers.summary()),
+                false => anyhow!("node {id} is not a member; the members are {members:?}"),
             }
         })
     }
@@ -239,21 +243,21 @@ impl Answers {
     pub fn summary(&self) -> String {
         let said = self.nodes.iter().map(|(id, n)| {
             let leader = match n.status.leader {
-                0 => "no leader".to_string(),
-                leader => format!("leader {leader}"),
+                0 => "no known primary".to_string(),
+                leader => format!("primary is node {leader}"),
             };
             format!(
-                "node {id} is {} and knows {leader} in term {}",
+                "node {id} is {} ({leader}, term {})",
                 n.status.role, n.status.term
             )
         });
         let silent = self
             .silent
             .iter()
-            .map(|(addr, why)| format!("{addr} does not answer ({why})"));
+            .map(|(addr, why)| format!("{addr} is unreachable ({why})"));
         let all: Vec<String> = said.chain(silent).collect();
         if all.is_empty() {
-            "nobody was asked".to_string()
+            "no node addresses are known".to_string()
         } else {
             all.join("; ")
         }

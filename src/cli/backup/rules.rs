@@ -1,6 +1,6 @@
 //! Finds the current rules of a stopped cluster, for a restore in place or a forced recovery.
 //!
-//! Always: of the nodes' disks and the saved copy, the one that reaches furthest in the log wins;
+//! Of the nodes' disks and the saved copy, the one that reaches furthest in the log wins;
 //! a source that cannot be read is reported and skipped.
 
 use std::path::Path;
@@ -53,7 +53,7 @@ async fn on_disk(folder: &ClusterDir, id: u64) -> anyhow::Result<SavedRules> {
     let is_local = data.exists();
     // A container's data is copied out of its volume, and the copy is removed again.
     supervisor::fetch(&folder.dir, id).await?;
-    ensure!(data.exists(), "it has no data directory");
+    ensure!(data.exists(), "the node has no data directory");
     let (dir, cluster) = (data.clone(), folder.spec.cluster_id.clone());
     let read = tokio::task::spawn_blocking(move || {
         let (last, rules) = force_recover::rules_on_disk(&dir, id, &cluster)?;

@@ -33,8 +33,8 @@ impl Info {
     pub fn offset(&self, replication_id: &str) -> anyhow::Result<u64> {
         ensure!(
             self.get("master_replid") == Some(replication_id),
-            "the source's replication id has changed: it has failed over, or its address leads \
-             to more than one server"
+            "the source's replication id has changed: it has failed over, or its address \
+             resolves to more than one server"
         );
         let offset = self.get("master_repl_offset").and_then(|n| n.parse().ok());
         offset.context("the source's INFO has no master_repl_offset")

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
-use pontoon_term::progress::{Progress, grouped};
+use indicatif::HumanBytes;
+use pontoon_term::progress::Progress;
 
 use super::control::Pause;
 use super::follower::{Follower, HOW_TO_RESUME};
@@ -28,7 +29,7 @@ const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 /// Follows the source until the cut-over is requested.
 pub fn follow(follower: &mut Follower) -> anyhow::Result<()> {
-    let mut progress = Progress::new("changes");
+    let progress = Progress::new("changes");
     let (mut shown, mut polled) = (0, Instant::now());
     let mut end = follower.source_offset()?;
     while !follower.asked.cut_over.load(Relaxed) {
@@ -36,12 +37,11 @@ pub fn follow(follower: &mut Follower) -> anyhow::Result<()> {
         if polled.elapsed() >= POLL_INTERVAL {
             (polled, end) = (Instant::now(), follower.source_offset()?);
         }
-        progress.add(follower.report.changes - shown);
-        shown = follower.report.changes;
         let behind = end.saturating_sub(follower.source.place().offset);
-        progress.show(&format!("{} bytes behind", grouped(behind)));
+        let changes = follower.report.changes;
+        progress.advance(changes - shown, || format!("{} behind", HumanBytes(behind)));
+        shown = changes;
     }
-    progress.end();
     Ok(())
 }
 
@@ -99,7 +99,7 @@ fn refuse_replica(follower: &mut Follower) -> anyhow::Result<()> {
     if let Some(primary) = follower.control.replication()?.primary() {
         follower.checkpoint()?;
         bail!(
-            "cut-over refused: the source is a replica, and its primary {primary} would go on \
+            "cut-over refused: the source is a replica, and its primary {primary} would keep \
              accepting writes; {HOW_TO_RESUME} and with the primary as the source"
         );
     }

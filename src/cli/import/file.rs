@@ -1,4 +1,4 @@
-//! From a file, or whatever else holds one: all its keys into the service.
+//! Imports all keys of an RDB file or stream into the service.
 //!
 //! **Invariant**: --flush empties the service only after the whole file has been read once.
 
@@ -8,6 +8,7 @@ use std::io::{self, BufReader, Read, Seek};
 
 use anyhow::Context;
 
+use indicatif::HumanBytes;
 use pontoon_keyspace::rdb::{Reader, Record};
 use pontoon_keyspace::types::Limits;
 use pontoon_term::progress::{Progress, grouped};
@@ -102,7 +103,8 @@ pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
     if rest > 0 {
         // An append-only file of Redis 4 to 6 begins as an RDB file does.
         report.leave_out(&format!(
-            "{} bytes behind the data, as an append-only file has them: have Redis write an RDB file (SAVE)",
+            "{} bytes after the end of the RDB data; if this is an append-only file, create an \
+             RDB file with SAVE instead",
             grouped(rest)
         ));
     }
@@ -130,7 +132,7 @@ pub fn load<R: Read>(
     len: u64,
     now: u64,
 ) -> anyhow::Result<()> {
-    let mut progress = Progress::new("keys");
+    let progress = Progress::new("keys");
     loop {
         match next(reader)? {
             None => break,
@@ -146,27 +148,26 @@ pub fn load<R: Read>(
                     .entry(key.value.view().type_name())
                     .or_default() += 1;
                 samples.offer(&key);
-                progress.add(1);
-                let mut at = format!("{} bytes", grouped(reader.taken()));
-                if let Some(percent) = (reader.taken() * 100).checked_div(len) {
-                    at += &format!(" of {} ({percent} %)", grouped(len));
-                }
-                progress.show(&at);
+                progress.advance(1, || position(reader.taken(), len));
             }
             Some(Record::Skipped { db, key, why }) => report.skip(db, &key, &why),
             Some(Record::Function(code)) => {
                 report.functions += 1;
                 loader.function(&code, report)?;
             }
-            Some(Record::ModuleAux(name)) => {
-                report.leave_out(&format!("data of the module {name}"))
-            }
+            Some(Record::ModuleAux(name)) => report.leave_out(&format!("data of module {name}")),
             Some(Record::About { .. } | Record::Size { .. }) => {}
         }
     }
-    loader.finish(report)?;
-    progress.end();
-    Ok(())
+    loader.finish(report)
+}
+
+/// How much of a source of `len` bytes has been read; `len` is 0 if it is unknown.
+fn position(read: u64, len: u64) -> String {
+    match (read * 100).checked_div(len) {
+        Some(percent) => format!("{} of {} ({percent} %)", HumanBytes(read), HumanBytes(len)),
+        None => HumanBytes(read).to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -216,7 +217,10 @@ mod tests {
         let appended = [EMPTY, b"*1\r\n$8\r\nFLUSHALL\r\n"].concat();
         let report = import(&appended, "--merge").0.unwrap();
         let told = report.left_out.keys().next().unwrap();
-        assert!(told.starts_with("18 bytes behind the data"), "{told}");
+        assert!(
+            told.starts_with("18 bytes after the end of the RDB data"),
+            "{told}"
+        );
         assert!(!report.is_clean());
     }
 
@@ -226,7 +230,7 @@ mod tests {
         assert!(report.is_ok() && asked.contains("FLUSHALL"), "{asked}");
         let (report, asked) = import(&EMPTY[..12], "--flush");
         let error = format!("{:#}", report.err().unwrap());
-        assert!(error.contains("cut short"), "{error}");
+        assert!(error.contains("the data is truncated"), "{error}");
         assert!(!asked.contains("FLUSHALL"), "{asked}");
     }
 }

@@ -313,7 +313,9 @@ impl Follower {
 
     fn reply(&mut self) -> anyhow::Result<Value> {
         let reply = self.loader.service.reply();
-        match reply.with_context(|| format!("lost the service ({HOW_TO_RESUME})"))? {
+        match reply
+            .with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?
+        {
             Value::Error(error) if is_hopeless(&error) => {
                 bail!("the service refuses changes: {error}")
             }
@@ -339,7 +341,8 @@ impl Follower {
     pub fn checkpoint(&mut self) -> anyhow::Result<()> {
         let (service, unapplied) = (&mut self.loader.service, self.report.unapplied());
         let confirmed = self.lease.confirm(service, unapplied);
-        confirmed.with_context(|| format!("lost the service ({HOW_TO_RESUME})"))?;
+        confirmed
+            .with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?;
         let place = self.applied.clone();
         save(
             service,

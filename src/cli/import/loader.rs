@@ -1,7 +1,8 @@
-//! Writes keys into the service: pipelined, a batch on its way while the next is made.
+//! Writes keys into the service, building the next batch while the previous one is in flight.
 //!
-//! Small values go as RESTORE, large ones in pieces by their types' own commands. What the service refuses is
-//! noted with the key; what no further command can do better about (no memory, no primary) ends the import.
+//! Small values are sent with RESTORE, large ones in pieces with the commands of their type. A key
+//! that the service rejects is recorded in the report. An error that would affect every later
+//! command (out of memory, no primary) aborts the import.
 
 use std::collections::VecDeque;
 
@@ -152,9 +153,9 @@ impl Loader {
             };
             match about {
                 About::Select(db) => {
-                    bail!("the service has no database {db} (its setting `databases`): {error}")
+                    bail!("the service has no database {db}; raise `databases`: {error}")
                 }
-                _ if is_hopeless(&error) => bail!("the service takes nothing any more: {error}"),
+                _ if is_hopeless(&error) => bail!("the service no longer accepts writes: {error}"),
                 About::Key(db, key) => report.skip(db, &key, &error),
                 About::Function => report.skip_function(&error),
             }
@@ -171,7 +172,7 @@ impl Loader {
         self.settle(report)?;
         ensure!(
             self.service.buffered().is_empty(),
-            "an answer that was not asked for"
+            "the service sent an unexpected reply"
         );
         // Others use the connection from here on.
         self.db = None;

@@ -1,11 +1,12 @@
-//! `pontoon import`: data of a Redis into a service, from an RDB file or from a running server.
+//! `pontoon import`: imports an RDB file or a running Redis into a service.
 //!
 //! `file` reads a file and `live` starts following a server; `loader` writes their keys into the
 //! service. A live import holds a `lease`, applies the stream in `follower`, repairs the time of an
 //! interruption in `resync`, and ends in `cutover`. `verify` and `compare` check the result.
 //!
 //! **Invariants.** The exit code is 0 only if the result is complete; otherwise the `report` says
-//! what is missing. A service that holds data is left alone unless told otherwise.
+//! what is missing. A service that holds data is changed only with --flush or --merge, or to resume
+//! an import.
 
 mod compare;
 mod control;
@@ -30,9 +31,9 @@ use pontoon_term::{ExitStatus, Output};
 
 use super::redis::{Conn, Service, Uri};
 
-/// Imports an RDB file, or a running Redis 4 or later, into a service.
+/// Import an RDB file or a running Redis (4 or later) into a service
 ///
-/// A running Redis is read as by a replica: first all data, then every change. Without --follow the
+/// A running Redis is replicated: first all data, then every change. Without --follow the
 /// import ends when it has caught up. With --follow it continues until you request the cut-over
 /// (Enter, or SIGUSR1). It then pauses the source's writers, applies the remaining changes and
 /// compares both sides. If it exits with 0, point your clients to the service.
@@ -57,28 +58,28 @@ pub struct Args {
     source: String,
     #[command(flatten)]
     service: Service,
-    /// Empty the service, once the whole source has been read
+    /// Delete the service's existing data, after the whole source has been read
     #[arg(long, conflicts_with = "merge")]
     flush: bool,
-    /// Keep what the service holds; keys of the same name are replaced
+    /// Keep the service's existing data; keys with the same name are overwritten
     #[arg(long)]
     merge: bool,
-    /// Follow a running Redis until the cut-over is asked for
+    /// Keep following a running Redis until you request the cut-over
     #[arg(long)]
     follow: bool,
-    /// End, wherever it is, when standard input does: whoever began it has ended
+    /// Exit as soon as standard input closes, which means that the parent process has exited
     #[arg(long, hide = true)]
     attached: bool,
-    /// How long the source's writers are paused at the cut-over, seconds; 0: not at all
+    /// How long the source's writers stay paused after the cut-over, in seconds; 0 = do not pause
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pause: u32,
-    /// The CA of a source that speaks TLS, PEM
+    /// CA certificate that verifies a TLS source (PEM)
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
-    /// Values to compare at the end, at least
+    /// Minimum number of values to compare at the end
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     samples: usize,
-    /// How to print the report
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
@@ -86,12 +87,12 @@ pub struct Args {
 /// Carries it out.
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let report = if args.source.contains("://") {
-        let uri = Uri::parse(&args.source).context("the source")?;
+        let uri = Uri::parse(&args.source).context("invalid source")?;
         live::run(args, &uri, args.service.open()?)?
     } else {
         ensure!(
             !args.follow,
-            "--follow needs a running Redis: redis://host:port"
+            "--follow requires a running Redis as the source: redis://host:port"
         );
         file::run(args, args.service.open()?)?
     };
@@ -121,7 +122,8 @@ fn make_room(args: &Args, service: &mut Conn) -> anyhow::Result<()> {
     }
     if let Some((db, keys, _)) = service.databases()?.first() {
         bail!(
-            "the service holds data already (database {db}: {keys} keys): --flush empties it, --merge keeps what is there"
+            "the service already holds data (database {db}: {keys} keys); pass --flush to delete \
+             it or --merge to keep it"
         );
     }
     Ok(())

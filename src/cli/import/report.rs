@@ -1,4 +1,4 @@
-//! What came of an import.
+//! The report of an import.
 //!
 //! **Invariant**: a report is clean, and says "complete", only if it lists no problem.
 
@@ -89,7 +89,7 @@ impl Report {
     /// A library was not taken.
     pub fn skip_function(&mut self, why: &str) {
         self.functions = self.functions.saturating_sub(1);
-        self.leave_out(&format!("a library of functions: {why}"));
+        self.leave_out(&format!("a function library: {why}"));
     }
 
     /// Something that is no key was left out.
@@ -173,29 +173,29 @@ impl Report {
             self.began.elapsed().as_secs_f64()
         );
         if let Some(at) = self.resumed_at {
-            text += &format!("  went on at {at}, where an earlier import stopped\n");
+            text += &format!("  resumed an earlier import at offset {at}\n");
         }
         for (name, count) in &self.types {
             text += &format!("  {name}: {}\n", grouped(*count));
         }
         for (count, what) in [
-            (self.functions, "libraries of functions"),
-            (self.changes, "changes applied after that"),
-            (self.expired, "keys left out: they had expired"),
+            (self.functions, "function libraries"),
+            (self.changes, "changes applied after the initial copy"),
+            (self.expired, "keys skipped because they had expired"),
         ] {
             if count > 0 {
                 text += &format!("  {} {what}\n", grouped(count));
             }
         }
         if self.skipped_count > 0 {
-            text += &format!("  NOT carried over: {} keys\n", grouped(self.skipped_count));
+            text += &format!("  NOT imported: {} keys\n", grouped(self.skipped_count));
             for skipped in &self.skipped {
                 let part = |name: &str| skipped[name].as_str().unwrap_or_default().to_string();
                 text += &format!("    {} {}: {}\n", skipped["db"], part("key"), part("why"));
             }
         }
         for (what, count) in &self.left_out {
-            text += &format!("  NOT carried over: {what} ({count} times)\n");
+            text += &format!("  NOT imported: {what} ({count} times)\n");
         }
         match &self.compared {
             None => text += "not compared",
@@ -257,14 +257,14 @@ impl Compared {
         for (db, expected, found, right) in &self.databases {
             let (expected, found) = (grouped(*expected), grouped(*found));
             let verdict = match (right, self.moving) {
-                (true, _) => "as there should be",
-                (false, true) => "while the source was written to",
-                (false, false) => "WRONG",
+                (true, _) => "ok",
+                (false, true) => "the source was still changing",
+                (false, false) => "MISMATCH",
             };
-            text += &format!("\n  database {db}: {found} keys of {expected}, {verdict}");
+            text += &format!("\n  database {db}: {found} keys, expected {expected}: {verdict}");
         }
         let wrong = self.differing.len();
-        text += &format!("\n  {} values one by one, {wrong} differ", self.samples);
+        text += &format!("\n  {} values compared, {wrong} differ", self.samples);
         for (db, key, how) in self.differing.iter().take(NAMED_MAX) {
             text += &format!("\n    {db} {}: {how}", key.escape_ascii());
         }

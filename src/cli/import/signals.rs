@@ -1,4 +1,4 @@
-//! What the operator asks of a running import: to cut over, or to stop.
+//! Receives the operator's requests to a running import: cut over, or stop.
 //!
 //! **Invariant**: the signal handlers are installed before the prompt that invites a signal.
 
@@ -49,10 +49,11 @@ impl Asked {
                 }
             });
             eprintln!(
-                "following; Enter begins the cut-over, Ctrl-C stops (and can be gone on from)"
+                "following the source; press Enter to cut over, or Ctrl-C to stop (you can \
+                 resume later)"
             );
         } else if follow {
-            eprintln!("following; SIGUSR1 begins the cut-over, SIGTERM stops");
+            eprintln!("following the source; send SIGUSR1 to cut over, or SIGTERM to stop");
         }
         Ok(asked)
     }

@@ -1,4 +1,4 @@
-//! Comparing what the service holds with what was carried over: counts of all, values of some.
+//! Compares the service with the imported data: all key counts, and a sample of the values.
 
 use anyhow::{Context, bail};
 use rand::Rng;
@@ -152,7 +152,7 @@ pub fn difference(expected: Option<&Found>, found: Option<&Found>) -> Option<Str
         return Some(format!("expires at {at} instead of {should} ms"));
     }
     let differs = expected.fingerprint.is_some() && expected.fingerprint != found.fingerprint;
-    differs.then(|| "another value".into())
+    differs.then(|| "different value".into())
 }
 
 /// Milliseconds since 1970.

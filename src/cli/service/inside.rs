@@ -1,4 +1,5 @@
-//! `pontoon service`, for what is inside of one: settings, users and the password; and the whole API, for what has no command of its own.
+//! `pontoon service` subcommands for settings, users and the password, and `api` for requests that
+//! have no subcommand.
 
 use std::collections::BTreeMap;
 
@@ -14,90 +15,95 @@ use super::{One, Where, word};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Action {
-    /// Shows the settings of a service, or sets some: all of them or none, at every node while it serves
+    /// Show or change a service's settings
+    ///
+    /// Changes are applied online to all nodes. If one setting is invalid, none is applied.
     #[command(
         after_help = "Examples:\n  pontoon service settings s-0123456789 --dir ./console\n  pontoon service settings s-0123456789 --set maxmemory-policy=allkeys-lru \\\n      --set timeout=300 --dir ./console"
     )]
     Settings {
         #[command(flatten)]
         one: One,
-        /// One of them; give it again for more
+        /// Setting to change; repeat for more
         #[arg(long = "set", value_name = "NAME=VALUE", value_parser = pair)]
         set: Vec<(String, String)>,
-        /// That an allow-list without your own address is meant
+        /// Confirm an allow-list that excludes your own address
         #[arg(long, requires = "set")]
         confirm: bool,
     },
-    /// Makes a new password of the URI; the old one stays valid beside it for a while
+    /// Rotate the password in the service URI; the old one stays valid for a while
     #[command(
         after_help = "Example:\n  pontoon service password s-0123456789 --overlap 3600 --dir ./console"
     )]
     Password {
         #[command(flatten)]
         one: One,
-        /// For so many seconds [default: a day]
+        /// How long the old password stays valid, in seconds [default: one day]
         #[arg(long, value_name = "S")]
         overlap: Option<u64>,
     },
-    /// Shows the users of a service
+    /// List a service's users
     #[command(after_help = "Example:\n  pontoon service users s-0123456789 --dir ./console")]
     Users(One),
-    /// Makes a user of a service, and prints the password, which is told once
+    /// Create a user and print its password, which is shown only once
     #[command(
         after_help = "Example:\n  pontoon service add-user s-0123456789 --name reports --preset read-only \\\n      --dir ./console"
     )]
     AddUser {
         #[command(flatten)]
         one: One,
-        /// 1 to 64 letters, digits and @ . _ + -
+        /// User name: 1 to 64 letters, digits or the characters @ . _ + -
         #[arg(long)]
         name: String,
-        /// What it may do
+        /// Permissions of the user
         #[arg(long, value_parser = ["all", "no-dangerous", "read-only"])]
         preset: String,
     },
-    /// Removes a user of a service, and disconnects it
+    /// Delete a user and close its connections
     #[command(
         after_help = "Example:\n  pontoon service remove-user s-0123456789 --name reports --dir ./console"
     )]
     RemoveUser {
         #[command(flatten)]
         one: One,
-        /// The user
+        /// User name
         #[arg(long)]
         name: String,
     },
-    /// Has the daily base of a service taken in that hour
+    /// Set the hour of a service's daily full backup
     #[command(
         after_help = "Example:\n  pontoon service backup-hour s-0123456789 --hour 3 --dir ./console"
     )]
     BackupHour {
         #[command(flatten)]
         one: One,
-        /// 0 to 23, UTC
+        /// Hour in UTC, 0 to 23
         #[arg(long, value_name = "HOUR", value_parser = clap::value_parser!(u8).range(0..24))]
         hour: u8,
     },
-    /// Sends a request to the console's REST API, for what has no command of its own: members, tokens, clients, slow commands and others
+    /// Send a request to the console's REST API
+    ///
+    /// Use this for operations that have no subcommand, such as members, tokens, clients and slow
+    /// commands.
     #[command(
         after_help = "Examples:\n  pontoon service api GET members --dir ./console\n  pontoon service api POST tokens \\\n      '{\"name\": \"build\", \"role\": \"operator\", \"days\": 90}' --dir ./console"
     )]
     Api {
         #[command(flatten)]
         place: Where,
-        /// GET, POST, PATCH or DELETE
+        /// HTTP method
         #[arg(value_parser = ["GET", "POST", "PATCH", "DELETE"])]
         method: String,
-        /// What follows /api/v1/ in the paths of the console's /openapi.json
+        /// Path after /api/v1/, as listed in the console's /openapi.json
         path: String,
-        /// What is sent, JSON
+        /// Request body (JSON)
         body: Option<String>,
     },
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=');
-    let (name, value) = pair.ok_or_else(|| format!("{text:?} is not NAME=VALUE"))?;
+    let (name, value) = pair.ok_or_else(|| format!("expected NAME=VALUE, but got {text:?}"))?;
     Ok((name.trim().to_string(), value.to_string()))
 }
 
@@ -136,7 +142,7 @@ pub(super) async fn act(action: Action) -> anyhow::Result<()> {
         Action::RemoveUser { one, name } => {
             let what = format!("/users/{name}");
             let done = one.ask(Method::DELETE, &what, None).await?;
-            let text = || format!("{name} is removed");
+            let text = || format!("user {name} removed");
             print(one.place.output, text, || done.clone());
         }
         Action::BackupHour { one, hour } => {
@@ -150,7 +156,7 @@ pub(super) async fn act(action: Action) -> anyhow::Result<()> {
         } => {
             let method = Method::from_bytes(method.as_bytes())?;
             let body = body.as_deref().map(serde_json::from_str).transpose();
-            let body = body.context("the body is no JSON")?;
+            let body = body.context("the request body is not valid JSON")?;
             // Also as it stands in the document.
             let path = path.trim_start_matches('/');
             let path = path.strip_prefix("api/v1/").unwrap_or(path);

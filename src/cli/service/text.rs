@@ -1,4 +1,4 @@
-//! What the console answered `pontoon service`, as tables and lines for people.
+//! Formats the console's responses as text for `pontoon service`.
 
 use serde_json::Value as Json;
 
@@ -38,9 +38,9 @@ pub fn text_of(seen: &Json) -> String {
     ];
     for n in seen["nodes"].as_array().into_iter().flatten() {
         let state = match (n["lost"].as_bool(), n["answers"].as_bool()) {
-            (Some(true), _) => "its disk is gone",
-            (_, Some(true)) => "answers",
-            _ => "does not answer",
+            (Some(true), _) => "disk lost",
+            (_, Some(true)) => "reachable",
+            _ => "unreachable",
         };
         rows.push(vec![
             n["id"].to_string(),
@@ -65,7 +65,7 @@ pub fn text_of(seen: &Json) -> String {
     let uris = uris.map(|(what, uri)| format!("{what}  {uri}\n"));
     let ca = match word(c, "ca") {
         "" => "",
-        _ => "CA  `connection.ca` of --output json\n",
+        _ => "CA  see `connection.ca` with --output json\n",
     };
     // What the page says of it, too.
     let troubles = seen["nodes"]
@@ -81,7 +81,7 @@ pub fn text_of(seen: &Json) -> String {
     let forks = seen["forks"].as_array().into_iter().flatten();
     let forks = forks.map(|f| {
         let (name, said) = (word(f, "name"), word(f, "said"));
-        format!("\n{name} is being forked from it: {said}")
+        format!("\ncreating fork {name}: {said}")
     });
     format!(
         "{} ({}): {}, {}\n{}{ca}{}{}{}\n{}{}",
@@ -102,16 +102,20 @@ pub fn text_of(seen: &Json) -> String {
 pub fn left_of(seen: &Json) -> String {
     let left: Vec<&Json> = seen["left"].as_array().into_iter().flatten().collect();
     if left.is_empty() {
-        return "there is nothing to choose: a majority of its disks is there, or nothing of it is left".into();
+        return "no recovery options: either a majority of the disks is intact, or no disk or \
+             archive is left"
+            .into();
     }
-    let mut rows = vec![["what", "last index", "time"].map(String::from).to_vec()];
+    let mut rows = vec![["option", "last index", "time"].map(String::from).to_vec()];
     for l in left {
         let time = l["time_ms"].as_u64().map_or(String::new(), stamp);
         rows.push(vec![word(l, "confirm").into(), l["last"].to_string(), time]);
     }
     format!(
-        "NOTHING WAS CHANGED. A majority of its disks is gone or out of reach. What only the others have is lost with the choice of one of these:\n{}\n\
-         To go on: --confirm WHAT",
+        "NOTHING WAS CHANGED. A majority of the service's disks is lost or unreachable. \
+         Recovering from one of these options loses the writes that it does not contain:\n\
+         {}\n\
+         To proceed, add --confirm OPTION",
         table(&rows)
     )
 }
@@ -119,14 +123,17 @@ pub fn left_of(seen: &Json) -> String {
 /// What backups hold.
 pub fn parts_of(all: &Json) -> String {
     let mut rows = vec![
-        ["part", "kind", "first", "last", "time", "bytes"]
+        ["number", "kind", "first", "last", "time", "bytes"]
             .map(String::from)
             .to_vec(),
     ];
     for b in all.as_array().into_iter().flatten() {
         rows.push(vec![
             b["number"].to_string(),
-            word(b, "kind").into(),
+            match word(b, "kind") {
+                "base" => "full".into(),
+                kind => kind.into(),
+            },
             b["first"].to_string(),
             b["last"].to_string(),
             rfc3339(&b["time_ms"]),
@@ -175,17 +182,17 @@ mod tests {
             "connection": { "uri": uri, "replica_uri": format!("{uri}1"), "name_uri": null, "ca": "PEM" },
             "nodes": [{
                 "id": 2, "role": "standby", "answers": true, "lag": 0, "keys": 3, "client_addr": "10.0.0.7:31000", "host": "rack-1",
-                "troubles": ["its clock is 2 s behind the console's"],
+                "troubles": ["clock is 2 s behind the console's"],
             }],
-            "limits": ["Its nodes 1 and 2 share the host rack-1: with it they are gone together."],
+            "limits": ["Nodes 1 and 2 share the host rack-1."],
         });
         let text = text_of(&seen);
         for part in [
             "sessions (s-1): business, running\nURI  rediss://default:pw@localhost:7100\n",
             "Replica URI  rediss://default:pw@localhost:71001\nCA  ",
             "10.0.0.7:31000, rack-1",
-            "\nnode 2: its clock is 2 s behind",
-            "\nIts nodes 1 and 2 share the host",
+            "\nnode 2: clock is 2 s behind",
+            "\nNodes 1 and 2 share the host",
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
