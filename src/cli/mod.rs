@@ -1,23 +1,28 @@
-//! The command line: `pontoon node`, `dev`, `admin`, `gateway`, `console`, `service`, `backup`, `bench`, `import`, `export`,
-//! `certs`, `health`, `doctor`, `completion`, `version`.
+//! The `pontoon` command line.
 //!
-//! - What a command answers goes to standard output, everything else to standard error.
-//! - Exit codes: 0 done; 1 it could not be done, with the reason; 2 the command line was wrong; 3 it was done and the
-//!   answer is no (digests differ, no primary serves, nothing runs).
+//! - Results go to standard output; progress, warnings and errors go to standard error.
+//! - Exit codes: 0 success; 1 failure, with the reason; 2 invalid usage; 3 the command ran and the
+//!   result is negative (digests differ, there is no primary, nothing is running).
 //! - Nothing is retried silently.
 
 mod admin;
 mod backup;
+mod certs;
+mod cluster;
 mod completion;
 mod console;
+mod dev;
 mod doctor;
 mod export;
 mod gateway;
 mod health;
 mod import;
+mod man;
 mod node;
 mod redact;
 mod redis;
+#[cfg(test)]
+mod reference;
 mod service;
 
 use std::process::ExitCode;
@@ -26,9 +31,9 @@ use clap::{Parser, Subcommand};
 
 use pontoon_term::{ExitStatus, Output, print};
 
-/// Redis 7.2 over TLS, on a Raft log: nodes, clusters on this machine, and their operation.
+/// A self-hosted, highly available cache that is compatible with Redis 7.2
 #[derive(Debug, Parser)]
-#[command(name = "pontoon", version, about, max_term_width = 100, after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(name = "pontoon", version, max_term_width = 100, after_help = EXAMPLES, arg_required_else_help = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -36,55 +41,44 @@ struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  pontoon dev --plan premium --dir ./cluster --port 6379    three nodes on this machine
-  pontoon node --config node.toml                           one node
-  pontoon admin status --dir ./cluster                      how they are
-  pontoon console --dir ./console                           services by pages and an API
-  pontoon node --print-config                               all that can be configured
+  pontoon dev --plan premium --dir ./cluster --port 6379    run three nodes on this machine
+  pontoon node --config node.toml                           run one node
+  pontoon admin status --dir ./cluster                      show node status
+  pontoon console --dir ./console                           run the web console and REST API
+  pontoon node --print-config                               print every configuration key
 
-Logs: PONTOON_LOG=debug, or a filter such as warn,pontoon::raft=debug.
-Exit codes: 0 done, 1 failed, 2 wrong usage, 3 done and the answer is no.";
+Logging: set PONTOON_LOG to a level, or to a filter such as warn,pontoon_raft=debug.
+Exit codes: 0 success, 1 failure, 2 invalid usage, 3 negative result (such as no primary).";
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs one node until it is told to stop
     Node(node::Args),
-    /// Runs a whole cluster on this machine
-    Dev(pontoon_supervisor::Args),
-    /// Looks at a cluster and changes it, as its operator
+    Cluster(cluster::Args),
+    Dev(dev::Args),
     Admin(admin::Args),
-    /// Serves a cluster's stable address: forwards connections to the primary
     Gateway(gateway::Args),
-    /// Runs the console: creates services, watches them, replaces lost nodes
     Console(console::Args),
-    /// Creates, shows and changes services by a console's API
     Service(service::Args),
-    /// Prints a script that completes the command line in a shell
     Completion(completion::Args),
-    /// Backs a cluster up into an encrypted archive, and makes a new one from it
     Backup(backup::Args),
-    /// Measures Pontoon against Redis on this machine
     #[cfg(feature = "bench")]
     Bench(pontoon_bench::Args),
-    /// Carries an RDB file or a running Redis into a service
     Import(import::Args),
-    /// Writes a service's data to an RDB file
     Export(export::Args),
-    /// Makes a CA, certificates and a password for a cluster
-    Certs(pontoon_supervisor::certs::Args),
-    /// Asks a listener whether it answers: a health check
+    Certs(certs::Args),
     Health(health::Args),
-    /// Finds what is wrong with this host, and says what mends it
     Doctor(doctor::Args),
-    /// Shows the version
+    #[command(hide = true)]
+    Man(man::Args),
+    /// Show the version
     Version {
-        /// How to print it
+        /// Output format
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
 }
 
-/// Reads the command line, does what it says, and answers the exit code.
+/// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
     let line = match Cli::try_parse() {
         Ok(line) => line,
@@ -92,7 +86,8 @@ pub fn main() -> ExitCode {
     };
     let done = match line.command {
         Command::Node(args) => node::run(args),
-        Command::Dev(args) => pontoon_supervisor::run(args, pontoon_node::check),
+        Command::Cluster(args) => cluster::run(args),
+        Command::Dev(args) => dev::run(args),
         Command::Admin(args) => admin::run(args),
         Command::Gateway(args) => gateway::run(args),
         Command::Console(args) => console::run(args),
@@ -103,9 +98,10 @@ pub fn main() -> ExitCode {
         Command::Bench(args) => pontoon_bench::run(args),
         Command::Import(args) => import::run(&args),
         Command::Export(args) => export::run(&args),
-        Command::Certs(args) => pontoon_supervisor::certs::run(&args),
+        Command::Certs(args) => certs::run(&args),
         Command::Health(args) => health::run(&args),
         Command::Doctor(args) => doctor::run(&args),
+        Command::Man(args) => man::run(&args),
         Command::Version { output } => {
             print(
                 output,
@@ -119,7 +115,9 @@ pub fn main() -> ExitCode {
         Ok(ExitStatus::Yes) => ExitCode::SUCCESS,
         Ok(ExitStatus::No) => ExitCode::from(3),
         Err(error) => {
-            eprintln!("pontoon: {}", redact::error(&format!("{error:#}")));
+            let shown = redact::error(&format!("{error:#}"));
+            pontoon_supervisor::self_exec::report_failure(&error, &shown);
+            eprintln!("pontoon: {shown}");
             ExitCode::FAILURE
         }
     }
