@@ -1,19 +1,18 @@
-//! `pontoon certs`, and the files that it and `pontoon dev` make: a CA, certificates, a password.
+//! Creates and renews a cluster's CA, certificates and password, for `pontoon certs` and the
+//! supervisor.
 //!
-//! What exists is kept: a folder can be completed, for example for one more node. A certificate is issued anew, by the same CA,
-//! where it ends soon, lacks a name, or where that is asked for; who uses it reads it again. The CA and the password are never overwritten.
+//! Existing files are kept, so a directory can be extended, for example with another node. A
+//! certificate is reissued by the same CA if it expires soon, lacks a name, or on request. Its
+//! users reload it. The CA and the password are never overwritten.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
-use serde_json::json;
 
 use pontoon_common::secret;
-use pontoon_config as config;
 use pontoon_net::tls::ca::{Authority, CA_CERT, Issued, LEAF_VALID};
 use pontoon_net::tls::{Identity, files};
-use pontoon_term::{ExitStatus, Output, print};
 
 /// Which certificates that there are are issued anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,94 +26,8 @@ pub enum Renew {
 /// A certificate is renewed when a third of its time is left: somebody has months to mend what keeps it from being renewed.
 pub const RENEW_BEFORE: Duration = Duration::from_secs(LEAF_VALID.as_secs() / 3);
 
-/// Makes what a cluster's nodes, operators and clients need to trust each other, in one folder:
-/// ca.pem and ca.key, server.pem/.key (shown to clients), node-<id>.pem/.key, admin.pem/.key, gateway.pem/.key, password.
-///
-/// What the folder already has is kept, so that it can be completed later.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  pontoon certs --dir ./certs --cluster-id c-1 --node 1 --node 2 --node 3 \\
-      --name cache.example.com
-  pontoon certs --dir ./certs --cluster-id c-1 --node 4        one more node, same CA
-  pontoon certs --dir ./certs --cluster-id c-1 --renew         new certificates for all, same CA")]
-pub struct Args {
-    /// The folder
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
-    /// The cluster's id
-    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
-    cluster_id: String,
-    /// The id of a node that needs a certificate
-    #[arg(long = "node", value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
-    nodes: Vec<u64>,
-    /// A host name or IP address that clients use, besides localhost, 127.0.0.1 and ::1
-    #[arg(long = "name", value_name = "NAME", value_parser = parse_name)]
-    names: Vec<String>,
-    /// Issues all certificates anew, those of nodes that have one included. Nodes, gateways and supervisors take them within
-    /// seconds and disconnect nobody
-    #[arg(long)]
-    renew: bool,
-    /// How to print what was made
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
-}
-
-/// An id that nodes take: before a CA is made for another one.
-fn parse_cluster_id(text: &str) -> Result<String, String> {
-    let right = "give lower-case letters, digits and hyphens, 1 to 40 of them";
-    config::check_cluster_id(text).map_err(|wrong| format!("{wrong}; {right}"))?;
-    Ok(text.to_string())
-}
-
-/// What a certificate can be for: a host, all hosts of a domain (`*.`), an address.
-pub fn parse_name(text: &str) -> Result<String, String> {
-    crate::parse_host(text.strip_prefix("*.").unwrap_or(text))?;
-    Ok(text.replace(['[', ']'], ""))
-}
-
-/// Carries it out.
-pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    // With certificates of another cluster no node would start again, and no operator be let in.
-    let whose = Identity::Admin.dns_name(&args.cluster_id);
-    if let Ok(names) = files::names(&args.dir.join("admin.pem")) {
-        ensure!(
-            names.contains(&whose),
-            "the certificates in {} are of another cluster ({}): give its id, or, if it has got another one, remove admin.pem and node-*.pem first",
-            args.dir.display(),
-            names.join(", ")
-        );
-    }
-    let mut nodes = args.nodes.clone();
-    let mut renew = Renew::Ending;
-    if args.renew {
-        ensure!(
-            args.dir.join(CA_CERT).exists(),
-            "{} has no CA: there is nothing to renew",
-            args.dir.display()
-        );
-        renew = Renew::All;
-        nodes.extend(known_nodes(&args.dir)?);
-        nodes.sort_unstable();
-        nodes.dedup();
-    }
-    let made = complete(&args.dir, &args.cluster_id, &nodes, &args.names, renew)?;
-    print(
-        args.output,
-        || {
-            if made.is_empty() {
-                "nothing was missing".to_string()
-            } else {
-                format!("made {}", made.join(", "))
-            }
-        },
-        || json!({ "dir": args.dir, "made": made }),
-    );
-    Ok(ExitStatus::Yes)
-}
-
 /// The nodes that have a certificate in `dir`.
-fn known_nodes(dir: &Path) -> anyhow::Result<Vec<u64>> {
+pub fn known_nodes(dir: &Path) -> anyhow::Result<Vec<u64>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let name = entry?.file_name();
@@ -210,23 +123,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_certified_that_nobody_can_use() {
-        assert_eq!(parse_cluster_id("c-1").unwrap(), "c-1");
-        let error = parse_cluster_id("Not One").unwrap_err();
-        assert!(error.contains("give lower-case letters"), "{error}");
-        for (given, name) in [
-            ("cache.example.com", "cache.example.com"),
-            ("*.example.com", "*.example.com"),
-            ("[2001:db8::7]", "2001:db8::7"),
-        ] {
-            assert_eq!(parse_name(given).unwrap(), name);
-        }
-        for wrong in ["", "a b", "cache:6379", "rediss://cache"] {
-            assert!(parse_name(wrong).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
     fn what_exists_is_kept_and_what_is_missing_is_made() {
         let dir = tempfile::tempdir().unwrap();
         let first = complete(dir.path(), "c-1", &[1], &[], Renew::Ending).unwrap();
@@ -265,26 +161,6 @@ mod tests {
         before.write(dir.path(), "gateway").unwrap();
         assert_eq!(complete(), ["gateway"]);
         assert!(complete().is_empty());
-    }
-
-    #[test]
-    fn another_clusters_certificates_are_left_alone() {
-        let dir = tempfile::tempdir().unwrap();
-        complete(dir.path(), "c-1", &[1], &[], Renew::Ending).unwrap();
-        let args = |id: &str| Args {
-            dir: dir.path().into(),
-            cluster_id: id.into(),
-            nodes: Vec::new(),
-            names: Vec::new(),
-            renew: true,
-            output: Output::Text,
-        };
-        let before = std::fs::read(dir.path().join("node-1.pem")).unwrap();
-        let error = run(&args("c-2")).unwrap_err().to_string();
-        assert!(error.contains("admin.c-1.pontoon"), "{error}");
-        let after = std::fs::read(dir.path().join("node-1.pem")).unwrap();
-        assert_eq!(before, after);
-        run(&args("c-1")).unwrap();
     }
 
     #[test]

@@ -1,12 +1,17 @@
-//! One node as a container: a process of this machine stands for it, begins it on its engine, and ends when it ends.
+//! Runs one node as a Docker container. A local proxy process (`hold`) starts the container on its
+//! host and exits when the container exits.
 //!
-//! - What supervises processes supervises this one and knows nothing of containers. Killed, it leaves the container running,
-//!   and the next one finds that.
-//! - The node's disk is a volume of the engine. A node that was a member is never begun on a volume that is not the one it had.
-//! - Certificates, password and configuration are carried over before each start, and again when they change.
-//! - What a plan changes while the container runs is its share of the processors (`share.rs`); the rest it gets when it is begun anew.
-//! - An engine that does not answer is no lost disk: the file `away` says since when.
-//! - Another image, of a release or of the file, is for containers that are begun from then on: one that runs is left running.
+//! - The supervisor treats the proxy like any other process and knows nothing about containers. If
+//!   the proxy is killed, the container keeps running and the next proxy adopts it.
+//! - The node's data is in a Docker volume. A node that has been a member never starts on a volume
+//!   other than its original one.
+//! - Certificates, password and configuration are copied in before every start, and again whenever
+//!   they change.
+//! - Only the CPU limit follows a plan change while the container runs (`cpu_quota.rs`). Everything
+//!   else takes effect at the next restart.
+//! - An unreachable host is not a lost disk. The file `away` records since when it is unreachable.
+//! - A new image, whether from a release or from the hosts file, applies to containers that start
+//!   later. A running container is left alone.
 
 mod cpu_quota;
 mod placement;
@@ -43,7 +48,7 @@ use pontoon_term::shutdown_signal;
 
 use super::cluster_dir::{PROXY_KEY, config_text};
 use super::docker_host::{DockerHosts, NodePlacement};
-use super::spec::{Node, Spec, read_spec, replace};
+use super::spec::{Node, Spec, read_spec, replace, require};
 use super::status_file::{self, node_dir};
 use crate::certs;
 use crate::limits;
@@ -63,17 +68,17 @@ const VOLUME: &str = "/var/lib/pontoon";
 /// Where the image has the node's data.
 const DATA: &str = "/var/lib/pontoon/data";
 /// How long a node may take to stop in order, seconds: less than what supervises this waits.
-const STOP_S: i32 = 15;
+const STOP_TIMEOUT_S: i32 = 15;
 /// How often the engine is asked, and the files are looked at.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// So many times without an answer and the engine is away.
-const MISSES: usize = 5;
+const MISSED_POLLS_MAX: usize = 5;
 /// How long it has for each answer.
-const ANSWER: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long it has to make a container and to start it, which a busy disk holds up.
-const MAKE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long carrying over a node's data may take.
-const CARRY: Duration = Duration::from_secs(6 * 3600);
+const COPY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 const SERVICE: &str = "pontoon.service";
 const CLUSTER: &str = "pontoon.cluster";
@@ -133,15 +138,17 @@ pub async fn hold(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow:
 
 impl Container {
     async fn open(dir: &Path, id: u64, settings: &[(String, String)]) -> anyhow::Result<Container> {
-        let spec =
-            read_spec(dir)?.with_context(|| format!("{} holds no cluster", dir.display()))?;
+        let spec = require(dir)?;
         let ground = spec
             .engines
             .clone()
-            .context("its nodes are no containers")?;
+            .context("the cluster does not use containers")?;
         let node = spec.nodes.iter().find(|n| n.id == id).cloned();
         let node = node.with_context(|| format!("the cluster has no node {id}"))?;
-        let home = node.home.clone().context("the node is no container")?;
+        let home = node
+            .home
+            .clone()
+            .context("the node does not run in a container")?;
         let engines = DockerHosts::read(&ground.file)?;
         let away = node_dir(dir, id).join(AWAY);
         let docker = match engines.get(&home.engine) {
@@ -218,7 +225,7 @@ impl Container {
         self.note_damage().await?;
         let mut carried = Vec::new();
         self.carry_config(&mut carried).await?;
-        let docker = self.docker.clone().with_timeout(MAKE);
+        let docker = self.docker.clone().with_timeout(START_TIMEOUT);
         let started = docker.start_container(&self.name, None).await;
         started.map_err(|error| self.refused(error.into(), is_there || is_seeded))?;
         Ok(carried)
@@ -238,7 +245,8 @@ impl Container {
         if let Some(error) = failed
             && let Ok(mut log) = Rotating::open(&log, limits::LOG_FILE_LEN_MAX)
         {
-            let _ = log.write_all(format!("ERROR it is not begun: {error:#}\n").as_bytes());
+            let _ =
+                log.write_all(format!("ERROR cannot start the container: {error:#}\n").as_bytes());
         }
         done
     }
@@ -249,7 +257,7 @@ impl Container {
         if let Err(error) = replace(&path, b"", true) {
             return error;
         }
-        anyhow::anyhow!("the volume {} is gone", self.name)
+        anyhow::anyhow!("volume {} is missing", self.name)
     }
 
     /// Whether there is such a file in the node's data.
@@ -265,7 +273,7 @@ impl Container {
         let mark = pontoon_common::data_dir::CORRUPT_MARKER;
         if self.has(mark).await? {
             replace(&self.node_dir().join(mark), b"", true)?;
-            bail!("the volume {} was found damaged", self.name);
+            bail!("the data in volume {} is corrupt", self.name);
         }
         Ok(())
     }
@@ -286,10 +294,10 @@ impl Container {
             name: Some(self.name.clone()),
             ..CreateContainerOptions::default()
         };
-        let docker = self.docker.clone().with_timeout(MAKE);
+        let docker = self.docker.clone().with_timeout(START_TIMEOUT);
         let made = docker.create_container(Some(options), body);
         made.await
-            .with_context(|| format!("the container {} cannot be made", self.name))?;
+            .with_context(|| format!("cannot create container {}", self.name))?;
         Ok(())
     }
 
@@ -334,7 +342,7 @@ impl Container {
             .docker
             .upload_to_container(&self.name, Some(upload_to(to)), body);
         done.await
-            .with_context(|| format!("{to} of {} cannot be written", self.name))
+            .with_context(|| format!("cannot write to {to} in container {}", self.name))
     }
 
     /// Passes on what the node prints, until it ends or its engine is away.
@@ -357,8 +365,8 @@ impl Container {
         // Of one that was found running, to which nothing was carried, it is not known: the plan may have changed meanwhile.
         let mut share = (!carried.is_empty()).then_some(self.spec.cpu_percent);
         let mut said = [String::new(), String::new()];
-        let asked = self.docker.clone().with_timeout(ANSWER);
-        let mut look = tokio::time::interval(LOOK);
+        let asked = self.docker.clone().with_timeout(POLL_TIMEOUT);
+        let mut look = tokio::time::interval(POLL_INTERVAL);
         loop {
             tokio::select! {
                 line = logs.next(), if !is_over => match line {
@@ -381,31 +389,27 @@ impl Container {
                         self.note_damage().await?;
                         let code = state.exit_code.unwrap_or(-1);
                         let killed = state.oom_killed == Some(true);
-                        let why = if killed {
-                            ", out of its plan's memory"
-                        } else {
-                            ""
-                        };
-                        bail!("its container ended with code {code}{why}");
+                        let why = if killed { " (out of memory)" } else { "" };
+                        bail!("the container exited with code {code}{why}");
                     }
                 }
-                Ok(None) => bail!("its container was removed"),
+                Ok(None) => bail!("the container was removed"),
                 Err(error) => {
                     missed.push(Clock::system().wall_ms());
-                    if missed.len() == MISSES {
+                    if missed.len() == MISSED_POLLS_MAX {
                         note_away(&self.node_dir().join(AWAY), missed[0]);
                         return Err(error);
                     }
-                    tokio::time::sleep(LOOK).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             }
             // Files that are being replaced: the node goes on with what it has, and the next look finds them whole.
             let done = self.carry_config(&mut carried).await;
-            let what = "its configuration is not carried over yet";
+            let what = "cannot copy the configuration into the container (will retry)";
             tell(&mut said[0], what, done);
             let done = self.follow_share(&mut share).await;
-            let what = "its share of the processors is not the plan's yet";
+            let what = "cannot apply the plan's CPU limit (will retry)";
             tell(&mut said[1], what, done);
         }
     }
@@ -471,7 +475,7 @@ pub async fn halt_left(dir: &Path) -> anyhow::Result<Vec<(u64, anyhow::Error)>> 
 
 /// The cluster of `dir`, on which engine its node `id` is, and the engines' file; nothing where it is a process.
 fn located(dir: &Path, id: u64) -> anyhow::Result<Option<(Spec, NodePlacement, PathBuf)>> {
-    let spec = read_spec(dir)?.with_context(|| format!("{} holds no cluster", dir.display()))?;
+    let spec = require(dir)?;
     let node = spec.nodes.iter().find(|n| n.id == id);
     let home = node.and_then(|n| n.home.clone());
     let file = spec.engines.as_ref().map(|ground| ground.file.clone());
@@ -516,7 +520,7 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
     let name = name_of(&spec, id);
     // What stood for it may have been killed: then it runs still.
     halt(&docker, &name).await?;
-    let docker = docker.with_timeout(CARRY);
+    let docker = docker.with_timeout(COPY_TIMEOUT);
     let options = DownloadFromContainerOptions { path: DATA.into() };
     let mut stream = docker.download_from_container(&name, Some(options));
     let (chunks, inbox) = mpsc::channel(limits::CARRIED_CHUNKS_MAX);
@@ -526,7 +530,8 @@ pub async fn fetch(dir: &Path, id: u64) -> anyhow::Result<()> {
         tar::Archive::new(from).unpack(to)
     });
     while let Some(chunk) = stream.next().await {
-        let chunk = chunk.with_context(|| format!("the data of {name} cannot be copied"))?;
+        let chunk =
+            chunk.with_context(|| format!("cannot copy the data out of container {name}"))?;
         if chunks.send(chunk).await.is_err() {
             break;
         }
@@ -659,7 +664,7 @@ pub async fn sweep(
             }
             for (name, labels) in listed(&docker, &ground.label).await? {
                 // Read after it was seen there: whatever is begun is in the file before.
-                let spec = read_spec(dir)?.context("the cluster is gone")?;
+                let spec = read_spec(dir)?.context("cluster.json was deleted")?;
                 let stays = |n: &Node| {
                     labels.get(NODE) == Some(&n.id.to_string())
                         && n.home.as_ref().is_some_and(|h| h.engine == engine.name)
@@ -671,7 +676,7 @@ pub async fn sweep(
                 tracing::info!(
                     name,
                     engine = engine.name,
-                    "it is no part of the cluster any more and is removed"
+                    "removing a container and volume that no longer belong to the cluster"
                 );
                 halt(&docker, &name).await?;
                 remove(&docker, &name, true).await?;
@@ -729,9 +734,9 @@ async fn listed(
 async fn halt(docker: &Docker, name: &str) -> anyhow::Result<()> {
     let docker = docker
         .clone()
-        .with_timeout(Duration::from_secs(STOP_S as u64 + 5));
+        .with_timeout(Duration::from_secs(STOP_TIMEOUT_S as u64 + 5));
     let options = StopContainerOptions {
-        t: Some(STOP_S),
+        t: Some(STOP_TIMEOUT_S),
         ..StopContainerOptions::default()
     };
     optional(docker.stop_container(name, Some(options)).await)?;
@@ -780,7 +785,7 @@ fn note_away(path: &Path, since_ms: u64) {
     if !path.exists()
         && let Err(error) = replace(path, since_ms.to_string().as_bytes(), false)
     {
-        tracing::warn!(%error, "{}", path.display());
+        tracing::warn!(%error, "cannot write {}", path.display());
     }
 }
 

@@ -1,8 +1,10 @@
-//! Docker engines: the hosts on which a cluster's nodes run as containers. A file that an operator edits says which.
+//! Docker hosts, on which a cluster's nodes run as containers. The operator lists them in a file.
 //!
-//! - `cluster.json` has the file's path, and of each node its engine's name and address; how an engine is reached is read anew
-//!   from the file each time, so that certificates can be replaced.
-//! - An engine is reached over its own socket or by mutual TLS: who reaches one without is root on that host.
+//! - `cluster.json` stores the path of that file and, for each node, the name and address of its
+//!   host. Connection details are reread from the file every time, so that certificates can be
+//!   replaced.
+//! - A host is reached through its Unix socket or with mutual TLS. Unauthenticated access to the
+//!   Docker API would be root access to the host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,9 +18,9 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 /// How long an engine has to answer, seconds.
-const PATIENCE_S: u64 = 10;
+const REQUEST_TIMEOUT_S: u64 = 10;
 /// How long one has to say that it can run a node, before another is taken for it.
-const SOON: Duration = Duration::from_secs(5);
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -78,33 +80,40 @@ impl DockerHosts {
 
     fn parse(text: &str) -> anyhow::Result<DockerHosts> {
         let mut engines: DockerHosts = toml::from_str(text)?;
-        ensure!(!engines.all.is_empty(), "it names no engine");
+        ensure!(
+            !engines.all.is_empty(),
+            "no Docker host is listed; add an [[engine]] table"
+        );
         let mut names = std::collections::BTreeSet::new();
         for engine in &mut engines.all {
             let name = &engine.name;
             let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
             ensure!(
                 !name.is_empty() && name.bytes().all(plain),
-                "{name:?} is no name of an engine: letters, digits and - make one"
+                "invalid Docker host name {name:?}: use letters, digits and hyphens"
             );
-            ensure!(names.insert(name.clone()), "two engines are called {name}");
+            ensure!(
+                names.insert(name.clone()),
+                "duplicate Docker host name {name}"
+            );
             let files = [&engine.ca, &engine.cert, &engine.key];
             let given = files.iter().filter(|f| f.is_some()).count();
             if engine.url.starts_with("tcp://") {
                 ensure!(
                     given == 3,
-                    "engine {name}: {} is reached by mutual TLS: give ca, cert and key",
+                    "Docker host {name}: {} requires mutual TLS; set ca, cert and key",
                     engine.url
                 );
             } else {
                 ensure!(
                     engine.url.starts_with("unix:///") && given == 0,
-                    "engine {name}: give url = \"unix:///var/run/docker.sock\", or \"tcp://host:2376\" with ca, cert and key"
+                    "Docker host {name}: set url = \"unix:///var/run/docker.sock\" without TLS \
+                     files, or \"tcp://host:2376\" with ca, cert and key"
                 );
             }
             ensure!(
                 !engine.address.is_unspecified(),
-                "engine {name}: {} is no address that a node can be reached at",
+                "Docker host {name}: {} is not a reachable address; use the host's IP address",
                 engine.address
             );
             if engine.zone.is_empty() {
@@ -120,7 +129,7 @@ impl DockerHosts {
     /// When there is none.
     pub fn get(&self, name: &str) -> anyhow::Result<&DockerHost> {
         let found = self.all.iter().find(|e| e.name == name);
-        found.with_context(|| format!("no engine is called {name:?} any more"))
+        found.with_context(|| format!("Docker host {name:?} is no longer in the hosts file"))
     }
 
     /// The image of nodes with that program: where it is empty, the file's.
@@ -141,14 +150,14 @@ impl DockerHosts {
         let asked = std::thread::scope(|scope| {
             let ask = || {
                 let all = self.all.iter().map(|engine| async move {
-                    let said = tokio::time::timeout(SOON, engine.has(image)).await;
-                    said.unwrap_or_else(|_| Err(anyhow!("the engine {} is silent", engine.name)))
+                    let said = tokio::time::timeout(PLACEMENT_TIMEOUT, engine.has(image)).await;
+                    said.unwrap_or_else(|_| Err(anyhow!("Docker host {} timed out", engine.name)))
                 });
                 anyhow::Ok(pontoon_term::runtime(1)?.block_on(join_all(all)))
             };
             scope.spawn(ask).join()
         });
-        let asked = asked.map_err(|_| anyhow!("the engines could not be asked"))??;
+        let asked = asked.map_err(|_| anyhow!("the check of the Docker hosts panicked"))??;
         let (mut able, mut wrong) = (Vec::new(), Vec::new());
         for (engine, said) in self.all.into_iter().zip(asked) {
             match said {
@@ -158,7 +167,7 @@ impl DockerHosts {
         }
         ensure!(
             !able.is_empty(),
-            "no Docker engine can run a node: {}",
+            "no Docker host can run a node: {}",
             wrong.join("; ")
         );
         self.all = able;
@@ -181,7 +190,7 @@ impl DockerHosts {
         let count = |of: &BTreeMap<&str, u32>, name: &str| of.get(name).copied().unwrap_or(0);
         let all = self.all.iter();
         let best = all.min_by_key(|e| (count(&hosts, &e.name), count(&zones, &e.zone)));
-        let best = best.context("there is no Docker engine")?;
+        let best = best.context("no Docker host is available")?;
         Ok(NodePlacement {
             engine: best.name.clone(),
             address: best.address,
@@ -202,11 +211,11 @@ impl DockerHost {
         }) = found
         {
             bail!(
-                "the engine {} has no image {image}: build or load it there",
+                "Docker host {} has no image {image}; build or load it there",
                 self.name
             );
         }
-        found.with_context(|| format!("the engine {} does not answer", self.name))?;
+        found.with_context(|| format!("Docker host {} is unreachable", self.name))?;
         Ok(())
     }
 
@@ -222,18 +231,18 @@ impl DockerHost {
                     key,
                     cert,
                     ca,
-                    PATIENCE_S,
+                    REQUEST_TIMEOUT_S,
                     API_DEFAULT_VERSION,
                 )?,
-                _ => Docker::connect_with_unix(&self.url, PATIENCE_S, API_DEFAULT_VERSION)?,
+                _ => Docker::connect_with_unix(&self.url, REQUEST_TIMEOUT_S, API_DEFAULT_VERSION)?,
             };
             client.negotiate_version().await
         };
-        let connected = tokio::time::timeout(Duration::from_secs(PATIENCE_S), connect).await;
+        let connected = tokio::time::timeout(Duration::from_secs(REQUEST_TIMEOUT_S), connect).await;
         connected
             .map_err(anyhow::Error::from)
             .and_then(|c| c.map_err(Into::into))
-            .with_context(|| format!("the engine {} at {} does not answer", self.name, self.url))
+            .with_context(|| format!("Docker host {} at {} is unreachable", self.name, self.url))
     }
 }
 
@@ -278,14 +287,14 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_says_why() {
         for (from, to, why) in [
-            ("name = \"b\"", "name = \"a\"", "two engines are called a"),
-            ("key = \"/c/key.pem\"", "", "give ca, cert and key"),
-            ("unix:///run/a.sock", "http://a", "give url = "),
             (
-                "10.0.0.1",
-                "0.0.0.0",
-                "is no address that a node can be reached at",
+                "name = \"b\"",
+                "name = \"a\"",
+                "duplicate Docker host name a",
             ),
+            ("key = \"/c/key.pem\"", "", "set ca, cert and key"),
+            ("unix:///run/a.sock", "http://a", "set url = "),
+            ("10.0.0.1", "0.0.0.0", "0.0.0.0 is not a reachable address"),
             ("zone = \"west\"", "sone = \"west\"", "unknown field"),
         ] {
             let error = DockerHosts::parse(&TWO.replacen(from, to, 1)).unwrap_err();

@@ -1,7 +1,9 @@
-//! One process: begun by this one, or found running after an earlier supervisor was killed.
+//! One supervised process: either a child of this supervisor, or one that it adopted after an
+//! earlier supervisor was killed.
 //!
-//! A pid alone names nobody: pids are used again. A process is known by pid, start time and boot, and a found one is
-//! held by a pidfd from before that is checked, so no signal ever reaches a stranger.
+//! **Invariant**: no signal reaches an unrelated process. The kernel reuses pids, so a process is
+//! identified by its pid, start time and boot id, and an adopted process is pinned with a pidfd
+//! before its identity is checked.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;
@@ -84,7 +86,7 @@ enum Handle {
 }
 
 /// How often a process that this one did not begin is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// What it prints beyond its log is kept up to this size, bytes; then the file starts anew.
 const PRINTED_MAX: u64 = 1024 * 1024;
 
@@ -120,13 +122,17 @@ impl Running {
         for key in config::KEYS {
             command.env_remove(key.variable());
         }
-        for name in ["PONTOON_CONFIG", "PONTOON_LOG_FILE"] {
+        for name in [
+            "PONTOON_CONFIG",
+            "PONTOON_LOG_FILE",
+            self_exec::REPORT_VARIABLE,
+        ] {
             command.env_remove(name);
         }
         let child = command
             .spawn()
             .with_context(|| program.display().to_string())?;
-        let pid = child.id().context("it ended at once")?;
+        let pid = child.id().context("the process exited immediately")?;
         // A child that was not waited for keeps its entry, even when it has ended already.
         let identity = Identity::of(pid).unwrap_or(Identity {
             pid,
@@ -160,7 +166,7 @@ impl Running {
             // Only a parent is told; others have to look.
             Handle::Found(_) => {
                 while self.identity.runs() {
-                    tokio::time::sleep(LOOK_EVERY).await;
+                    tokio::time::sleep(EXIT_POLL_INTERVAL).await;
                 }
                 None
             }

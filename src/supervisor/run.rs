@@ -1,54 +1,51 @@
-//! Runs the cluster of a folder: begins or takes over its processes, watches them, and stops them.
+//! The supervisor's main loop: starts or adopts a cluster's processes, keeps the status file up to
+//! date, and stops the processes on shutdown.
 //!
-//! `processes.json` names every process that runs, so that the next start finds those that outlived a killed
-//! supervisor. A found one that is not what would be begun now (another binary, other arguments) is stopped first.
+//! `processes.json` lists every running process, so that the next supervisor finds those that
+//! outlived a killed one. It adopts a process only if the binary and arguments are the ones it
+//! would use itself, and stops the others first.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use serde_json::json;
+use anyhow::{Context, bail};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use pontoon_admin_client::{Address, Topology, Watcher, grpc};
+use pontoon_admin_client::{Address, Topology, Watcher};
 use pontoon_config as config;
 use pontoon_net::tls::peer::Credentials;
-use pontoon_proto::Empty;
-use pontoon_term::progress::SILENCE;
-use pontoon_term::{ExitStatus, Output, print, shutdown_signal};
+use pontoon_term::shutdown_signal;
 
 use super::cluster_dir::{self, ClusterDir};
 use super::container;
 use super::process::{Identity, ProcessSpec, Running};
-use super::spec::{self, Node, Spec, replace};
+use super::spec::{Node, Spec, replace};
 use super::status_file::{self, StatusFile, gateway_name, node_name};
-use super::supervise::{Control, Event, Shared, supervise};
+use super::supervise::{Control, Event, STOP_TIMEOUT, Shared, supervise};
 use crate::limits;
+use crate::self_exec::Report;
 
-const PROCESSES: &str = "processes.json";
-/// What is told while it cannot be written.
-const PROCESSES_BEHIND: &str = "processes.json is behind";
-/// How long a process of an earlier run may take to stop.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How often the folder is looked at for what has changed.
-const LOOK: Duration = Duration::from_millis(200);
-/// How long a node may take to say who is a member.
-const ASK: Duration = Duration::from_secs(1);
-/// How often engines are looked at for containers that are no part of the cluster any more.
-const SWEEP: Duration = Duration::from_secs(30);
-/// How often certificates are looked at for those that end soon.
-const RENEW_EVERY: Duration = Duration::from_secs(3600);
-/// After this long without a primary, someone is told.
+pub(crate) const PROCESSES: &str = "processes.json";
+/// What is logged while `processes.json` cannot be written.
+const PROCESSES_BEHIND: &str = "cannot update processes.json";
+/// How often the cluster directory is checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the Docker hosts are checked for containers that no longer belong to the cluster.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+/// How often certificates are checked for renewal.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long a start may go without a primary before a warning is logged.
 const SLOW_START: Duration = Duration::from_secs(30);
 
-/// Runs the cluster until this process is told to stop; then stops it.
+/// Supervises the cluster until this process receives a shutdown signal, and then stops it.
+/// `announce` is called once, with the id of the first primary.
 ///
 /// # Errors
-/// When it cannot be started. What fails later is begun again.
-pub async fn run(folder: ClusterDir, output: Output) -> anyhow::Result<()> {
+/// When the cluster cannot be started. A process that fails later is restarted.
+pub async fn run(folder: ClusterDir, announce: impl Fn(u64, &StatusFile)) -> anyhow::Result<()> {
     // Listened for from the beginning: nothing that was begun is left behind.
     let told = shutdown_signal();
     tokio::pin!(told);
@@ -100,11 +97,10 @@ pub async fn run(folder: ClusterDir, output: Output) -> anyhow::Result<()> {
         written: None,
         announced: false,
         troubles: BTreeMap::new(),
-        output,
     };
     let ended = tokio::select! {
         told = &mut told => told,
-        kept = keeper.keep(&mut crew) => kept,
+        kept = keeper.keep(&mut crew, announce) => kept,
     };
     let Crew {
         events,
@@ -116,7 +112,7 @@ pub async fn run(folder: ClusterDir, output: Output) -> anyhow::Result<()> {
     for (orders, _) in stops.values() {
         let _ = orders.send(Control::Stop);
     }
-    tracing::info!("the cluster is being stopped");
+    tracing::info!("stopping the cluster");
     // A second signal does not wait.
     let again = shutdown_signal();
     tokio::pin!(again);
@@ -124,13 +120,16 @@ pub async fn run(folder: ClusterDir, output: Output) -> anyhow::Result<()> {
         tokio::select! {
             next = tasks.join_next() => if next.is_none() { break },
             Some(event) = keeper.inbox.recv() => keeper.note(event),
-            _ = &mut again => bail!("told to stop again: processes may still run; `pontoon dev stop` ends them"),
+            _ = &mut again => bail!(
+                "interrupted by a second signal; run `pontoon cluster stop` to stop the remaining \
+                 processes"
+            ),
         }
     }
     keeper.pids.clear();
     keeper.save_processes()?;
     keeper.write(false)?;
-    tracing::info!("the cluster has stopped");
+    tracing::info!("cluster stopped");
     ended
 }
 
@@ -165,7 +164,7 @@ impl Crew {
         self.stops.retain(|name, (orders, shared)| {
             let Some(plan) = plans.remove(name) else {
                 if name.starts_with("node") {
-                    tracing::info!(name, "it was taken out of the cluster and is stopped");
+                    tracing::info!(name, "stopping a node that was removed from the cluster");
                     let _ = orders.send(Control::Stop);
                     return false;
                 }
@@ -177,7 +176,10 @@ impl Crew {
             true
         });
         for plan in plans.into_values().filter(|p| p.name.starts_with("node")) {
-            tracing::info!(name = plan.name, "it was added to the cluster");
+            tracing::info!(
+                name = plan.name,
+                "starting a node that was added to the cluster"
+            );
             self.begin(folder, plan, None);
         }
     }
@@ -301,8 +303,8 @@ fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
     let count = clients.div_ceil(each);
     if count > limits::GATEWAY_PROCESSES_MAX {
         bail!(
-            "the gateway needs two open files for each of {clients} connections and a process may open {}: \
-             raise the limit (ulimit -n, or nofile in /etc/security/limits.conf)",
+            "the gateway needs two file descriptors for each of {clients} connections, but the \
+             limit per process is {}; raise it (ulimit -n, or nofile in /etc/security/limits.conf)",
             pontoon_common::rlimit::open_files_limit()
         );
     }
@@ -312,7 +314,9 @@ fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
 fn check_port(folder: &ClusterDir) -> anyhow::Result<()> {
     let addr = SocketAddr::new(folder.spec.bind, folder.spec.port);
     TcpListener::bind(addr).with_context(|| {
-        format!("{addr} cannot be listened on, and this cluster keeps its address: stop what listens there")
+        format!(
+            "cannot listen on the cluster's fixed address {addr}; stop the process that uses it"
+        )
     })?;
     Ok(())
 }
@@ -325,15 +329,15 @@ async fn take_over(dir: &Path, plans: &[ProcessSpec]) -> anyhow::Result<BTreeMap
             continue;
         };
         if plans.iter().any(|p| p.name == name && running.fits(p)) {
-            tracing::info!(name, pid = identity.pid, "it still runs and goes on");
+            tracing::info!(name, pid = identity.pid, "adopted a running process");
             kept.insert(name, running);
         } else {
             tracing::info!(
                 name,
                 pid = identity.pid,
-                "it still runs from an earlier start and is stopped"
+                "stopping an outdated process from an earlier run"
             );
-            running.stop(PATIENCE).await;
+            running.stop(STOP_TIMEOUT).await;
         }
     }
     Ok(kept)
@@ -358,12 +362,15 @@ struct Supervisor {
     announced: bool,
     /// What could not be done at the last try, and why.
     troubles: BTreeMap<&'static str, String>,
-    output: Output,
 }
 
 impl Supervisor {
     /// Follows events and roles until the process ends.
-    async fn keep(&mut self, crew: &mut Crew) -> anyhow::Result<()> {
+    async fn keep(
+        &mut self,
+        crew: &mut Crew,
+        announce: impl Fn(u64, &StatusFile),
+    ) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut renewed = began;
         let mut warned = false;
@@ -378,31 +385,31 @@ impl Supervisor {
                     match super::container::sweep(&dir, false).await {
                         Ok((answered, failed)) => {
                             if let Some(error) = failed {
-                                tracing::debug!("an engine is of no use now: {error:#}");
+                                tracing::debug!("Docker host is unavailable: {error:#}");
                             }
                             let _ = answers.send(answered);
                         }
-                        Err(error) => tracing::warn!("the engines are not looked at: {error:#}"),
+                        Err(error) => tracing::warn!("cannot check the Docker hosts: {error:#}"),
                     }
-                    tokio::time::sleep(SWEEP).await;
+                    tokio::time::sleep(SWEEP_INTERVAL).await;
                 }
             });
         }
         loop {
             let password = status_file::password(&self.folder).map(|p| self.password = p);
-            self.tell("the password for clients cannot be read", password);
-            if renewed.elapsed() >= RENEW_EVERY {
+            self.tell("cannot read the client password", password);
+            if renewed.elapsed() >= RENEWAL_INTERVAL {
                 renewed = Instant::now();
                 if let Err(error) = self.folder.prepare() {
-                    tracing::warn!("certificates that end soon cannot be renewed: {error:#}");
+                    tracing::warn!("cannot renew expiring certificates: {error:#}");
                 }
             }
             // Each time: `set_formed` below reads changes, too, and what failed is tried again.
             let reloaded = self.folder.reload();
             let followed = reloaded.map(|_| crew.follow(&self.folder));
-            self.tell("what cluster.json asks for cannot be done", followed);
+            self.tell("cannot apply cluster.json", followed);
             let written = self.write(true);
-            self.tell("service.json is behind", written);
+            self.tell("cannot update service.json", written);
             if self.troubles.contains_key(PROCESSES_BEHIND) {
                 let saved = self.save_processes();
                 self.tell(PROCESSES_BEHIND, saved);
@@ -414,28 +421,28 @@ impl Supervisor {
             };
             if let Some(id) = primary {
                 let formed = self.folder.set_formed(&members.unwrap_or_default());
-                self.tell("cluster.json is behind", formed);
+                self.tell("cannot update cluster.json", formed);
                 if !self.announced {
                     self.announced = true;
-                    self.announce(id);
+                    announce(id, &self.service(true));
                 }
             }
             if !self.announced && !warned && began.elapsed() >= SLOW_START {
                 warned = true;
                 tracing::warn!(
-                    "no primary serves after {} s; the logs are in {}/node-*/log",
+                    "no primary after {} s; see the logs in {}/node-*/log",
                     SLOW_START.as_secs(),
                     self.folder.dir.display()
                 );
             }
             tokio::select! {
-                changed = self.view.changed() => changed.context("the watch over the nodes ended")?,
+                changed = self.view.changed() => changed.context("the topology watcher stopped")?,
                 event = self.inbox.recv() => match event {
                     Some(event) => self.note(event),
-                    None => bail!("no process is supervised any more"),
+                    None => bail!("all supervision tasks have exited"),
                 },
                 // Silence changes a role without an event.
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -448,7 +455,7 @@ impl Supervisor {
         };
         let error = format!("{error:#}");
         if self.troubles.get(what) != Some(&error) {
-            tracing::error!("{what}, and all goes on as it is: {error}");
+            tracing::error!("{what} (will retry; the nodes keep running): {error}");
             self.troubles.insert(what, error);
         }
     }
@@ -493,210 +500,10 @@ impl Supervisor {
         let service = self.service(running);
         if self.written.as_ref() != Some(&service) {
             service.write(&self.folder.dir)?;
-            self.written = Some(service);
+            if self.written.replace(service).is_none() && running {
+                Report::Started.send();
+            }
         }
         Ok(())
     }
-
-    fn announce(&self, primary: u64) {
-        let service = self.service(true);
-        print(
-            self.output,
-            || {
-                format!(
-                    "The cluster runs in {}; node {primary} is the primary. Ctrl-C stops it.\n{}",
-                    self.folder.dir.display(),
-                    service.text()
-                )
-            },
-            || serde_json::to_value(&service).unwrap_or_default(),
-        );
-    }
-}
-
-/// Waits until the supervisor of `dir` has done what its folder says, as `service.json` shows it; returns at once where none
-/// runs.
-///
-/// # Errors
-/// Where it does not come.
-pub fn settled(dir: &Path, done: impl Fn(&StatusFile) -> bool) -> anyhow::Result<()> {
-    let (began, mut told) = (Instant::now(), false);
-    while cluster_dir::held(dir) && !StatusFile::read(dir).is_ok_and(|s| done(&s)) {
-        if !told && began.elapsed() > SILENCE {
-            eprintln!("waiting for the cluster's supervisor");
-            told = true;
-        }
-        if began.elapsed() > PATIENCE * 3 {
-            bail!("the supervisor was told and has not done it: its log says more");
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
-}
-
-/// Makes sure that the leader does not count a node among the members: its disk may be what a majority needs.
-///
-/// # Errors
-/// When it does, or there is no leader to say so.
-pub fn ensure_no_member(dir: &Path, id: u64) -> anyhow::Result<()> {
-    let Some(spec) = spec::read_spec(dir)? else {
-        bail!("{} holds no cluster", dir.display());
-    };
-    let own = Credentials::open(&spec.cluster_id, cluster_dir::credentials(dir))?;
-    let others: Vec<&Node> = spec.nodes.iter().filter(|n| n.id != id).collect();
-    if others.is_empty() || others.len() == spec.nodes.len() {
-        // The only node, or none of the cluster: that is refused where it would be taken out.
-        return Ok(());
-    }
-    pontoon_term::runtime(1)?.block_on(async {
-        let began = Instant::now();
-        // Who was told of a change a moment ago may still have to take it in.
-        loop {
-            let (mut leads, mut is_member) = (false, false);
-            for node in &others {
-                let addr = spec.peer_addr(node);
-                let Ok(mut client) = grpc::connect(&own, &addr, Some(node.id), ASK).await
-                else {
-                    continue;
-                };
-                let Ok(Ok(said)) = tokio::time::timeout(ASK, client.status(Empty {})).await else {
-                    continue;
-                };
-                let said = said.into_inner();
-                leads |= said.leader == said.id;
-                let knows = said.leader == said.id || said.leader == id;
-                is_member |= knows && said.members.iter().any(|m| m.id == id);
-            }
-            if leads && !is_member {
-                return Ok(());
-            }
-            ensure!(
-                !is_member || began.elapsed() < ASK * 2,
-                "node {id} is a member: take it out first, by `pontoon admin remove --id {id}` or `pontoon admin replace`"
-            );
-            ensure!(
-                began.elapsed() < ASK * 10,
-                "no other node leads, so nobody can say whether node {id} is a member: without its disk there may be no majority any more"
-            );
-            tokio::time::sleep(LOOK).await;
-        }
-    })
-}
-
-/// `pontoon dev restart-node`: returns once another process runs.
-///
-/// # Errors
-/// Where the cluster does not run, there is none of that id, its disk is damaged, or it does not come.
-pub fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
-    // The file itself is asked: what the supervisor wrote down may be of before an operator removed it.
-    let startable = || -> anyhow::Result<()> {
-        let spec = spec::read_spec(dir)?;
-        let spec = spec.with_context(|| format!("{} holds no cluster", dir.display()))?;
-        let node = spec.nodes.into_iter().find(|n| n.id == id);
-        let node =
-            node.with_context(|| format!("the cluster of {} has no node {id}", dir.display()))?;
-        ensure!(
-            !cluster_dir::damage(dir, &node).exists(),
-            "node {id} is not begun: its disk was found damaged. Replace it under a new id (pontoon dev add-node, pontoon admin replace)"
-        );
-        Ok(())
-    };
-    startable()?;
-    ensure!(
-        cluster_dir::held(dir),
-        "the cluster of {0} does not run: `pontoon dev --dir {0}` starts it",
-        dir.display()
-    );
-    pontoon_term::runtime(1)?.block_on(container::ready(dir, id))?;
-    let pid = |service: &StatusFile| service.nodes.iter().find(|n| n.id == id)?.pid;
-    let before = pid(&StatusFile::read(dir)?);
-    spec::restart_node(dir, id)?;
-    // It may be taken out meanwhile, or be found damaged by its start.
-    let another = |s: &StatusFile| pid(s).is_some_and(|now| Some(now) != before);
-    settled(dir, |s| another(s) || startable().is_err())?;
-    startable()
-}
-
-/// `pontoon dev stop`: tells the supervisor of `dir` to stop, or stops what a killed one left behind.
-pub fn stop(dir: &Path, output: Output) -> anyhow::Result<ExitStatus> {
-    let dir = dir
-        .canonicalize()
-        .with_context(|| format!("{} holds no cluster", dir.display()))?;
-    if spec::read_spec(&dir)?.is_none() {
-        bail!("{} holds no cluster", dir.display());
-    }
-    let ran = pontoon_term::runtime(1)?.block_on(stop_all(&dir))?;
-    print(
-        output,
-        || {
-            if ran {
-                "stopped".to_string()
-            } else {
-                "it was not running".to_string()
-            }
-        },
-        || json!({ "stopped": ran }),
-    );
-    Ok(ExitStatus::Yes)
-}
-
-/// Ends all processes of a cluster, and its containers where their engines answer; `service.json` says which may run on.
-///
-/// # Errors
-/// When the folder cannot be held.
-pub(super) async fn stop_all(dir: &Path) -> anyhow::Result<bool> {
-    let mut ran = false;
-    // Held by a supervisor, it is told and waited for; free, whatever is left is stopped under our own lock.
-    let _lock = loop {
-        let holder = cluster_dir::held(dir)
-            .then(|| cluster_dir::lock_holder(dir))
-            .flatten();
-        if let Some(mut supervisor) = holder
-            .and_then(Identity::of)
-            .and_then(|i| Running::find(&i))
-        {
-            ran = true;
-            if !supervisor.stop(PATIENCE * 3).await {
-                eprintln!("the supervisor did not stop in time and was killed");
-            }
-        }
-        match cluster_dir::lock(dir)? {
-            Some(lock) => break lock,
-            None => tokio::time::sleep(Duration::from_millis(20)).await,
-        }
-    };
-    for (_, identity) in read_processes(dir) {
-        if let Some(mut left) = Running::find(&identity) {
-            ran = true;
-            left.stop(PATIENCE).await;
-        }
-    }
-    // Also behind a supervisor: what stood for one of them may have ended just before.
-    let left = container::halt_left(dir).await.unwrap_or_else(|error| {
-        eprintln!("containers may still run: {error:#}");
-        Vec::new()
-    });
-    for (id, error) in &left {
-        eprintln!("the container of node {id} may still run: {error:#}");
-    }
-    let left: Vec<u64> = left.iter().map(|(id, _)| *id).collect();
-    if let Err(error) = note_stopped(dir, &left) {
-        // On a full disk, say. It is stopped all the same.
-        eprintln!("it is stopped, and its files do not say so: {error:#}");
-    }
-    Ok(ran)
-}
-
-fn note_stopped(dir: &Path, left: &[u64]) -> anyhow::Result<()> {
-    replace(&dir.join(PROCESSES), b"{}", false)?;
-    if let Ok(mut service) = StatusFile::read(dir) {
-        service.running = false;
-        for node in &mut service.nodes {
-            (node.pid, node.role) = (None, "unknown".into());
-            node.left = left.contains(&node.id);
-        }
-        service.gateways.iter_mut().for_each(|g| g.pid = None);
-        service.write(dir)?;
-    }
-    Ok(())
 }

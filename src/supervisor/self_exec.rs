@@ -1,68 +1,191 @@
-//! This program itself, run for what takes memory and time of its own: what it does ends with it.
+//! Runs this binary as a child process, for work that must outlive its caller (a supervisor) or
+//! whose memory should be returned when it ends (a restore).
+//!
+//! - The child is always of the parent's release, even after the binary was replaced on disk.
+//! - A parent that sets `REPORT_VARIABLE` receives reports as lines of JSON on the child's
+//!   standard output. Standard error is unchanged, because earlier consoles read its last line.
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
 
-/// The exit code of a command that was done and whose answer is no.
-const NO: i32 = 3;
+use crate::Error;
 
-/// Where this program is to be begun from. Once another was put in the place of its file it is not found by its name any more:
-/// what it begins then is still of its own version.
-///
-/// # Errors
-/// When the kernel does not say.
-pub fn path() -> std::io::Result<PathBuf> {
-    let path = std::env::current_exe()?;
-    Ok(match is_replaced(&path) {
-        true => PathBuf::from("/proc/self/exe"),
-        false => path,
+/// The environment variable with which a parent asks for reports. It is not passed on.
+pub(crate) const REPORT_VARIABLE: &str = "PONTOON_REPORT_TO_PARENT";
+/// The exit code of a command that completed with a negative result.
+const NEGATIVE: i32 = 3;
+/// How many lines of standard error describe a child that exited without a report.
+const CRASH_LINES: usize = 3;
+
+/// A message from a child process to its parent.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "report", rename_all = "snake_case")]
+pub(crate) enum Report {
+    /// The supervisor holds the directory and has written `service.json`.
+    Started,
+    /// The command failed and is about to exit.
+    Failed { error: Error },
+}
+
+impl Report {
+    /// Sends the report if the parent asked for reports. The parent may have exited since.
+    pub(crate) fn send(&self) {
+        if std::env::var_os(REPORT_VARIABLE).is_some()
+            && let Ok(line) = serde_json::to_string(self)
+        {
+            let _ = writeln!(std::io::stdout(), "{line}");
+        }
+    }
+
+    /// Parses a line of standard output; `None` for ordinary output.
+    pub(crate) fn parse(line: &str) -> Option<Report> {
+        serde_json::from_str(line).ok()
+    }
+}
+
+/// Reports the error with which this process exits to a parent that asked for it. `shown` is the
+/// error's text with credentials masked; nothing else leaves the process.
+pub fn report_failure(error: &anyhow::Error, shown: &str) {
+    let error = masked(error, shown);
+    Report::Failed { error }.send();
+}
+
+fn masked(error: &anyhow::Error, shown: &str) -> Error {
+    let typed = Some(Error::of(error)).filter(|typed| typed.to_string() == shown);
+    typed.unwrap_or_else(|| Error::Other {
+        message: shown.into(),
     })
 }
 
-/// The kernel names a program whose file was replaced "... (deleted)".
+/// The path with which to execute this binary again.
+///
+/// # Errors
+/// When the kernel does not report the path.
+pub fn path() -> std::io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    if is_replaced(&path) {
+        return Ok(PathBuf::from("/proc/self/exe"));
+    }
+    Ok(path)
+}
+
+/// Whether `exe`, as read from `/proc`, names a binary that was replaced or deleted.
 pub fn is_replaced(exe: &Path) -> bool {
     exe.to_string_lossy().ends_with(" (deleted)")
 }
 
-/// Runs this program with `args`: what it answers.
+/// Runs this binary with `args` and returns its standard output.
 ///
 /// # Errors
-/// Where it fails or answers no, with its last words.
-pub async fn ours(args: &[String], patience: Duration) -> anyhow::Result<Vec<u8>> {
-    let output = run(args, patience).await?;
-    match output.status.success() {
-        true => Ok(output.stdout),
-        false => Err(why(&output)),
+/// An [`Error`] when the command fails, has a negative result or times out.
+pub async fn ours(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
+    run(args, timeout, &[0]).await
+}
+
+/// Like [`ours`], but a negative result (exit code 3) is not an error.
+///
+/// # Errors
+/// An [`Error`] when the command fails or times out.
+pub async fn asked(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
+    run(args, timeout, &[0, NEGATIVE]).await
+}
+
+/// A command for this binary that sends reports to its piped standard output.
+pub(crate) fn command() -> anyhow::Result<Command> {
+    let mut command = Command::new(path().context("cannot locate the pontoon binary")?);
+    command.env(REPORT_VARIABLE, "1");
+    command.stdin(Stdio::null()).stdout(Stdio::piped());
+    Ok(command)
+}
+
+async fn run(args: &[String], timeout: Duration, accepted: &[i32]) -> anyhow::Result<Vec<u8>> {
+    // Only the subcommand is named: flags may contain credentials.
+    let words = args.iter().take(2).take_while(|arg| !arg.starts_with('-'));
+    let words: Vec<&str> = words.map(String::as_str).collect();
+    let operation = format!("`pontoon {}`", words.join(" "));
+    let output = command()?.args(args).kill_on_drop(true).output();
+    let Ok(output) = tokio::time::timeout(timeout, output).await else {
+        let seconds = timeout.as_secs();
+        return Err(Error::TimedOut { operation, seconds }.into());
+    };
+    let output = output.with_context(|| format!("cannot run {operation}"))?;
+    if output.status.code().is_some_and(|c| accepted.contains(&c)) {
+        return Ok(output.stdout);
+    }
+    Err(failure(&operation, &output).into())
+}
+
+fn failure(operation: &str, output: &std::process::Output) -> Error {
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    match stdout.lines().rev().find_map(Report::parse) {
+        Some(Report::Failed { error }) => error,
+        _ => exited(operation, output.status, &output.stderr),
     }
 }
 
-/// The same where no is an answer too.
-///
-/// # Errors
-/// Where it fails, with its last words.
-pub async fn asked(args: &[String], patience: Duration) -> anyhow::Result<Vec<u8>> {
-    let output = run(args, patience).await?;
-    match output.status.code() {
-        Some(0 | NO) => Ok(output.stdout),
-        _ => Err(why(&output)),
+/// The error for a child that exited without a report.
+pub(crate) fn exited(operation: &str, status: ExitStatus, stderr: &[u8]) -> Error {
+    let stderr = String::from_utf8_lossy(stderr);
+    let lines = stderr.lines().map(str::trim).filter(|l| !l.is_empty());
+    let lines: Vec<&str> = lines.collect();
+    Error::Exited {
+        operation: operation.into(),
+        status: status.to_string(),
+        stderr: lines[lines.len().saturating_sub(CRASH_LINES)..].join("; "),
     }
 }
 
-async fn run(args: &[String], patience: Duration) -> anyhow::Result<Output> {
-    let command = tokio::process::Command::new(path()?)
-        .args(args)
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    let output = tokio::time::timeout(patience, command).await;
-    Ok(output.with_context(|| format!("it took more than {} s", patience.as_secs()))??)
-}
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt;
 
-fn why(output: &Output) -> anyhow::Error {
-    let said = String::from_utf8_lossy(&output.stderr);
-    let why = said.trim().lines().last().unwrap_or_default();
-    anyhow!("{}", why.strip_prefix("pontoon: ").unwrap_or(why))
+    use super::*;
+
+    fn output(status: i32, stdout: &str, stderr: &str) -> std::process::Output {
+        std::process::Output {
+            status: ExitStatus::from_raw(status),
+            stdout: stdout.into(),
+            stderr: stderr.into(),
+        }
+    }
+
+    #[test]
+    fn a_reported_error_arrives_unchanged() {
+        let message = "first line\nsecond line".to_string();
+        for error in [Error::NodeCorrupt { id: 2 }, Error::Other { message }] {
+            let report = Report::Failed {
+                error: error.clone(),
+            };
+            let stdout = format!("{{}}\n{}\n", serde_json::to_string(&report).unwrap());
+            let failed = output(1 << 8, &stdout, "a later warning\n");
+            assert_eq!(failure("restore", &failed), error);
+        }
+    }
+
+    #[test]
+    fn a_killed_child_is_described_by_its_status_and_last_output() {
+        let text = |stderr| failure("restore", &output(9, "", stderr)).to_string();
+        assert_eq!(text(""), "restore failed (signal: 9 (SIGKILL))");
+        assert_eq!(
+            text("a\nb\n\nc\nd\n"),
+            "restore failed (signal: 9 (SIGKILL)): b; c; d"
+        );
+    }
+
+    #[test]
+    fn a_report_contains_only_the_masked_text() {
+        let typed = Error::NoCluster {
+            dir: "redis://:secret@host".into(),
+        };
+        let error = anyhow::Error::new(typed.clone());
+        assert_eq!(masked(&error, &typed.to_string()), typed);
+        let message = typed.to_string().replace("secret", "***");
+        assert_eq!(masked(&error, &message), Error::Other { message });
+    }
 }

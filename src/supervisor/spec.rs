@@ -1,9 +1,11 @@
-//! `cluster.json`: what the cluster of a folder is, and how that changes.
+//! `cluster.json`: the definition of a cluster (id, plan, nodes, ports), and the edits to it.
 //!
-//! - It makes it the same cluster at each start: id, plan, ports. It is replaced whole, and synced.
-//! - Every change of it is made under `edit`, and by whoever makes it from what is there: the supervisor reads it again while it
-//!   runs, so that nodes come and go under a running cluster.
-//! - Ports are chosen once, outside of the range that outgoing connections use, so that none is taken in between.
+//! - The file makes a directory the same cluster at every start. It is replaced atomically and
+//!   synced.
+//! - Every change is a read-modify-write under the `edit` lock, by whichever process makes it. The
+//!   supervisor rereads the file while it runs, so nodes can be added and removed online.
+//! - Ports are chosen once, outside the ephemeral range, so that no outgoing connection takes one
+//!   while its node is down.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use pontoon_control::plan::Plan;
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::Pair;
 
+use super::Error;
 use super::cluster_dir::is_lost;
 use super::container::{Placement, willing};
 use super::docker_host::{DockerHosts, NodePlacement};
@@ -174,10 +177,10 @@ fn is_zero(n: &u64) -> bool {
 }
 
 /// How long a listener at another host may take to answer.
-const KNOCK: Duration = Duration::from_millis(300);
+const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 /// The version of `cluster.json`.
 const VERSION: u32 = 1;
-const SPEC: &str = "cluster.json";
+pub(crate) const FILE: &str = "cluster.json";
 const EDIT: &str = "edit";
 
 impl Spec {
@@ -398,7 +401,7 @@ pub(super) fn change<T>(
     let path = dir.join(EDIT);
     let _lock = lock_file::wait(&path).with_context(|| path.display().to_string())?;
     let (spec, answer) = f(read_spec(dir)?)?;
-    replace(&dir.join(SPEC), &serde_json::to_vec_pretty(&spec)?, true)?;
+    replace(&dir.join(FILE), &serde_json::to_vec_pretty(&spec)?, true)?;
     Ok(answer)
 }
 
@@ -406,11 +409,10 @@ pub(super) fn edit<T>(
     dir: &Path,
     f: impl FnOnce(&mut Spec) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let none = || format!("{} holds no cluster", dir.display());
-    // Before the lock is taken, whose file would stay there.
-    read_spec(dir)?.with_context(none)?;
+    // Checked before the lock is taken, whose file would stay behind.
+    require(dir)?;
     change(dir, |spec| {
-        let mut spec = spec.with_context(none)?;
+        let mut spec = spec.ok_or_else(|| Error::NoCluster { dir: dir.into() })?;
         let answer = f(&mut spec)?;
         Ok((spec, answer))
     })
@@ -422,15 +424,11 @@ pub(super) fn edit<T>(
 /// Where there is no cluster, or none that was formed.
 pub fn add_node(dir: &Path, witness: bool) -> anyhow::Result<(Spec, Node)> {
     edit(dir, |spec| {
+        ensure!(spec.formed, Error::NotFormed { dir: dir.into() });
+        let count = spec.nodes.len();
         ensure!(
-            spec.formed,
-            "the cluster of {} has not served yet: nothing can join it",
-            dir.display()
-        );
-        ensure!(
-            spec.nodes.len() < pontoon_common::limits::MEMBERS_MAX,
-            "the cluster has {} nodes, and no more are taken",
-            spec.nodes.len()
+            count < crate::limits::MEMBERS_MAX,
+            Error::TooManyNodes { count }
         );
         let node = spec.new_node(dir, witness, false)?;
         spec.nodes.push(node.clone());
@@ -444,16 +442,18 @@ fn text_of(program: Option<&Path>, is_image: bool) -> anyhow::Result<String> {
         return Ok(String::new());
     };
     if is_image {
-        let name = path.to_str().context("the image's name is not UTF-8")?;
+        let name = path.to_str().context("the image name is not valid UTF-8")?;
         return Ok(name.to_string());
     }
     let executable = rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok();
     ensure!(
         path.is_absolute() && path.is_file() && executable,
-        "{} is no program: give the absolute path of an executable file",
+        "invalid binary {}: specify the absolute path of an executable file",
         path.display()
     );
-    let text = path.to_str().context("the program's path is not UTF-8")?;
+    let text = path
+        .to_str()
+        .context("the path of the binary is not valid UTF-8")?;
     Ok(text.to_string())
 }
 
@@ -464,8 +464,10 @@ fn text_of(program: Option<&Path>, is_image: bool) -> anyhow::Result<String> {
 pub fn restart_node(dir: &Path, id: u64) -> anyhow::Result<()> {
     edit(dir, |spec| {
         let node = spec.nodes.iter_mut().find(|n| n.id == id);
-        let node =
-            node.with_context(|| format!("the cluster of {} has no node {id}", dir.display()))?;
+        let node = node.ok_or_else(|| Error::NoSuchNode {
+            dir: dir.into(),
+            id,
+        })?;
         node.restarts += 1;
         (node.memory_mib, node.program) = (None, None);
         Ok(())
@@ -480,31 +482,35 @@ pub fn remove_node(dir: &Path, id: u64) -> anyhow::Result<()> {
     edit(dir, |spec| {
         ensure!(
             spec.nodes.iter().any(|n| n.id == id),
-            "the cluster of {} has no node {id}",
-            dir.display()
+            Error::NoSuchNode {
+                dir: dir.into(),
+                id
+            }
         );
-        ensure!(
-            spec.nodes.len() > 1,
-            "node {id} is the only node: stop the cluster instead"
-        );
+        ensure!(spec.nodes.len() > 1, Error::OnlyNode { id });
         spec.next_id = spec.next_id.max(id + 1);
         spec.nodes.retain(|n| n.id != id);
         Ok(())
     })
 }
 
+/// Reads `cluster.json`, or fails with [`Error::NoCluster`].
+pub(crate) fn require(dir: &Path) -> anyhow::Result<Spec> {
+    read_spec(dir)?.ok_or_else(|| Error::NoCluster { dir: dir.into() }.into())
+}
+
 /// Reads `cluster.json`; `None` where there is none.
 pub fn read_spec(dir: &Path) -> anyhow::Result<Option<Spec>> {
-    let path = dir.join(SPEC);
+    let path = dir.join(FILE);
     let text = match std::fs::read(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| path.display().to_string())?,
     };
     let spec: Spec =
-        serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
+        serde_json::from_slice(&text).with_context(|| format!("{} is corrupt", path.display()))?;
     ensure!(
         spec.version == VERSION,
-        "{} has version {} and this pontoon knows {VERSION}",
+        "{} has format version {}, but this release supports only version {VERSION}",
         path.display(),
         spec.version
     );
@@ -514,8 +520,8 @@ pub fn read_spec(dir: &Path) -> anyhow::Result<Option<Spec>> {
 pub(super) fn resume(mut spec: Spec, wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec> {
     let other = |what: &str, has: String, asked: String| {
         anyhow!(
-            "the cluster in {} has {what} {has} and keeps it, so --{what} {asked} cannot be; \
-             leave the flag out, or give another --dir for another cluster",
+            "--{what} {asked} conflicts with the cluster in {}, which has --{what} {has}; \
+             omit the flag, or use another --dir to create a new cluster",
             dir.display()
         )
     };
@@ -576,11 +582,11 @@ pub(super) fn create(wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec>
     let has_own = wanted.engines.is_none() && bind == IpAddr::from(Ipv4Addr::LOCALHOST);
     ensure!(
         wanted.name.is_empty() || !has_own || port > 255,
-        "with --name nodes listen at 127/8: give a --port above 255"
+        "--name requires a --port above 255, from which the nodes' addresses in 127/8 are derived"
     );
     let _held = TcpListener::bind((bind, port)).with_context(|| {
         format!(
-            "{} cannot be listened on; give another --port",
+            "cannot listen on {}; choose another --port",
             SocketAddr::new(bind, port)
         )
     })?;
@@ -646,7 +652,7 @@ pub(super) fn create(wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec>
 fn check_console(port: u16) -> anyhow::Result<()> {
     let at = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
     TcpListener::bind(at).with_context(|| {
-        format!("{at} cannot be listened on; give another --console, or 0 for none")
+        format!("cannot listen on {at}; choose another --console port, or 0 to disable the console")
     })?;
     Ok(())
 }
@@ -666,7 +672,7 @@ fn named_port<'a>(
     let is_here = TcpListener::bind((home.address, 0)).is_ok();
     let is_gateways = is_here && (bind.is_unspecified() || bind == home.address);
     let at = SocketAddr::new(home.address, port);
-    let is_free = || TcpStream::connect_timeout(&at, KNOCK).is_err();
+    let is_free = || TcpStream::connect_timeout(&at, PORT_PROBE_TIMEOUT).is_err();
     (!nodes.any(has) && !is_gateways && is_free()).then_some(port)
 }
 
@@ -700,16 +706,14 @@ pub(super) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
         let free = |ip: IpAddr| match is_local || ip.is_loopback() {
             true => TcpListener::bind((ip, port)).is_ok(),
             // Only a listener says that it is there; a container that does not run keeps no port.
-            false => TcpStream::connect_timeout(&(ip, port).into(), KNOCK).is_err(),
+            false => TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err(),
         };
         if free(bind) && (!is_local || free(Ipv4Addr::LOCALHOST.into())) {
             taken.push(port);
             return Ok(port);
         }
     }
-    bail!(
-        "no free port was found outside of net.ipv4.ip_local_port_range ({low} to {high}); make that range smaller"
-    )
+    bail!("no free port outside net.ipv4.ip_local_port_range ({low} to {high}); narrow that range")
 }
 
 /// Replaces a file whole: readers see the old content or the new, never a part. Only its owner can read it. A power cut leaves one

@@ -1,31 +1,29 @@
-//! `service.json`: how to connect to the cluster, and how its nodes are now.
+//! `service.json`: how to connect to a cluster, and the current state of its nodes.
 //!
-//! It is replaced whole whenever anything in it changes. It holds the password: only its owner can read it.
+//! - The supervisor replaces the file atomically whenever anything in it changes.
+//! - It contains the password, so only its owner can read it.
+//! - The writer and the reader may be of different releases. A new field needs a default.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use pontoon_admin_client::Topology;
-use pontoon_control::colocation::sharing;
-use pontoon_term::{ExitStatus, Output, print};
 
-use super::cluster_dir::{ClusterDir, lock_holder};
+use super::cluster_dir::ClusterDir;
 use super::container::away_since;
 use super::process::Identity;
-use super::run::read_processes;
-use super::spec::{read_spec, replace};
+use super::spec::replace;
 use crate::certs;
 
 /// The file's name.
 pub const FILE: &str = "service.json";
 
 /// The content of `service.json`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusFile {
     /// What a client is given.
     pub uri: String,
@@ -81,7 +79,7 @@ pub struct Console {
 }
 
 /// One node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     pub id: u64,
     /// `null` where it does not run.
@@ -89,7 +87,7 @@ pub struct Node {
     /// primary, standby, learner, witness or unknown.
     pub role: String,
     pub client_addr: String,
-    /// What clients are told of it: `-MOVED` and CLUSTER.
+    /// The address in `-MOVED` and CLUSTER replies; empty if an early release wrote the file.
     #[serde(default)]
     pub announced: String,
     pub peer_addr: String,
@@ -150,7 +148,7 @@ pub fn gateway_name(number: usize) -> String {
 
 impl StatusFile {
     /// The content for `folder` as of now: `pids` by process name, roles from `view`.
-    pub fn of(
+    pub(crate) fn of(
         folder: &ClusterDir,
         password: &str,
         pids: &BTreeMap<String, Identity>,
@@ -249,14 +247,14 @@ impl StatusFile {
     pub fn read(dir: &Path) -> anyhow::Result<StatusFile> {
         let path = dir.join(FILE);
         let text = std::fs::read(&path).with_context(|| path.display().to_string())?;
-        serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))
+        serde_json::from_slice(&text).with_context(|| format!("{} is corrupt", path.display()))
     }
 
     /// For people: how to connect.
     pub fn text(&self) -> String {
         let console = self.console.as_ref().map_or(String::new(), |c| {
             format!(
-                "\n  console     {} (operator, password in {}; its CA is {})",
+                "\n  console     {} (user: operator, password file: {}, CA: {})",
                 c.url,
                 c.password_file.display(),
                 c.ca.display()
@@ -292,76 +290,11 @@ fn quoted(path: &str) -> String {
     }
 }
 
-/// `pontoon dev status`.
-pub fn status(dir: &Path, output: Output) -> anyhow::Result<ExitStatus> {
-    let dir = dir
-        .canonicalize()
-        .with_context(|| format!("{} holds no cluster", dir.display()))?;
-    if read_spec(&dir)?.is_none() {
-        bail!(
-            "{} holds no cluster; `pontoon dev --dir {0}` makes one",
-            dir.display()
-        );
-    }
-    let mut service = StatusFile::read(&dir)?;
-    let supervisor = lock_holder(&dir).filter(|_| super::cluster_dir::held(&dir));
-    if supervisor.is_none() {
-        // Nobody keeps the file up to date: only what can be seen from here is said.
-        service.running = false;
-        // A pid that it names may be another's by now.
-        let left = read_processes(&dir);
-        let pid = |name: String| left.get(&name).filter(|i| i.runs()).map(|i| i.pid);
-        for node in &mut service.nodes {
-            node.role = "unknown".into();
-            node.pid = pid(node_name(node.id));
-        }
-        for (i, gateway) in service.gateways.iter_mut().enumerate() {
-            gateway.pid = pid(gateway_name(i + 1));
-        }
-    }
-    let serves = service.nodes.iter().any(|n| n.role == "primary");
-    print(
-        output,
-        || {
-            let mut text = format!(
-                "{}\n{}\n",
-                match supervisor {
-                    Some(pid) => format!("running, supervised by process {pid}"),
-                    None => "not running".to_string(),
-                },
-                service.text()
-            );
-            for n in &service.nodes {
-                let pid = n.pid.map_or("-".to_string(), |p| p.to_string());
-                text.push_str(&format!(
-                    "  node {:<6} {:<8} pid {:<8} clients {}  peers {}\n",
-                    n.id, n.role, pid, n.client_addr, n.peer_addr
-                ));
-            }
-            let contained = service.nodes.iter().filter(|n| !n.engine.is_empty());
-            for said in sharing(contained.map(|n| (n.id, n.engine.as_str()))) {
-                text.push_str(&format!("  {said}\n"));
-            }
-            text
-        },
-        || {
-            let mut doc = serde_json::to_value(&service).unwrap_or_default();
-            doc["supervisor"] = json!(supervisor);
-            doc
-        },
-    );
-    Ok(if serves {
-        ExitStatus::Yes
-    } else {
-        ExitStatus::No
-    })
-}
-
 /// The file of the password that clients are given, once it is another than the nodes began with.
 pub const GIVEN_PASSWORD: &str = "service-password";
 
 /// The password of the cluster in `folder` that clients are given.
-pub fn password(folder: &ClusterDir) -> anyhow::Result<String> {
+pub(crate) fn password(folder: &ClusterDir) -> anyhow::Result<String> {
     let path = folder.dir.join(GIVEN_PASSWORD);
     match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => certs::password(&folder.dir),
@@ -376,6 +309,7 @@ pub fn password(folder: &ClusterDir) -> anyhow::Result<String> {
 mod tests {
     use pontoon_admin_client::{Address, ObservedNode};
     use pontoon_proto::StatusReply;
+    use serde_json::json;
 
     use super::super::spec::SpecOverrides;
     use super::*;

@@ -1,6 +1,7 @@
-//! Keeps one process running: a process that ends is begun again, at once the first time, then after growing pauses.
+//! Keeps one process running. A process that exits is restarted: immediately the first time, and
+//! then with exponential backoff.
 //!
-//! Each is a task of its own, so one that cannot start holds up no other.
+//! Each process has its own task, so one that cannot start does not block the others.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,14 +10,18 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
+use pontoon_common::backoff;
+
 use super::process::{Identity, ProcessSpec, Running};
 
-/// How long a process may take to stop in order before it is killed.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// The longest pause before a process is begun again.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A process that ran this long starts its pauses anew.
-const STABLE: Duration = Duration::from_secs(30);
+/// How long a process may take to stop before it is killed.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
+/// The delay before the second restart. The first one is immediate.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+/// The longest delay before a restart.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
+/// A process that ran this long resets its backoff.
+const STABLE_UPTIME: Duration = Duration::from_secs(30);
 
 /// What is wanted of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,12 +53,12 @@ pub struct Backoff {
 impl Backoff {
     /// The pause after a process that ran for `uptime`: none the first time, then 100 ms, doubling up to a bound.
     pub fn next(&mut self, uptime: Duration) -> Duration {
-        if uptime >= STABLE {
+        if uptime >= STABLE_UPTIME {
             self.failures = 0;
         }
         let pause = match self.failures {
             0 => Duration::ZERO,
-            n => Duration::from_millis(100 << (n - 1).min(10)).min(PAUSE_MAX),
+            n => backoff::doubling(RESTART_DELAY, RESTART_DELAY_MAX, n - 1),
         };
         self.failures += 1;
         pause
@@ -84,10 +89,10 @@ pub async fn supervise(
                 tracing::error!(
                     name = plan.name,
                     why,
-                    "what it voted and wrote may be lost with it: it is not begun; another node can take its place"
+                    "not starting a node that may have lost votes or writes; replace the node"
                 );
             }
-            let _ = tokio::time::timeout(PAUSE_MAX, orders.changed()).await;
+            let _ = tokio::time::timeout(RESTART_DELAY_MAX, orders.changed()).await;
             continue;
         }
         let began = Instant::now();
@@ -99,8 +104,8 @@ pub async fn supervise(
                 let status = tokio::select! {
                     status = running.wait() => status,
                     _ = orders.changed() => {
-                        if !running.stop(PATIENCE).await {
-                            tracing::warn!(name = plan.name, "did not stop within {} s and was killed", PATIENCE.as_secs());
+                        if !running.stop(STOP_TIMEOUT).await {
+                            tracing::warn!(name = plan.name, "killed a process that did not stop within {} s", STOP_TIMEOUT.as_secs());
                         }
                         let _ = events.send(Event::Ended(plan.name.clone())).await;
                         continue;
@@ -117,12 +122,12 @@ pub async fn supervise(
                     pid = running.identity.pid,
                     how,
                     last,
-                    "a process ended"
+                    "process exited"
                 );
                 let _ = events.send(Event::Ended(plan.name.clone())).await;
             }
             Err(error) => {
-                tracing::error!(name = plan.name, "a process could not be begun: {error:#}")
+                tracing::error!(name = plan.name, "cannot start process: {error:#}")
             }
         }
         let pause = pauses.next(began.elapsed());
@@ -130,7 +135,7 @@ pub async fn supervise(
             tracing::warn!(
                 name = plan.name,
                 pause_ms = pause.as_millis(),
-                "it is begun again after a pause"
+                "restarting process after a delay"
             );
         }
         let _ = tokio::time::timeout(pause, orders.changed()).await;
@@ -162,10 +167,10 @@ mod tests {
         let got: Vec<u128> = (0..9).map(|_| pauses.next(short).as_millis()).collect();
         assert_eq!(got, [0, 100, 200, 400, 800, 1600, 3200, 5000, 5000]);
         for _ in 0..100 {
-            assert!(pauses.next(short) <= PAUSE_MAX);
+            assert!(pauses.next(short) <= RESTART_DELAY_MAX);
         }
         assert_eq!(
-            pauses.next(STABLE),
+            pauses.next(STABLE_UPTIME),
             Duration::ZERO,
             "after a stable time it is a first failure again"
         );

@@ -1,4 +1,5 @@
-//! A container's share of the processors follows the plan while it runs. Its memory does not: the node takes that when it begins.
+//! Applies the plan's CPU limit to a running container. The memory limit cannot change this way,
+//! because the node reads it at startup.
 
 use anyhow::Context;
 use bollard::errors::Error;
@@ -19,7 +20,7 @@ impl Container {
 
     /// Gives the container that runs the share that `cluster.json` has, unless that is the one it was `given`.
     pub(super) async fn follow_share(&self, given: &mut Option<u64>) -> anyhow::Result<()> {
-        let spec = read_spec(&self.dir)?.context("the cluster is gone")?;
+        let spec = read_spec(&self.dir)?.context("cluster.json was deleted")?;
         if *given == Some(spec.cpu_percent) {
             return Ok(());
         }
@@ -35,7 +36,7 @@ impl Container {
         match self.docker.update_container(&self.name, body).await {
             // It would refuse it each time: its kernel bounds no processors, say.
             Err(Error::DockerResponseServerError { message, .. }) => {
-                tracing::warn!("it keeps its share of the processors: {message}");
+                tracing::warn!("the Docker host refused to change the CPU limit: {message}");
             }
             done => done?,
         }

@@ -1,7 +1,9 @@
-//! Engines that refuse a new node: a port of it is taken there, say, or their disk is full. Another engine gets one in its place.
+//! Handles a Docker host that refuses to start a new node, for example because a port is taken or
+//! its disk is full. A replacement node is placed on another host.
 //!
-//! Always: a node is given up alone where it has nothing yet and another engine could have it; else it is tried there again. Who
-//! refused is passed over for an hour, so that nodes do not go to and fro.
+//! **Invariant**: a node is abandoned only if it has no data yet and another host can run its
+//! replacement. Otherwise it is retried on the same host. A host that refused is skipped for an
+//! hour, so that nodes do not move back and forth.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -44,7 +46,7 @@ impl Container {
             && !has_data
             && let Err(why) = self.give_up()
         {
-            tracing::warn!("it is tried there again: {why:#}");
+            tracing::warn!("cannot move the node; retrying on the same Docker host: {why:#}");
         }
         error
     }

@@ -1,6 +1,8 @@
-//! What a node's volume is given before the node begins on it: the data that a restore made, or the word that it is new.
+//! Seeds a node's volume before its first start, either with restored data or with the marker of a
+//! new cluster.
 //!
-//! Always: all of it belongs to the image's user, and the file that makes data a node's is there last.
+//! **Invariant**: all files belong to the image's user, and the `cluster` file, which marks the
+//! data as complete, is written last.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -10,7 +12,7 @@ use tokio::sync::mpsc;
 
 use pontoon_common::data_dir;
 
-use super::{CARRY, Container, DATA, VOLUME, header, put, upload_to};
+use super::{COPY_TIMEOUT, Container, DATA, VOLUME, header, put, upload_to};
 use crate::limits;
 
 impl Container {
@@ -22,14 +24,14 @@ impl Container {
         let from = local.to_path_buf();
         let packing = tokio::task::spawn_blocking(move || pack(&from, Chunks(chunks)));
         let stream = tokio_stream::wrappers::ReceiverStream::new(inbox);
-        let docker = self.docker.clone().with_timeout(CARRY);
+        let docker = self.docker.clone().with_timeout(COPY_TIMEOUT);
         let body = bollard::body_try_stream(stream);
         let sent = docker.upload_to_container(&self.name, Some(upload_to(VOLUME)), body);
         let (sent, packed) = (sent.await, packing.await?);
         // An engine that stops reading ends the packing too, and a file that cannot be read what is sent: the cause is the first.
         if let Err(error) = sent {
             let why = packed.err().map_or(String::new(), |e| format!(" ({e})"));
-            let what = format!("the data of {} cannot be carried over{why}", self.name);
+            let what = format!("cannot copy the data into volume {}{why}", self.name);
             return Err(error).context(what);
         }
         packed?;
@@ -91,7 +93,7 @@ impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let chunk = bytes::Bytes::copy_from_slice(bytes);
         let sent = self.0.blocking_send(Ok(chunk));
-        sent.map_err(|_| std::io::Error::other("the engine does not take it"))?;
+        sent.map_err(|_| std::io::Error::other("the Docker host stopped reading the upload"))?;
         Ok(bytes.len())
     }
 

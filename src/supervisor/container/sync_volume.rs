@@ -1,11 +1,12 @@
-//! Data that is carried into a volume is on the disk of its engine's host before a node begins on it: a node syncs what it writes itself,
-//! and takes what it finds for synced. No engine can be asked for that, so a container does it in the node's place.
+//! Syncs seeded data to the Docker host's disk before the node starts on it. A node syncs only its
+//! own writes and assumes that existing files are durable. Docker has no API for this, so a
+//! short-lived container runs `sync` in the node's place.
 
 use anyhow::{Context, ensure};
 use bollard::models::ContainerCreateBody;
 use futures_util::TryStreamExt;
 
-use super::{CARRY, Container, DATA, MADE};
+use super::{COPY_TIMEOUT, Container, DATA, MADE};
 
 impl Container {
     /// The node's container, but it syncs the volume and ends.
@@ -25,17 +26,17 @@ impl Container {
 
     /// Runs that one: returns once all that is in the volume is on the disk.
     pub(super) async fn sync(&self) -> anyhow::Result<()> {
-        let docker = self.docker.clone().with_timeout(CARRY);
+        let docker = self.docker.clone().with_timeout(COPY_TIMEOUT);
         let synced = async {
             docker.start_container(&self.name, None).await?;
             let ended: Vec<_> = docker
                 .wait_container(&self.name, None)
                 .try_collect()
                 .await?;
-            ensure!(!ended.is_empty(), "the engine does not say how it ended");
+            ensure!(!ended.is_empty(), "the Docker host reported no exit status");
             Ok(())
         };
-        let what = || format!("the data of {} cannot be synced", self.name);
+        let what = || format!("cannot sync volume {}", self.name);
         synced.await.with_context(what)
     }
 }

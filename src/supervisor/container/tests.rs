@@ -1,4 +1,5 @@
-//! Containers of an engine that runs nothing: it answers as Docker does, and what it has can be looked at.
+//! Tests of container nodes against a fake Docker host, which implements the API, runs nothing and
+//! exposes its state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use pontoon_common::data_dir::NEW;
 use pontoon_control::plan::Plan;
 
 use super::*;
+use crate::Cluster;
 use crate::cluster_dir::{ClusterDir, set_plan};
-use crate::run::stop_all;
 use crate::spec::{SpecOverrides, add_node, free_ports, restart_node};
 use crate::status_file::StatusFile;
 
@@ -282,7 +283,7 @@ async fn restored_data_goes_into_a_volume_whole_and_is_the_nodes_own() {
         ..Fake::default()
     };
     let gone = begin(&dir).await.unwrap_err().to_string();
-    assert!(gone.ends_with("is gone"), "{gone}");
+    assert!(gone.ends_with("is missing"), "{gone}");
     assert!(folder.is_gone(&folder.spec.nodes[0]));
 }
 
@@ -319,7 +320,7 @@ async fn a_node_takes_the_place_of_a_lost_one_where_its_image_is() {
     assert_eq!(node.home.unwrap().engine, "b");
     engine.lock().images.clear();
     let none = add_node(&folder.dir, false).unwrap_err().to_string();
-    assert!(none.contains("the engine c has no image one"), "{none}");
+    assert!(none.contains("Docker host c has no image one"), "{none}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -353,14 +354,10 @@ async fn a_container_whose_engine_did_not_answer_at_the_stop_is_ended_by_the_nex
     let (socket, away) = (top.path().join("socket"), top.path().join("away"));
     std::fs::rename(&socket, &away).unwrap();
     let may_run = || StatusFile::read(&dir).unwrap().nodes[0].left;
-    // It names this process as the one to end, and seems held while another test begins a process.
-    let forget_lock = || std::fs::remove_file(dir.join("lock")).unwrap();
-    forget_lock();
-    stop_all(&dir).await.unwrap();
+    Cluster::at(&dir).stop().await.unwrap();
     assert!(may_run() && engine.lock().runs);
     std::fs::rename(&away, &socket).unwrap();
-    forget_lock();
-    stop_all(&dir).await.unwrap();
+    Cluster::at(&dir).stop().await.unwrap();
     assert!(!may_run() && !engine.lock().runs);
 }
 
