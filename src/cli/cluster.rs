@@ -1,0 +1,506 @@
+//! `pontoon cluster`: the command line of the supervisor library. This file only parses arguments
+//! and prints results.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Subcommand;
+use pontoon_common::telemetry;
+use pontoon_control::colocation::sharing;
+use pontoon_supervisor::{
+    Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, Status,
+    StatusFile, default_dir, parse_host, parse_setting,
+};
+use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime};
+use serde_json::json;
+
+/// How long an operation may run before the user is told that it is waiting.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
+
+/// Run and manage a cluster without a console
+///
+/// A cluster is one or three nodes and a gateway at the service endpoint. Its directory holds the
+/// CA, certificates, password, ports and data. `start` runs the supervisor, which restarts any
+/// process that exits. The other commands act on the same directory from another shell.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  pontoon cluster start --dir ./cluster --plan premium --port 6379
+  pontoon cluster status --dir ./cluster
+  pontoon cluster restart-node --dir ./cluster --node 2
+  pontoon cluster stop --dir ./cluster")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Create or resume a cluster, and supervise it in the foreground
+    ///
+    /// The first start creates the directory with a CA, certificates, a password and ports. Later
+    /// starts resume the cluster with the same URI, password, CA and data. SIGTERM or Ctrl-C stops
+    /// all processes in order. If the supervisor is killed, they keep serving, and the next start
+    /// adopts them.
+    #[command(after_help = "\
+Examples:
+  pontoon cluster start --dir ./cluster --plan premium      create three nodes
+  pontoon cluster start --dir ./cluster                     resume the cluster
+  pontoon cluster start --dir ./cluster --console 8443      add a web console
+  pontoon cluster start --dir ./shared --bind 0.0.0.0 \\
+      --service-host cache.example.com                      accept remote clients
+  pontoon cluster start --dir ./one --plan hobbyist --port 6400 \\
+      --set maxmemory-policy=allkeys-lru
+  pontoon cluster start --dir ./big --engines hosts.toml    run nodes in Docker")]
+    Start(Box<Start>),
+    #[command(flatten)]
+    Manage(Manage),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Start {
+    /// Plan, which sets the number of nodes [default: the saved value, or premium]
+    #[arg(long, value_enum)]
+    plan: Option<Plan>,
+    /// Cluster directory [default: pontoon/dev in the user's data directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Port of the service endpoint [default: the saved value, or 6379]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Memory per node, in MiB [default: the saved value, or 1024]
+    #[arg(long, value_name = "MB")]
+    memory: Option<u64>,
+    #[command(flatten)]
+    endpoint: EndpointArgs,
+    /// CPU limit per container node, in percent of one core; 0 = unlimited [default: the saved
+    /// value, or 0]
+    #[arg(long, value_name = "PERCENT")]
+    cpu_percent: Option<u64>,
+    /// Disk limit per data node, in MiB; 0 = unlimited [default: the saved value, or 0]
+    #[arg(long, value_name = "MB")]
+    disk: Option<u64>,
+    /// Address to listen on for clients; with 0.0.0.0, remote clients also need --service-host
+    /// [default: the saved value, or 127.0.0.1]
+    #[arg(long, value_name = "ADDR")]
+    bind: Option<IpAddr>,
+    /// Allow restricted commands such as CONFIG and DEBUG until the cluster stops
+    #[arg(long)]
+    unrestricted: bool,
+    /// Override a configuration key on every node until the cluster stops, for example
+    /// --set redirect=true (repeatable)
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
+    settings: Vec<(String, String)>,
+    /// Also run a console (web UI and REST API) at https://localhost:PORT, for this cluster and any
+    /// that it creates; 0 turns it off [default: the saved value, or none]
+    #[arg(long, value_name = "PORT")]
+    console: Option<u16>,
+    /// Binary that the nodes run, or their image with --engines [default: the saved value, or this
+    /// binary]
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
+    /// Domain name for the certificates of a new cluster. Where possible, its nodes then listen on
+    /// the service port, each at its own address in 127/8 or at its Docker host's [default: none]
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value = "",
+        hide_default_value = true
+    )]
+    name: String,
+    /// File that lists Docker hosts. The nodes of a new cluster run there as containers, spread
+    /// over hosts and zones [default: run local processes]
+    #[arg(long, value_name = "FILE")]
+    engines: Option<PathBuf>,
+    /// Format of the connection details; JSON is service.json on one line
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+    /// Log format
+    #[arg(long, value_enum, default_value_t, env = "PONTOON_LOG_FORMAT")]
+    log_format: LogFormat,
+    /// Log to this file, rotated by size, instead of standard error
+    #[arg(long, value_name = "FILE")]
+    log_file: Option<PathBuf>,
+}
+
+// The flags that select an `Endpoint`. A doc comment here would replace a command's description.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct EndpointArgs {
+    /// Certificate chain (PEM) to present to clients, reloaded when the file changes [default: the
+    /// saved value, or a certificate from the cluster's own CA]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PONTOON_SERVICE_CERT",
+        requires_all = ["service_key", "service_ca", "service_host"]
+    )]
+    service_cert: Option<PathBuf>,
+    /// Private key (PEM) of --service-cert
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PONTOON_SERVICE_KEY",
+        requires = "service_cert"
+    )]
+    service_key: Option<PathBuf>,
+    /// CA (PEM) with which clients verify --service-cert
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PONTOON_SERVICE_CA",
+        requires = "service_cert"
+    )]
+    service_ca: Option<PathBuf>,
+    /// Host name or address in the service URI, at which clients reach the gateway. It is added to
+    /// the cluster's own certificate; --service-cert must already cover it [default: the saved
+    /// value, the --bind address, or localhost]
+    #[arg(long, value_name = "HOST", env = "PONTOON_SERVICE_HOST", value_parser = parse_host)]
+    service_host: Option<String>,
+}
+
+impl From<EndpointArgs> for Endpoint {
+    fn from(args: EndpointArgs) -> Endpoint {
+        let Some(host) = args.service_host else {
+            return Endpoint::Default;
+        };
+        match (args.service_cert, args.service_key, args.service_ca) {
+            (Some(cert), Some(key), Some(ca)) => Endpoint::External(ExternalCert {
+                cert,
+                key,
+                ca,
+                host,
+            }),
+            _ => Endpoint::Host(host),
+        }
+    }
+}
+
+// The subcommands that `pontoon cluster` and `pontoon dev` share.
+#[derive(Debug, Subcommand)]
+pub(super) enum Manage {
+    /// Show the nodes and connection details; exits with 3 if there is no primary
+    #[command(after_help = "Example:\n  pontoon cluster status --dir ./cluster --output json")]
+    Status(Target),
+    /// Stop the supervisor and all processes; the data is kept
+    #[command(after_help = "Example:\n  pontoon cluster stop --dir ./cluster")]
+    Stop(Target),
+    /// Add an empty node to a running cluster
+    ///
+    /// The node is not a member yet. Make it one with `pontoon admin add` and `pontoon admin
+    /// promote`, or with `pontoon admin replace`.
+    #[command(after_help = "Example:\n  pontoon cluster add-node --dir ./cluster --output json")]
+    AddNode {
+        #[command(flatten)]
+        target: Target,
+        /// Add a witness, which votes and keeps the log but holds no data
+        #[arg(long)]
+        witness: bool,
+    },
+    /// Stop a node that is no longer a member, and delete its data
+    #[command(after_help = "Example:\n  pontoon cluster remove-node --dir ./cluster --node 2")]
+    RemoveNode {
+        #[command(flatten)]
+        target: Target,
+        /// Node id
+        #[arg(long, value_name = "ID")]
+        node: u64,
+    },
+    /// Restart a node with the cluster's current memory and binary
+    #[command(after_help = "Example:\n  pontoon cluster restart-node --dir ./cluster --node 2")]
+    RestartNode {
+        #[command(flatten)]
+        target: Target,
+        /// Node id
+        #[arg(long, value_name = "ID")]
+        node: u64,
+    },
+    /// Change the plan, the resource limits and the nodes' binary
+    ///
+    /// Existing nodes keep their memory and binary until `restart-node`. No node is added or
+    /// removed.
+    #[command(after_help = "\
+Example:
+  pontoon cluster set-plan --dir ./cluster --plan business --memory 2048")]
+    SetPlan {
+        #[command(flatten)]
+        target: Target,
+        /// Plan
+        #[arg(long, value_enum)]
+        plan: Plan,
+        /// Memory per node, in MiB
+        #[arg(long, value_name = "MB")]
+        memory: u64,
+        /// CPU limit per container node, in percent of one core; 0 = unlimited [default: unchanged]
+        #[arg(long, value_name = "PERCENT")]
+        cpu_percent: Option<u64>,
+        /// Disk limit per data node, in MiB; 0 = unlimited [default: unchanged]
+        #[arg(long, value_name = "MB")]
+        disk: Option<u64>,
+        /// Binary or image that the nodes run [default: the supervisor's binary, or the image in
+        /// the Docker hosts file]
+        #[arg(long, value_name = "PATH")]
+        program: Option<PathBuf>,
+    },
+    /// Delete the containers and volumes of a stopped cluster, with their data
+    #[command(after_help = "Example:\n  pontoon cluster purge --dir ./cluster")]
+    Purge(Target),
+    /// Run one node's container and exit when it exits; used by the supervisor
+    #[command(
+        hide = true,
+        after_help = "Example:\n  pontoon cluster hold --dir ./cluster --node 2"
+    )]
+    Hold {
+        /// Cluster directory
+        #[arg(long, value_name = "DIR")]
+        dir: PathBuf,
+        /// Node id
+        #[arg(long, value_name = "ID")]
+        node: u64,
+        /// Override a configuration key (repeatable)
+        #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
+        settings: Vec<(String, String)>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Target {
+    /// Cluster directory [default: pontoon/dev in the user's data directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+}
+
+impl Target {
+    fn cluster(&self) -> anyhow::Result<Cluster> {
+        Ok(Cluster::at(self.dir.clone().map_or_else(default_dir, Ok)?))
+    }
+
+    fn print(&self, text: String, json: serde_json::Value) {
+        print(self.output, || text, || json);
+    }
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+    match args.command {
+        Command::Start(start) => start.run(),
+        Command::Manage(manage) => manage.run(),
+    }
+}
+
+impl Start {
+    fn overrides(&self) -> SpecOverrides {
+        let endpoint = Endpoint::from(self.endpoint.clone());
+        SpecOverrides {
+            check: Some(pontoon_node::check),
+            plan: self.plan,
+            port: self.port,
+            memory_mib: self.memory,
+            cpu_percent: self.cpu_percent,
+            disk_mib: self.disk,
+            service_host: endpoint.host().map(String::from),
+            given: endpoint.cert().cloned(),
+            bind: self.bind,
+            unrestricted: self.unrestricted,
+            settings: self.settings.clone(),
+            console: self.console,
+            program: self.program.clone(),
+            name: self.name.clone(),
+            engines: self.engines.clone(),
+        }
+    }
+
+    pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
+        let dir = self.dir.clone().map_or_else(default_dir, Ok)?;
+        let cluster = ClusterDir::open(&dir, &self.overrides())?;
+        // Only now: a log file inside the directory would create it world-readable.
+        let log_file = self.log_file.as_deref();
+        telemetry::start(self.log_format.into(), "info", log_file).map_err(|e| anyhow!(e))?;
+        let (dir, output) = (cluster.dir.clone(), self.output);
+        let announce = move |primary: u64, file: &StatusFile| {
+            let text = format!(
+                "The cluster in {} is running; node {primary} is the primary. Ctrl-C stops it.\n{}",
+                dir.display(),
+                file.text()
+            );
+            print(output, || text, || json!(file));
+        };
+        runtime(2)?.block_on(pontoon_supervisor::run(cluster, announce))?;
+        Ok(ExitStatus::Yes)
+    }
+}
+
+impl Manage {
+    pub(super) fn run(self) -> anyhow::Result<ExitStatus> {
+        runtime(1)?.block_on(self.execute())
+    }
+
+    async fn execute(self) -> anyhow::Result<ExitStatus> {
+        match self {
+            Manage::Status(target) => {
+                let status = target.cluster()?.status()?;
+                let mut document = json!(status.file);
+                document["supervisor"] = json!(status.supervisor);
+                target.print(status_text(&status), document);
+                if status.file.nodes.iter().all(|n| n.role != "primary") {
+                    return Ok(ExitStatus::No);
+                }
+            }
+            Manage::Stop(target) => {
+                let stopped = target.cluster()?.stop().await?;
+                for warning in &stopped.warnings {
+                    eprintln!("{warning}");
+                }
+                let text = if stopped.was_running {
+                    "stopped"
+                } else {
+                    "the cluster was not running"
+                };
+                target.print(text.into(), json!({ "stopped": stopped.was_running }));
+            }
+            Manage::AddNode { target, witness } => {
+                let node = with_notice(target.cluster()?.add_node(witness)).await?;
+                let (id, client, peer) = (node.id, &node.client_addr, &node.peer_addr);
+                let mut text = format!("node {id} added: clients {client}, peers {peer}");
+                if node.announced != *client {
+                    text += &format!(", advertised as {} (--announced)", node.announced);
+                }
+                let document = json!({
+                    "id": id, "client_addr": client, "peer_addr": peer, "announced": node.announced,
+                });
+                target.print(text, document);
+            }
+            Manage::RemoveNode { target, node } => {
+                with_notice(target.cluster()?.remove_node(node)).await?;
+                target.print(format!("node {node} removed"), json!({ "removed": node }));
+            }
+            Manage::RestartNode { target, node } => {
+                with_notice(target.cluster()?.restart_node(node)).await?;
+                let document = json!({ "restarted": node });
+                target.print(format!("node {node} restarted"), document);
+            }
+            Manage::SetPlan {
+                target,
+                plan,
+                memory,
+                cpu_percent,
+                disk,
+                program,
+            } => {
+                let change = PlanChange {
+                    plan,
+                    memory_mib: memory,
+                    cpu_percent,
+                    disk_mib: disk,
+                    program,
+                };
+                with_notice(target.cluster()?.set_plan(&change)).await?;
+                let text = format!("plan set to {} with {memory} MiB per node", plan.name());
+                target.print(text, json!({ "plan": plan.name(), "memory_mib": memory }));
+            }
+            Manage::Purge(target) => {
+                target.cluster()?.purge().await?;
+                let text = "deleted the cluster's containers and volumes";
+                target.print(text.into(), json!({ "purged": true }));
+            }
+            Manage::Hold {
+                dir,
+                node,
+                settings,
+            } => {
+                let format = LogFormat::default().into();
+                telemetry::start(format, "info", None).map_err(|e| anyhow!(e))?;
+                pontoon_supervisor::run_container(&dir, node, &settings).await?;
+            }
+        }
+        Ok(ExitStatus::Yes)
+    }
+}
+
+/// Awaits `operation`, and tells the user if it takes a while.
+async fn with_notice<T>(operation: impl Future<Output = T>) -> T {
+    tokio::pin!(operation);
+    if let Ok(result) = tokio::time::timeout(NOTICE_DELAY, &mut operation).await {
+        return result;
+    }
+    eprintln!("waiting for the cluster");
+    operation.await
+}
+
+fn status_text(Status { supervisor, file }: &Status) -> String {
+    let state = match supervisor {
+        Some(pid) => format!("running, supervised by process {pid}"),
+        None => "not running".to_string(),
+    };
+    let mut lines = vec![state, file.text()];
+    for n in &file.nodes {
+        let pid = n.pid.map_or("-".to_string(), |p| p.to_string());
+        lines.push(format!(
+            "  node {:<6} {:<8} pid {pid:<8} clients {}  peers {}",
+            n.id, n.role, n.client_addr, n.peer_addr
+        ));
+    }
+    let containers = file.nodes.iter().filter(|n| !n.engine.is_empty());
+    let warnings = sharing(containers.map(|n| (n.id, n.engine.as_str())));
+    lines.extend(warnings.iter().map(|warning| format!("  {warning}")));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        start: Start,
+    }
+
+    #[test]
+    fn a_typed_start_request_survives_the_command_line() {
+        let full = SpecOverrides {
+            check: None,
+            plan: Some(Plan::Business),
+            port: Some(6400),
+            memory_mib: Some(2048),
+            bind: Some("::1".parse().unwrap()),
+            unrestricted: true,
+            settings: vec![("redirect".into(), "true".into())],
+            console: Some(8443),
+            program: Some("/opt/my pontoon".into()),
+            name: "one.cache.test".into(),
+            given: Some(ExternalCert {
+                cert: "/tls/cert.pem".into(),
+                key: "/tls/key.pem".into(),
+                ca: "/tls/ca.pem".into(),
+                host: "cache.test".into(),
+            }),
+            service_host: Some("cache.test".into()),
+            cpu_percent: Some(0),
+            disk_mib: Some(4096),
+            engines: Some("-hosts.toml".into()),
+        };
+        for sent in [full, SpecOverrides::default()] {
+            let words = std::iter::once("start".into()).chain(sent.to_args());
+            let mut received = Line::try_parse_from(words).unwrap().start.overrides();
+            assert!(received.check.take().is_some());
+            assert_eq!(format!("{received:?}"), format!("{sent:?}"));
+        }
+    }
+
+    #[test]
+    fn an_unknown_restricted_command_is_refused_before_anything_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        let port = format!("--port={}", pontoon_supervisor::free_ports(1).unwrap()[0]);
+        let line = Line::parse_from(["start", &port, "--set=restricted-commands=acl,flushal"]);
+        let error = ClusterDir::open(dir.path(), &line.start.overrides()).unwrap_err();
+        let error = error.to_string();
+        assert!(error.contains("unknown command \"flushal\""), "{error}");
+    }
+}

@@ -1,0 +1,38 @@
+//! `pontoon dev`: a shorthand for `pontoon cluster` in which `start` is implied.
+//!
+//! **Invariant**: its flags, subcommands and JSON output stay compatible. Consoles and supervisors
+//! of earlier releases run them.
+
+use pontoon_term::ExitStatus;
+
+use super::cluster::{Manage, Start};
+
+/// Run a cluster on this machine; short for `pontoon cluster start`
+///
+/// The first start creates the directory with a CA, certificates, a password and ports. Later
+/// starts resume the cluster with the same URI, password, CA and data. Ctrl-C stops all processes
+/// in order. The subcommands are those of `pontoon cluster`.
+#[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    after_help = "\
+Examples:
+  pontoon dev --plan premium --dir ./cluster --port 6379    create three nodes
+  pontoon dev --dir ./cluster                               resume the cluster
+  pontoon dev --dir ./cluster --console 8443                add a web console
+  pontoon dev --plan hobbyist --dir ./one --port 6400 \\
+      --set maxmemory-policy=allkeys-lru
+  pontoon dev status --dir ./cluster
+  pontoon dev stop --dir ./cluster"
+)]
+pub struct Args {
+    #[command(subcommand)]
+    manage: Option<Manage>,
+    #[command(flatten)]
+    start: Start,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+    args.manage.map_or_else(|| args.start.run(), Manage::run)
+}
