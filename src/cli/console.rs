@@ -1,4 +1,5 @@
-//! `pontoon console`: the control plane.
+//! `pontoon console`: parses the arguments, prepares the console directory and runs the control
+//! plane.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
@@ -14,21 +15,24 @@ use pontoon_common::telemetry;
 use pontoon_common::{lock_file, secret};
 use pontoon_console::backups::{Archives, MASTER_KEY};
 use pontoon_console::dns::{self, Dns};
+use pontoon_console::provider::Local;
 use pontoon_console::webhooks::Hooks;
-use pontoon_console::{Console, ProviderConfig, acme, auth, web};
+use pontoon_console::{Console, acme, auth, web};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::{self, Pair};
-use pontoon_supervisor::GivenArgs;
-use pontoon_supervisor::certs;
+use pontoon_supervisor::{Endpoint, certs};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 use super::backup::parse_store;
+use super::certs::parse_name;
+use super::cluster::EndpointArgs;
 
-/// Creates services, watches them, and replaces nodes that are lost: web pages and a REST API.
+/// Run the console: a web UI and REST API that create, monitor and repair services
 ///
-/// The first start makes the folder: a CA and certificate, the operator's password, a token for programs. Services
-/// run as processes of this machine, or as containers, and go on when the console ends; started again, it goes on with them.
+/// The first start creates the directory with a CA, a certificate, the operator's password and an
+/// API token. Services run as local processes or as containers. They keep running when the console
+/// stops, and it resumes managing them at its next start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -44,10 +48,10 @@ Examples:
   curl --cacert console/ca.pem -H \"Authorization: Bearer $(cat console/token)\" \\
       https://localhost:8443/api/v1/services")]
 pub struct Args {
-    /// The console's folder
+    /// Console directory
     #[arg(long, value_name = "DIR", env = "PONTOON_CONSOLE_DIR")]
     dir: PathBuf,
-    /// Where it listens, HTTPS
+    /// Address to listen on for HTTPS
     #[arg(
         long,
         value_name = "ADDR:PORT",
@@ -55,19 +59,23 @@ pub struct Args {
         env = "PONTOON_CONSOLE_LISTEN"
     )]
     listen: SocketAddr,
-    /// A host name or IP address that browsers use, besides localhost, 127.0.0.1 and ::1
-    #[arg(long = "name", value_name = "NAME", value_parser = certs::parse_name)]
+    /// Host name or IP address that browsers use, besides localhost, 127.0.0.1 and ::1 (repeatable)
+    #[arg(long = "name", value_name = "NAME", value_parser = parse_name)]
     names: Vec<String>,
-    /// Where backups go: a folder, or s3://bucket/path, az://container/path, gs://bucket/path [default: archive in the folder]
+    /// Backup store: a directory, s3://bucket/path, az://container/path or gs://bucket/path
+    /// [default: DIR/archive]
     #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = parse_store)]
     backup_store: Option<String>,
-    /// The file of the master key that backups are encrypted with [default: master.key in the folder, made at the first start]
+    /// File with the master key that encrypts backups [default: DIR/master.key, created at the
+    /// first start]
     #[arg(long, value_name = "FILE", env = "PONTOON_MASTER_KEY")]
     master_key: Option<PathBuf>,
-    /// Where bases are unpacked while they are proven, in plain: a folder in memory or on an encrypted disk
+    /// Directory where backups are unpacked, unencrypted, for verification; keep it in memory or on
+    /// an encrypted disk
     #[arg(long, value_name = "DIR", default_value = MEMORY, env = "PONTOON_SCRATCH")]
     scratch: PathBuf,
-    /// An address that is told of failovers, replacements, problems and the like as they happen, by POST, as JSON; give it again for more
+    /// URL that receives events such as failovers, replacements and problems as JSON POST requests
+    /// (repeatable)
     #[arg(
         long = "webhook",
         value_name = "URL",
@@ -76,13 +84,15 @@ pub struct Args {
         value_delimiter = ' '
     )]
     webhooks: Vec<String>,
-    /// Where a name server listens, UDP and TCP, for the names of services that are created from now on; with --zone
+    /// Run a DNS server on this address (UDP and TCP) for services created from now on; requires
+    /// --zone
     #[arg(long, value_name = "ADDR:PORT", requires = "zone", env = "PONTOON_DNS")]
     dns: Option<SocketAddr>,
-    /// The zone of those names: ID.ZONE leads to a service's primary, replica.ID.ZONE to its standbys
+    /// DNS zone: ID.ZONE resolves to a service's primary, and replica.ID.ZONE to its standbys
     #[arg(long, value_name = "ZONE", requires = "dns", value_parser = dns::zone, env = "PONTOON_ZONE")]
     zone: Option<String>,
-    /// The address at which clients reach the gateways, for names of services whose nodes cannot be led to [default: --bind, where that is one]
+    /// Address of the gateways, returned by DNS for services whose nodes clients cannot reach
+    /// directly [default: --bind, unless that is a wildcard]
     #[arg(
         long,
         value_name = "ADDR",
@@ -90,28 +100,32 @@ pub struct Args {
         env = "PONTOON_GATEWAY_ADDRESS"
     )]
     gateway_address: Option<IpAddr>,
-    /// The address that the gateways of new services listen at; clients of other machines need --service-host, too [default: 0.0.0.0, all that this machine has; with --dns 127.0.0.1]
+    /// Address that the gateways of new services listen on; remote clients also need --service-host
+    /// [default: 0.0.0.0, or 127.0.0.1 with --dns]
     #[arg(long, value_name = "ADDR", env = "PONTOON_SERVICE_BIND")]
     bind: Option<IpAddr>,
     #[command(flatten)]
-    given: GivenArgs,
+    endpoint: EndpointArgs,
     #[command(flatten)]
     acme: AcmeArgs,
-    /// The file of Docker engines on which the services of regions without engines of their own run as containers [default: none, they are processes of this machine]
+    /// File that lists the Docker hosts for regions without their own; services then run as
+    /// containers [default: run local processes]
     #[arg(long, value_name = "FILE", env = "PONTOON_ENGINES")]
     engines: Option<PathBuf>,
-    /// How log lines are written
+    /// Log format
     #[arg(long, value_enum, default_value_t, env = "PONTOON_LOG_FORMAT")]
     log_format: LogFormat,
-    /// Writes the log into this file instead of standard error; it is kept to a bounded size
+    /// Log to this file, rotated by size, instead of standard error
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 }
 
-/// Certificates for clients from an ACME server.
+// The ACME flags. A doc comment here would replace the command's description.
 #[derive(Debug, clap::Args)]
 struct AcmeArgs {
-    /// The directory of an ACME server, such as https://acme-v02.api.letsencrypt.org/directory, for a certificate for clients; this agrees to its terms [default: each service has a CA of its own]
+    /// Directory URL of an ACME server that issues the services' certificate, such as
+    /// https://acme-v02.api.letsencrypt.org/directory; using it accepts the server's terms
+    /// [default: each service has its own CA]
     #[arg(
         long,
         value_name = "URL",
@@ -119,7 +133,8 @@ struct AcmeArgs {
         env = "PONTOON_ACME"
     )]
     acme: Option<String>,
-    /// The host of the URIs of services, which leads to the gateways and is in that certificate [default: gateway.ZONE]
+    /// Host name for service URIs and the ACME certificate; must resolve to the gateways
+    /// [default: gateway.ZONE]
     #[arg(
         long,
         value_name = "NAME",
@@ -127,10 +142,11 @@ struct AcmeArgs {
         env = "PONTOON_ACME_HOST"
     )]
     acme_host: Option<String>,
-    /// Where the server reaches a person, such as mailto:ops@example.com
+    /// Contact for the ACME account, such as mailto:ops@example.com (repeatable)
     #[arg(long, value_name = "URL", requires = "acme")]
     acme_contact: Vec<String>,
-    /// Where its questions about a host outside of the zone are answered: port 80 of that host
+    /// Address for HTTP-01 challenges, used if the host is outside the zone; must be reachable as
+    /// port 80 of that host
     #[arg(
         long,
         value_name = "ADDR:PORT",
@@ -138,10 +154,11 @@ struct AcmeArgs {
         requires = "acme"
     )]
     acme_http: SocketAddr,
-    /// A CA that the server's own certificate is verified with, PEM, besides those that this machine trusts
+    /// Additional CA (PEM) to trust when connecting to the ACME server
     #[arg(long, value_name = "FILE", requires = "acme")]
     acme_ca: Option<PathBuf>,
-    /// What clients verify its certificates with, PEM [default: the CA that this machine trusts]
+    /// CA (PEM) with which clients verify the issued certificate [default: the matching CA in the
+    /// system's trust store]
     #[arg(long, value_name = "FILE", requires = "acme")]
     acme_root: Option<PathBuf>,
 }
@@ -157,7 +174,7 @@ impl AcmeArgs {
             directory,
             contact: self.acme_contact,
             server_ca: self.acme_ca,
-            host: host.context("with --acme give --acme-host NAME, or --dns and --zone")?,
+            host: host.context("--acme requires --acme-host NAME, or --dns and --zone")?,
             http: self.acme_http,
             zone: zone.cloned(),
             root: self.acme_root,
@@ -166,7 +183,7 @@ impl AcmeArgs {
 }
 
 /// How often the certificate's files are looked at for renewed ones.
-const RENEWAL: Duration = Duration::from_secs(30);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 /// How often it is looked whether the certificate ends soon: the console may run for years.
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -190,7 +207,8 @@ fn certify(dir: &Path, names: &[String], within: Duration) -> anyhow::Result<()>
 fn ensure_no_cluster(dir: &Path) -> anyhow::Result<()> {
     ensure!(
         !dir.join("cluster.json").exists(),
-        "{0} is a cluster's folder: give another --dir, or start the cluster with a console by `pontoon dev --dir {0} --console 8443`",
+        "{0} is a cluster directory; choose another --dir, or start that cluster with a console: \
+         `pontoon cluster start --dir {0} --console 8443`",
         dir.display()
     );
     Ok(())
@@ -206,7 +224,7 @@ fn default_bind(has_names: bool) -> IpAddr {
     ip.into()
 }
 
-/// Carries it out.
+/// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     ensure_no_cluster(&args.dir)?;
     // Before the log, which may be within it.
@@ -214,13 +232,13 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .recursive(true)
         .mode(0o700)
         .create(&args.dir)
-        .with_context(|| format!("the folder {} cannot be made", args.dir.display()))?;
+        .with_context(|| format!("cannot create directory {}", args.dir.display()))?;
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");
     let Some(_lock) = lock_file::take(&path).with_context(|| path.display().to_string())? else {
-        bail!("a console runs on {} already", dir.display());
+        bail!("a console is already running in {}", dir.display());
     };
     let authority = match dir.join(CA_CERT).exists() {
         true => Authority::open(&dir)?,
@@ -240,7 +258,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 secret::write(&path, &hex::encode(rand::random::<[u8; 32]>()))
                     .with_context(|| path.display().to_string())?;
                 tracing::warn!(
-                    "made {}: without it no backup can be read; keep a copy elsewhere",
+                    "created the master key {}; copy it to a safe place, as no backup can be read \
+                     without it",
                     path.display()
                 );
             }
@@ -254,7 +273,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let name = xxhash_rust::xxh3::xxh3_64(dir.as_os_str().as_bytes());
     let scratch = scratch::home(&shared, &format!("{name:016x}")).with_context(|| {
         format!(
-            "bases cannot be unpacked in {} for their proofs: give --scratch a folder in memory or on an encrypted disk",
+            "cannot use {} to verify backups; set --scratch to a directory in memory or on an \
+             encrypted disk",
             shared.display()
         )
     })?;
@@ -262,13 +282,13 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let _ = std::fs::remove_dir_all(dir.join("scratch"));
     let archives = Archives::open(archive, key, scratch.clone())?;
     let ended = pontoon_term::runtime(2)?.block_on(async {
-        let _renewal = files::watch(&certificate, RENEWAL);
+        let _renewal = files::watch(&certificate, RELOAD_INTERVAL);
         let own = dir.clone();
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(DAY).await;
                 if let Err(error) = certify(&own, &[], certs::RENEW_BEFORE) {
-                    tracing::error!("the console's certificate cannot be renewed: {error:#}");
+                    tracing::error!("cannot renew the console's certificate: {error:#}");
                 }
             }
         });
@@ -276,7 +296,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             .await
             .with_context(|| {
                 format!(
-                    "{} cannot be listened on; give another --listen",
+                    "cannot listen on {}; choose another --listen address",
                     args.listen
                 )
             })?;
@@ -292,15 +312,15 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             gateway: Some(gateway).filter(|ip| !ip.is_unspecified()),
         });
         let hooks = Hooks::begin(&args.webhooks)?;
-        let ground = ProviderConfig {
-            bind,
-            certificate: match &acme {
-                Some(options) => options.prepare(&dir, &authority)?,
-                None => args.given.again()?,
-            },
-            engines: args.engines.map(std::path::absolute).transpose()?,
+        let endpoint = match &acme {
+            Some(options) => options.endpoint(&dir, &authority)?,
+            None => Endpoint::from(args.endpoint).checked()?,
         };
-        let console = Console::open(&dir, archives, hooks, names.clone(), &ground)?;
+        let engines = args.engines.map(std::path::absolute).transpose()?;
+        let provider = Arc::new(Local::new(dir.join("services"), bind, endpoint)?);
+        let engines = engines.as_deref();
+        let console =
+            Console::with_provider(&dir, archives, hooks, names.clone(), engines, provider)?;
         let dns = match &names {
             Some(options) => Some(Dns::start(options, &console).await?),
             None => None,
@@ -312,7 +332,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             %at,
             password = %dir.join(auth::PASSWORD).display(),
             token = %dir.join(auth::TOKEN).display(),
-            "the console serves https://localhost:{}", at.port()
+            "console listening on https://localhost:{}", at.port()
         );
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = tokio::spawn(web::serve(
@@ -331,7 +351,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         if let Some(dns) = dns {
             dns.stop().await;
         }
-        tracing::info!("the console has stopped; its services go on");
+        tracing::info!("console stopped; its services keep running");
         Ok(ExitStatus::Yes)
     });
     // It stays where a proof still runs, and is emptied by the next console of this folder.

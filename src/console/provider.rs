@@ -1,10 +1,10 @@
-//! Where services run, behind one interface. `local.rs` begins them from this machine; another way to begin a node, as a
-//! container or elsewhere, is one more file like `cli/dev/container.rs`.
+//! The interface between the console and the infrastructure on which services run.
 //!
-//! Always, whoever implements it: each call can be made again after a console was killed in the middle of it, and none
-//! decides anything: what is to be done is the planner's.
+//! **Invariants** for every implementation: each call can be repeated after the console was killed
+//! in the middle of it, and no call makes a decision. Decisions belong to the planner.
 
 mod local;
+mod request;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use pontoon_net::tls::peer::Files;
 use super::ProviderConfig;
 
 pub use local::Local;
+pub use request::{ForkOptions, RestoreRequest, RestoreTo};
 
 /// A place where services run.
 pub trait Provider: Send + Sync {
@@ -47,15 +48,33 @@ pub trait Provider: Send + Sync {
     fn remove_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>>;
     /// What is there of a service; none where nothing is.
     fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>>;
-    /// Makes a service of one node, which is not begun, from a backup: `args` say which, as `pontoon backup restore` has them.
+    /// Creates a stopped service of one node from a backup.
+    fn fork<'a>(
+        &'a self,
+        id: &'a str,
+        request: &'a RestoreRequest,
+        options: &'a ForkOptions,
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
+        let args = [request.to_args(), options.to_args()].concat();
+        Box::pin(async move { self.restore(id, options.port, &args).await })
+    }
+    /// Replaces the data of a stopped service with a backup. The service is left stopped, with one
+    /// node, a new cluster id, and the same address and password.
+    fn restore_backup<'a>(
+        &'a self,
+        id: &'a str,
+        request: &'a RestoreRequest,
+    ) -> BoxFuture<'a, anyhow::Result<RestorePoint>> {
+        Box::pin(async move { self.restore_in_place(id, &request.to_args()).await })
+    }
+    /// Implements [`Provider::fork`]; `args` are flags of `pontoon backup restore`.
     fn restore<'a>(
         &'a self,
         id: &'a str,
         port: u16,
         args: &'a [String],
     ) -> BoxFuture<'a, anyhow::Result<RestorePoint>>;
-    /// Replaces what a service holds by what a backup has; it has one node then, under another cluster's name and the same
-    /// address and password. Its processes have ended and are not begun.
+    /// Implements [`Provider::restore_backup`]; `args` are flags of `pontoon backup restore`.
     fn restore_in_place<'a>(
         &'a self,
         id: &'a str,

@@ -1,30 +1,29 @@
-//! Services as processes of this machine, or as containers of Docker engines: each is a `pontoon dev` in a folder of its own,
-//! whose nodes are either (`cli/dev/container.rs`).
+//! Runs services as local processes or as containers on Docker hosts. Each service is a cluster
+//! directory, managed through [`pontoon_supervisor::Cluster`].
 //!
-//! That process keeps nodes and gateway running and is not a part of the console: it is in a process group of its own, goes
-//! on when the console ends, and is found again by its folder.
+//! **Invariant**: a service's supervisor is not part of the console. It runs in its own process
+//! group, outlives the console, and is found again through its directory.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 
 use pontoon_admin_client::Address;
 use pontoon_backup::rules::{self, SavedRules};
-use pontoon_common::{fs, lock_file, secret};
+use pontoon_common::fs;
 use pontoon_control::model::{Connection, Service};
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
-use pontoon_net::tls::peer::Files;
-use pontoon_supervisor::self_exec;
 use pontoon_supervisor::self_exec::{asked, ours};
+use pontoon_supervisor::status_file::{self, StatusFile};
+use pontoon_supervisor::{Cluster, Endpoint, Error, Plan, PlanChange, SpecOverrides, credentials};
 
 use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider, RestorePoint};
 use crate::ProviderConfig;
@@ -36,76 +35,16 @@ const PORTS: std::ops::Range<u16> = 7_100..9_900;
 const HALF: &str = ".half-";
 /// The file in a service's folder that has what people call it.
 const NAME: &str = "service-name";
-/// How long a restore may take.
-const RESTORE: Duration = Duration::from_secs(6 * 3600);
-/// How long a command may take.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How long a supervisor has to begin its processes.
-const START: Duration = Duration::from_secs(30);
+/// How long a restore or a forced recovery may take.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// How long any other operation on a cluster may take.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The provider.
+/// The provider of services whose supervisors run on this machine.
 pub struct Local {
     dir: PathBuf,
     bind: IpAddr,
-    certificate: Vec<String>,
-}
-
-/// What this needs of `service.json`.
-#[derive(Deserialize)]
-struct Told {
-    uri: String,
-    host: String,
-    port: u16,
-    user: String,
-    password: String,
-    ca: PathBuf,
-    cluster_id: String,
-    plan: String,
-    #[serde(default)]
-    name: String,
-    #[serde(default)]
-    memory_mib: u64,
-    #[serde(default)]
-    program: String,
-    nodes: Vec<ToldNode>,
-    #[serde(default)]
-    engines: Vec<ToldEngine>,
-}
-
-/// An engine that answers.
-#[derive(Deserialize)]
-struct ToldEngine {
-    name: String,
-    zone: String,
-}
-
-#[derive(Deserialize)]
-struct ToldNode {
-    id: u64,
-    pid: Option<u32>,
-    client_addr: String,
-    /// Empty where a supervisor of an earlier release wrote it.
-    #[serde(default)]
-    announced: String,
-    peer_addr: String,
-    #[serde(default)]
-    lost: bool,
-    #[serde(default)]
-    damaged: bool,
-    #[serde(default)]
-    witness: bool,
-    #[serde(default)]
-    memory_mib: u64,
-    #[serde(default)]
-    program: String,
-    #[serde(default)]
-    engine: String,
-    #[serde(default)]
-    zone: String,
-    #[serde(default)]
-    away_since_ms: Option<u64>,
-    #[serde(default)]
-    left: bool,
+    endpoint: Endpoint,
 }
 
 /// An engine, for people.
@@ -117,24 +56,32 @@ fn host(name: &str, zone: &str) -> String {
 }
 
 impl Local {
-    /// Services live in folders of `dir`.
+    /// Like [`Local::new`], with the endpoint given as flags in `config`.
     ///
     /// # Errors
-    /// When it cannot be made.
-    pub fn open(dir: PathBuf, ground: &ProviderConfig) -> anyhow::Result<Local> {
+    /// When the flags are invalid or `dir` cannot be created.
+    pub fn open(dir: PathBuf, config: &ProviderConfig) -> anyhow::Result<Local> {
+        Local::new(dir, config.bind, Endpoint::from_args(&config.certificate)?)
+    }
+
+    /// A provider with one subdirectory of `dir` per service. New gateways listen on `bind`.
+    ///
+    /// # Errors
+    /// When `dir` cannot be created.
+    pub fn new(dir: PathBuf, bind: IpAddr, endpoint: Endpoint) -> anyhow::Result<Local> {
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         // What a console that was killed had half made. What is still at it is ended by who makes it again.
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if name.starts_with(HALF) && !lock_file::held(&path.join("lock")) {
+            if name.starts_with(HALF) && !Cluster::at(&path).is_locked() {
                 std::fs::remove_dir_all(&path).with_context(|| path.display().to_string())?;
             }
         }
         Ok(Local {
             dir,
-            bind: ground.bind,
-            certificate: ground.certificate.clone(),
+            bind,
+            endpoint,
         })
     }
 
@@ -147,93 +94,92 @@ impl Local {
         self.dir.join(format!("{HALF}{id}"))
     }
 
-    /// `pontoon dev ACTION --dir FOLDER ...`
-    async fn dev(&self, action: &str, id: &str, more: &[String]) -> anyhow::Result<()> {
-        let dir = format!("--dir={}", self.folder(id).display());
-        let mut args = vec!["dev".to_string(), action.into(), dir];
-        args.extend_from_slice(more);
-        ours(&args, PATIENCE).await.map(drop)
+    fn cluster(&self, id: &str) -> Cluster {
+        Cluster::at(self.folder(id))
     }
 
-    async fn begin(&self, service: &Service, birth: &NodeTemplate) -> anyhow::Result<()> {
-        let dir = self.folder(&service.id);
-        std::fs::create_dir_all(&dir)?;
-        let path = dir.join("printed.log");
-        let log = File::create(&path)?;
-        let mut command = tokio::process::Command::new(self_exec::path()?);
-        command.args(["dev", "--dir"]).arg(&dir);
-        // It may run for years, and keeps that one to a bounded size.
-        command.arg("--log-file").arg(dir.join("supervisor.log"));
-        command.args(bounds(birth));
-        command.args(&self.certificate);
-        command.args(first_program(&dir, birth));
-        if !dir.join("cluster.json").exists() {
-            command
-                .arg(format!("--bind={}", self.bind))
-                .args(["--plan", &service.plan, "--port"])
-                .arg(service.port.to_string())
-                .args(["--memory", &service.memory_mib.to_string()]);
-            if !birth.name.is_empty() {
-                command.args(["--name", &birth.name]);
-            }
-            if let Some(engines) = &birth.engines {
-                command.arg("--engines").arg(engines);
-            }
-        }
-        let mut child = command
-            .stdin(Stdio::null())
-            // It prints the URI with its password, which others could read there.
-            .stdout(Stdio::null())
-            .stderr(log)
-            .process_group(0)
-            .kill_on_drop(false)
-            .spawn()?;
-        // It writes service.json anew once its processes are begun. A look at its lock could be in its way.
-        let began = SystemTime::now();
-        let file = dir.join("service.json");
-        let written = || std::fs::metadata(&file).and_then(|m| m.modified()).ok();
-        let held = async {
-            while written().is_none_or(|at| at + Duration::from_millis(20) < began) {
-                if let Some(status) = child.try_wait()? {
-                    let text = std::fs::read_to_string(&path).unwrap_or_default();
-                    let last = text.lines().last().unwrap_or_default();
-                    bail!("what keeps its processes running ended at once ({status}): {last}");
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-            Ok(())
+    /// What the supervisor of `service` is started with.
+    fn overrides(
+        &self,
+        service: &Service,
+        template: &NodeTemplate,
+    ) -> anyhow::Result<SpecOverrides> {
+        let cluster = self.cluster(&service.id);
+        let always = SpecOverrides {
+            cpu_percent: template.cpu_percent,
+            disk_mib: template.disk_mib,
+            service_host: self.endpoint.host().map(String::from),
+            given: self.endpoint.cert().cloned(),
+            program: first_program(&cluster, template),
+            ..SpecOverrides::default()
         };
-        tokio::time::timeout(START, held)
-            .await
-            .with_context(|| format!("it did not start in {} s", START.as_secs()))??;
-        // Whoever began it hears of its end; when the console ends, it goes on.
-        tokio::spawn(async move { child.wait().await });
-        Ok(())
+        if cluster.exists() {
+            return Ok(always);
+        }
+        Ok(SpecOverrides {
+            bind: Some(self.bind),
+            plan: Some(plan_of(service)?),
+            port: Some(service.port),
+            memory_mib: Some(service.memory_mib.into()),
+            name: template.name.clone(),
+            engines: template.engines.clone(),
+            ..always
+        })
     }
+}
+
+/// Limits `work` to [`OPERATION_TIMEOUT`].
+async fn bounded<T>(
+    operation: &str,
+    work: impl Future<Output = Result<T, Error>>,
+) -> anyhow::Result<T> {
+    let timed_out = |_| Error::TimedOut {
+        operation: operation.into(),
+        seconds: OPERATION_TIMEOUT.as_secs(),
+    };
+    let result = tokio::time::timeout(OPERATION_TIMEOUT, work).await;
+    Ok(result.map_err(timed_out)??)
+}
+
+async fn stop(cluster: &Cluster) -> anyhow::Result<()> {
+    // The reconciler learns from the status file which nodes may still run, and reports that.
+    for warning in bounded("stopping the service", cluster.stop())
+        .await?
+        .warnings
+    {
+        tracing::debug!(?cluster, "{warning}");
+    }
+    Ok(())
 }
 
 impl Provider for Local {
     fn start<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a NodeTemplate,
+        template: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(self.begin(service, birth))
+        Box::pin(async move {
+            let overrides = self.overrides(service, template)?;
+            let started = self.cluster(&service.id).start(&overrides).await;
+            started.context("cannot start the service")
+        })
     }
 
     fn stop<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(self.dev("stop", id, &[]))
+        Box::pin(async move { stop(&self.cluster(id)).await })
     }
 
     fn delete<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            let dir = self.folder(id);
-            ensure!(!lock_file::held(&dir.join("lock")), "it still runs");
-            if dir.join("cluster.json").exists() {
-                // Of a supervisor that was killed the nodes serve on.
-                self.dev("stop", id, &[]).await?;
-                // What of it is on engines; of processes there is nothing beside the folder.
-                self.dev("purge", id, &[]).await?;
+            let (dir, cluster) = (self.folder(id), self.cluster(id));
+            ensure!(
+                !cluster.is_locked(),
+                "service {id} is still running; power it off first"
+            );
+            if cluster.exists() {
+                // The nodes of a killed supervisor keep serving.
+                stop(&cluster).await?;
+                bounded("deleting the containers", cluster.purge()).await?;
             }
             match tokio::fs::remove_dir_all(&dir).await {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -246,39 +192,42 @@ impl Provider for Local {
 
     fn add_node<'a>(&'a self, id: &'a str, witness: bool) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            let more = witness.then(|| "--witness".to_string());
-            self.dev("add-node", id, more.as_slice()).await
+            bounded("adding a node", self.cluster(id).add_node(witness)).await?;
+            Ok(())
         })
     }
 
     fn set_plan<'a>(
         &'a self,
         service: &'a Service,
-        birth: &'a NodeTemplate,
+        template: &'a NodeTemplate,
     ) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            let mut more = bounds(birth);
-            more.push(format!("--plan={}", service.plan));
-            more.push(format!("--memory={}", service.memory_mib));
-            if !birth.program.is_empty() {
-                more.push(format!("--program={}", birth.program));
-            }
-            self.dev("set-plan", &service.id, &more).await
+            let change = PlanChange {
+                plan: plan_of(service)?,
+                memory_mib: service.memory_mib.into(),
+                cpu_percent: template.cpu_percent,
+                disk_mib: template.disk_mib,
+                program: program_of(template),
+            };
+            bounded(
+                "changing the plan",
+                self.cluster(&service.id).set_plan(&change),
+            )
+            .await
         })
     }
 
     fn restart_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(async move {
-            let more = [format!("--node={node}")];
-            self.dev("restart-node", id, &more).await
-        })
+        Box::pin(
+            async move { bounded("restarting a node", self.cluster(id).restart_node(node)).await },
+        )
     }
 
     fn remove_node<'a>(&'a self, id: &'a str, node: u64) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(async move {
-            let more = ["--node".to_string(), node.to_string()];
-            self.dev("remove-node", id, &more).await
-        })
+        Box::pin(
+            async move { bounded("removing a node", self.cluster(id).remove_node(node)).await },
+        )
     }
 
     fn restore<'a>(
@@ -290,9 +239,9 @@ impl Provider for Local {
         Box::pin(async move {
             let half = self.half(id);
             if half.exists() {
-                // A console that was killed began it, and what it asked works on. Where that does not end, the next says so.
-                let dir = format!("--dir={}", half.display());
-                let _ = ours(&["dev".into(), "stop".into(), dir], PATIENCE).await;
+                // The restore of a killed console may still be running. If it cannot be stopped,
+                // the next step reports that.
+                let _ = stop(&Cluster::at(&half)).await;
                 tokio::fs::remove_dir_all(&half).await?;
             }
             let mut all = vec![
@@ -303,11 +252,14 @@ impl Provider for Local {
                 format!("--port={port}"),
                 format!("--bind={}", self.bind),
             ];
-            // The rest it is told when it is begun.
-            let named = |arg: &&String| arg.starts_with("--service-host=");
-            all.extend(self.certificate.iter().filter(named).cloned());
+            // The certificate is passed when the service starts.
+            all.extend(
+                self.endpoint
+                    .host()
+                    .map(|host| format!("--service-host={host}")),
+            );
             all.extend_from_slice(args);
-            let said = match ours(&all, RESTORE).await {
+            let said = match ours(&all, RESTORE_TIMEOUT).await {
                 Ok(said) => said,
                 Err(error) => {
                     // It removes what it made, but not where it was killed.
@@ -335,7 +287,7 @@ impl Provider for Local {
                 format!("--in-place={}", dir.display()),
             ];
             all.extend_from_slice(args);
-            Ok(serde_json::from_slice(&ours(&all, RESTORE).await?)?)
+            Ok(serde_json::from_slice(&ours(&all, RESTORE_TIMEOUT).await?)?)
         })
     }
 
@@ -365,16 +317,17 @@ impl Provider for Local {
                 format!("--dir={}", self.folder(id).display()),
                 format!("--id={node}"),
             ];
-            let disk: Disk = serde_json::from_slice(&asked(&args, RESTORE).await?)?;
+            let disk: Disk = serde_json::from_slice(&asked(&args, RESTORE_TIMEOUT).await?)?;
             let index = disk.last_log.index;
             // A console that was killed in the middle left it alone already.
             let is_alone = disk.voters == [node] && index > last;
             ensure!(
                 index == last || is_alone,
-                "the log of node {node} ends at index {index}, and {last} was confirmed: nothing was changed"
+                "the log of node {node} ends at index {index}, not at the confirmed index {last}; \
+                 nothing was changed"
             );
             args.push(format!("--confirm={}", disk.confirm));
-            ours(&args, RESTORE).await?;
+            ours(&args, RESTORE_TIMEOUT).await?;
             Ok(RestorePoint {
                 index,
                 time_ms: disk.time_ms,
@@ -383,26 +336,14 @@ impl Provider for Local {
     }
 
     fn stand_in<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<LoadingResponder>> {
-        /// What this needs of `cluster.json`.
-        #[derive(Deserialize)]
-        struct Spec {
-            cluster_id: String,
-            bind: IpAddr,
-            port: u16,
-            #[serde(default)]
-            given: Option<Given>,
-        }
-        /// A certificate that the operator has.
-        #[derive(Deserialize)]
-        struct Given {
-            cert: PathBuf,
-            key: PathBuf,
-        }
         Box::pin(async move {
             let dir = self.folder(id);
-            let spec: Spec = serde_json::from_slice(&std::fs::read(dir.join("cluster.json"))?)?;
+            let spec = self.cluster(id).spec()?;
             let pair = match spec.given {
-                Some(Given { cert, key }) => Pair { cert, key },
+                Some(external) => Pair {
+                    cert: external.cert,
+                    key: external.key,
+                },
                 None => Pair {
                     cert: dir.join("server.pem"),
                     key: dir.join("server.key"),
@@ -430,24 +371,7 @@ impl Provider for Local {
         id: &'a str,
         password: &'a str,
     ) -> BoxFuture<'a, anyhow::Result<()>> {
-        Box::pin(async move {
-            let path = self.folder(id).join("service-password");
-            secret::write(&path, password).with_context(|| path.display().to_string())?;
-            // Its supervisor looks at it several times a second.
-            let told = async {
-                loop {
-                    let place = self.place(id)?.context("it is not there")?;
-                    if !place.supervised || place.connection.is_some_and(|c| c.password == password)
-                    {
-                        return Ok(());
-                    }
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-            };
-            tokio::time::timeout(START, told)
-                .await
-                .context("its supervisor did not take the password")?
-        })
+        Box::pin(async move { Ok(self.cluster(id).publish_password(password).await?) })
     }
 
     fn keep_name(&self, id: &str, name: &str) -> anyhow::Result<()> {
@@ -465,18 +389,6 @@ impl Provider for Local {
     }
 
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>> {
-        /// What this needs of `cluster.json`.
-        #[derive(Deserialize)]
-        struct Spec {
-            cluster_id: String,
-            plan: String,
-            port: u16,
-            memory_mib: u32,
-            #[serde(default)]
-            program: String,
-            #[serde(default)]
-            engines: Option<serde_json::Value>,
-        }
         let mut all = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -485,15 +397,14 @@ impl Provider for Local {
                 // It is being made, perhaps by what a console that was killed had begun.
                 continue;
             }
-            let path = entry.path().join("cluster.json");
-            let Ok(text) = std::fs::read(&path) else {
+            let cluster = self.cluster(&id);
+            if !cluster.exists() {
                 continue;
-            };
-            let spec: Spec = match serde_json::from_slice(&text) {
+            }
+            let spec = match cluster.spec() {
                 Ok(spec) => spec,
                 Err(error) => {
-                    // The others are no less there for it.
-                    tracing::error!(%error, "{} is damaged: that service is not looked at", path.display());
+                    tracing::error!(%error, id, "skipping a service with an unreadable spec");
                     continue;
                 }
             };
@@ -502,9 +413,9 @@ impl Provider for Local {
                 id,
                 name: name.unwrap_or_default(),
                 cluster: spec.cluster_id,
-                plan: spec.plan,
+                plan: spec.plan.name().into(),
                 port: spec.port,
-                memory_mib: spec.memory_mib,
+                memory_mib: u32::try_from(spec.memory_mib).unwrap_or(u32::MAX),
                 program: spec.program,
                 containers: spec.engines.is_some(),
             });
@@ -513,7 +424,7 @@ impl Provider for Local {
     }
 
     fn kept_elsewhere(&self, id: &str) -> bool {
-        // `pontoon dev` links its own folder to here.
+        // A cluster that runs its own console links its directory here.
         self.folder(id).is_symlink()
     }
 
@@ -537,54 +448,48 @@ impl Provider for Local {
         if !dir.exists() {
             return Ok(None);
         }
-        let supervised = lock_file::held(&dir.join("lock"));
-        let told = match read(&dir) {
-            Ok(Some(told)) => told,
-            // It was made a moment ago and nothing is known yet.
-            Ok(None) => Told::nothing(),
-            // It is not synced, and a power cut may leave a part of it: a supervisor writes it anew once it is begun.
-            Err(_) if !supervised => Told::nothing(),
+        let cluster = self.cluster(id);
+        let (supervised, was_started) = (cluster.is_locked(), cluster.was_started());
+        let file = match StatusFile::read(&dir) {
+            Ok(file) => file,
+            // The first supervisor has not written the file yet, or a power failure truncated it:
+            // it is not synced. The next supervisor rewrites it.
+            Err(_) if !was_started || !supervised => StatusFile::default(),
             Err(error) => return Err(error),
         };
         // What a supervisor wrote that could not write its end, on a full disk say, may be of processes that ended with it.
         let runs = |pid: u32| supervised || Path::new(&format!("/proc/{pid}")).exists();
-        let ca = std::fs::read_to_string(&told.ca).unwrap_or_default();
-        let connection = (!told.uri.is_empty()).then_some(Connection {
-            uri: told.uri,
-            host: told.host,
-            port: told.port,
-            user: told.user,
-            password: told.password,
+        let ca = std::fs::read_to_string(&file.ca).unwrap_or_default();
+        let connection = (!file.uri.is_empty()).then_some(Connection {
+            uri: file.uri,
+            host: file.host,
+            port: file.port,
+            user: file.user,
+            password: file.password,
             ca,
             replica_uri: None,
             name_uri: None,
             replica_name_uri: None,
         });
-        // As its engine's file has it now: hosts are told apart by both, and an operator may have moved one since the node began.
-        let zone_of = |node: &ToldNode| {
-            let engine = told.engines.iter().find(|e| e.name == node.engine);
+        // As its engine's file has it now: hosts are file apart by both, and an operator may have moved one since the node began.
+        let zone_of = |node: &status_file::Node| {
+            let engine = file.engines.iter().find(|e| e.name == node.engine);
             engine.map_or_else(|| node.zone.clone(), |e| e.zone.clone())
         };
         Ok(Some(Deployment {
-            cluster: told.cluster_id,
-            name: told.name,
-            operator: Files {
-                ca: dir.join("ca.pem"),
-                pair: Pair {
-                    cert: dir.join("admin.pem"),
-                    key: dir.join("admin.key"),
-                },
-            },
+            cluster: file.cluster_id,
+            name: file.name,
+            operator: credentials(&dir),
             supervised,
-            plan: told.plan,
-            memory_mib: told.memory_mib,
-            program: told.program,
-            hosts: told
+            plan: file.plan,
+            memory_mib: file.memory_mib,
+            program: file.program,
+            hosts: file
                 .engines
                 .iter()
                 .map(|e| host(&e.name, &e.zone))
                 .collect(),
-            nodes: told
+            nodes: file
                 .nodes
                 .into_iter()
                 .map(|n| DeployedNode {
@@ -614,12 +519,13 @@ impl Provider for Local {
     fn limits(&self, containers: bool) -> &'static [&'static str] {
         match containers {
             false => &[
-                "All nodes are processes of this machine: with it the service is gone until it is back.",
-                "The plan's memory and disk are enforced; its share of processors is not.",
+                "All nodes run on this machine. If it goes down, so does the service.",
+                "The plan's memory and disk limits are enforced; its CPU limit is not.",
             ],
             true => &[
-                "The service's address is a gateway on the console's machine: without it clients reach the nodes' own addresses alone.",
-                "The plan's memory, disk and share of processors are enforced.",
+                "The service endpoint is a gateway on the console's machine. If that machine goes \
+                 down, clients can reach the nodes only at their own addresses.",
+                "The plan's memory, disk and CPU limits are enforced.",
             ],
         }
     }
@@ -628,61 +534,30 @@ impl Provider for Local {
         let mut free =
             PORTS.filter(|p| !taken.contains(p) && TcpListener::bind((self.bind, *p)).is_ok());
         free.next()
-            .with_context(|| format!("no port is free from {} to {}", PORTS.start, PORTS.end - 1))
+            .with_context(|| format!("no free port between {} and {}", PORTS.start, PORTS.end - 1))
     }
 }
 
-impl Told {
-    fn nothing() -> Told {
-        Told {
-            uri: String::new(),
-            host: String::new(),
-            port: 0,
-            user: String::new(),
-            password: String::new(),
-            ca: PathBuf::new(),
-            cluster_id: String::new(),
-            plan: String::new(),
-            name: String::new(),
-            memory_mib: 0,
-            program: String::new(),
-            nodes: Vec::new(),
-            engines: Vec::new(),
-        }
-    }
+fn plan_of(service: &Service) -> anyhow::Result<Plan> {
+    let plan = serde_json::from_value(service.plan.as_str().into());
+    plan.with_context(|| format!("service {} has an invalid plan", service.id))
 }
 
-/// The program that a service begins with which never ran, also one that was made from a backup: it would begin with the console's own,
-/// perhaps a later one, and from that there may be no way back to its release.
-fn first_program(dir: &Path, birth: &NodeTemplate) -> Option<String> {
-    let is_told = birth.program.is_empty() || dir.join("service.json").exists();
-    (!is_told).then(|| format!("--program={}", birth.program))
+fn program_of(template: &NodeTemplate) -> Option<PathBuf> {
+    (!template.program.is_empty()).then(|| PathBuf::from(&template.program))
 }
 
-/// The bounds of a plan, as `pontoon dev` takes them.
-fn bounds(birth: &NodeTemplate) -> Vec<String> {
-    let cpu = birth.cpu_percent.map(|n| format!("--cpu-percent={n}"));
-    let disk = birth.disk_mib.map(|n| format!("--disk={n}"));
-    cpu.into_iter().chain(disk).collect()
-}
-
-fn read(dir: &Path) -> anyhow::Result<Option<Told>> {
-    let path = dir.join("service.json");
-    match std::fs::read(&path) {
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        read => {
-            let text = read.with_context(|| path.display().to_string())?;
-            let told = serde_json::from_slice(&text);
-            Ok(Some(told.with_context(|| {
-                format!("{} is damaged", path.display())
-            })?))
-        }
-    }
+/// The binary for the first start of a service, including a fork. Without it the nodes would run
+/// the console's binary, which may be a later release from which there is no downgrade.
+fn first_program(cluster: &Cluster, template: &NodeTemplate) -> Option<PathBuf> {
+    program_of(template).filter(|_| !cluster.was_started())
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
+
+    use pontoon_common::lock_file;
 
     use super::*;
 
@@ -694,12 +569,13 @@ mod tests {
             ..NodeTemplate::default()
         };
         std::fs::write(dir.path().join("cluster.json"), "{}").unwrap();
-        let first = first_program(dir.path(), &birth);
-        assert_eq!(first.as_deref(), Some("--program=pontoon:0.1.0"));
-        assert_eq!(first_program(dir.path(), &NodeTemplate::default()), None);
+        let cluster = Cluster::at(dir.path());
+        let first = first_program(&cluster, &birth);
+        assert_eq!(first.as_deref(), Some(Path::new("pontoon:0.1.0")));
+        assert_eq!(first_program(&cluster, &NodeTemplate::default()), None);
         // From then on its nodes follow another release one by one.
         std::fs::write(dir.path().join("service.json"), "{}").unwrap();
-        assert_eq!(first_program(dir.path(), &birth), None);
+        assert_eq!(first_program(&cluster, &birth), None);
     }
 
     #[test]
@@ -712,12 +588,21 @@ mod tests {
         };
         let local = Local::open(dir.path().into(), &ground).unwrap();
         std::fs::create_dir(dir.path().join("s-1")).unwrap();
-        let node = |engine: &str| serde_json::json!({ "id": 1, "client_addr": "", "peer_addr": "", "engine": engine, "zone": "west", "left": engine == "b" });
-        let told = serde_json::json!({
-            "uri": "", "host": "", "port": 1, "user": "", "password": "", "ca": "", "cluster_id": "c", "plan": "premium",
-            "nodes": [node("a"), node("b")], "engines": [{ "name": "a", "zone": "east" }],
-        });
-        std::fs::write(dir.path().join("s-1/service.json"), told.to_string()).unwrap();
+        let node = |engine: &str| status_file::Node {
+            engine: engine.into(),
+            zone: "west".into(),
+            left: engine == "b",
+            ..status_file::Node::default()
+        };
+        let file = StatusFile {
+            nodes: vec![node("a"), node("b")],
+            engines: vec![status_file::Engine {
+                name: "a".into(),
+                zone: "east".into(),
+            }],
+            ..StatusFile::default()
+        };
+        file.write(&dir.path().join("s-1")).unwrap();
         let place = local.place("s-1").unwrap().unwrap();
         let hosts: Vec<&str> = place.nodes.iter().map(|n| n.host.as_str()).collect();
         assert_eq!(hosts, ["a in east", "b in west"]);
@@ -731,7 +616,8 @@ mod tests {
     fn what_is_being_made_is_no_service() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
-        let spec = r#"{"cluster_id":"c","plan":"startup","port":7100,"memory_mib":64}"#;
+        let spec = r#"{"version":1,"cluster_id":"c","plan":"startup","bind":"127.0.0.1",
+            "port":7100,"memory_mib":64,"formed":true,"nodes":[]}"#;
         for name in ["s-1", ".half-s-2", ".half-s-3"] {
             std::fs::create_dir(at(name)).unwrap();
             std::fs::write(at(name).join("cluster.json"), spec).unwrap();
