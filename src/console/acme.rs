@@ -1,9 +1,10 @@
-//! Certificates for clients from an ACME server (RFC 8555), such as Let's Encrypt: obtained, and renewed when a third of their time is
-//! left.
+//! Obtains the certificate that services present to clients from an ACME server (RFC 8555), such as
+//! Let's Encrypt, and renews it when a third of its lifetime is left.
 //!
-//! Always: services have the files of `acme/` in the console's folder, as if an operator had given them, and read them again when they
-//! are replaced. Until there is one from the server, and whenever that fails, the one before stays; the first is of the console's own CA.
-//! That its names are ours is proven to the server by what a host answers on port 80, or by the name server.
+//! Services use the files in `acme/` in the console's directory as if an operator had supplied
+//! them, and reload them when they change. The first certificate comes from the console's own CA.
+//! The current certificate stays in use until the server issues a new one, and whenever that fails.
+//! Names are validated by an HTTP challenge on port 80 or through the console's DNS server.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,11 +24,13 @@ use instant_acme::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use pontoon_common::backoff::doubling;
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
 use pontoon_net::http;
 use pontoon_net::tls::ca::{Authority, Issued};
 use pontoon_net::tls::files;
+use pontoon_supervisor::{Endpoint, ExternalCert};
 
 use super::{Console, now_ms};
 
@@ -36,15 +39,15 @@ const FOLDER: &str = "acme";
 /// What the certificate and its key are called in it.
 const NAME: &str = "service";
 /// What an answer of the server may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// What the server may take to look at the proofs, and to issue.
-const PROOF: Duration = Duration::from_secs(180);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(180);
 /// The largest request to it, bytes.
 const REQUEST_LEN_MAX: usize = 1 << 20;
 /// Connections served at once on port 80 while a challenge is pending.
 const CHALLENGE_CONNECTIONS_MAX: usize = 64;
 /// The pause after the first failure; it doubles up to a day, so that no server's bound on failures is reached.
-const RETRY: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// Which server, and for what.
@@ -113,11 +116,20 @@ impl Options {
         }
     }
 
-    /// Leaves a certificate in the console's folder `dir`, of its own CA where there is none yet: what `pontoon dev` is told of it.
+    /// Like [`Options::endpoint`], as the supervisor's `--service-*` flags.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// When the certificate cannot be created.
     pub fn prepare(&self, dir: &Path, own: &Authority) -> anyhow::Result<Vec<String>> {
+        Ok(self.endpoint(dir, own)?.to_args())
+    }
+
+    /// The host and certificate files that services use. If the console's directory `dir` has no
+    /// certificate yet, issues one from the console's own CA.
+    ///
+    /// # Errors
+    /// When the certificate cannot be created.
+    pub fn endpoint(&self, dir: &Path, own: &Authority) -> anyhow::Result<Endpoint> {
         let dir = dir.join(FOLDER);
         std::fs::create_dir_all(&dir).with_context(|| dir.display().to_string())?;
         let file = |name: &str| dir.join(name);
@@ -126,19 +138,19 @@ impl Options {
             own.issue_server(&self.names())?.write(&dir, NAME)?;
             std::fs::write(file("ca.pem"), own.cert_pem())?;
         }
-        Ok(vec![
-            format!("--service-cert={}", file("service.pem").display()),
-            format!("--service-key={}", file("service.key").display()),
-            format!("--service-ca={}", file("ca.pem").display()),
-            format!("--service-host={}", self.host),
-        ])
+        Ok(Endpoint::External(ExternalCert {
+            cert: file("service.pem"),
+            key: file("service.key"),
+            ca: file("ca.pem"),
+            host: self.host.clone(),
+        }))
     }
 }
 
 /// Keeps the certificate in the console's folder `dir` valid, for as long as the console is there.
 pub async fn keep(console: Weak<Console>, dir: PathBuf, options: Options) {
     let dir = dir.join(FOLDER);
-    let mut pause = RETRY;
+    let mut failures = 0;
     loop {
         let wait = match until_due(&dir, &options) {
             Duration::ZERO => {
@@ -150,22 +162,24 @@ pub async fn keep(console: Weak<Console>, dir: PathBuf, options: Options) {
                         let ends = stamp(u64::try_from(ends_s * 1000).unwrap_or(0));
                         let names = options.names().join(" and ");
                         let text = format!(
-                            "{} gave a certificate for {names} until {ends}",
+                            "{} issued a certificate for {names}, valid until {ends}",
                             options.directory
                         );
                         console.note(None, "certificate", &text);
-                        pause = RETRY;
+                        failures = 0;
                         continue;
                     }
                     Err(error) => {
+                        let delay = doubling(RETRY_DELAY, DAY, failures);
+                        failures += 1;
                         let text = format!(
-                            "{} gave no certificate; the one before stays, and it is asked again in {} s: {error:#}",
+                            "cannot obtain a certificate from {}; keeping the current one and \
+                             retrying in {} s: {error:#}",
                             options.directory,
-                            pause.as_secs()
+                            delay.as_secs()
                         );
                         console.note(None, "problem", &text);
-                        let next = (pause * 2).min(DAY);
-                        std::mem::replace(&mut pause, next)
+                        delay
                     }
                 }
             }
@@ -197,7 +211,11 @@ async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyho
     // Nobody is answered any more once it is over, however it ends.
     let listening = prove(&mut order, proofs, options).await;
     let ready = match &listening {
-        Ok(_) => order.poll_ready(&RetryPolicy::new().timeout(PROOF)).await,
+        Ok(_) => {
+            order
+                .poll_ready(&RetryPolicy::new().timeout(ORDER_TIMEOUT))
+                .await
+        }
         Err(_) => Ok(OrderStatus::Invalid),
     };
     proofs.pages.lock().clear();
@@ -214,7 +232,7 @@ async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyho
         .finalize_csr(request.serialize_request(&key)?.der())
         .await?;
     let chain = order
-        .poll_certificate(&RetryPolicy::new().timeout(PROOF))
+        .poll_certificate(&RetryPolicy::new().timeout(ORDER_TIMEOUT))
         .await?;
     let issued = Issued {
         cert_pem: chain,
@@ -229,7 +247,7 @@ async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyho
     };
     write("ca.pem", &ca)?;
     write("issue.json", &serde_json::to_string(&options.issue())?)?;
-    files::ends(&file).context("the certificate says no end")
+    files::ends(&file).context("cannot read the expiry time of the new certificate")
 }
 
 /// What clients verify the certificate in `file` with, PEM.
@@ -242,7 +260,8 @@ fn root(file: &Path, options: &Options) -> anyhow::Result<String> {
     let found = files::roots_of(&chain, &trusted);
     ensure!(
         !found.is_empty(),
-        "this machine trusts no CA that it ends at: give --acme-root FILE, which clients verify it with"
+        "this machine does not trust the root CA of the new certificate; pass the CA that clients \
+         should trust with --acme-root FILE"
     );
     let pem = |der: &&rustls::pki_types::CertificateDer<'_>| files::pem(der);
     Ok(found.iter().map(pem).collect())
@@ -272,7 +291,7 @@ async fn account(dir: &Path, options: &Options) -> anyhow::Result<Account> {
     let made = client()?
         .create(&new, options.directory.clone(), None)
         .await;
-    let (account, credentials) = made.context("no account can be had")?;
+    let (account, credentials) = made.context("cannot create an ACME account")?;
     let known = Known {
         directory: options.directory.clone(),
         credentials,
@@ -311,8 +330,8 @@ async fn prove(
             false => ChallengeType::Http01,
         };
         let challenge = one.challenge(kind.clone());
-        let mut challenge =
-            challenge.with_context(|| format!("the server takes no proof by {kind:?}"))?;
+        let mut challenge = challenge
+            .with_context(|| format!("the ACME server does not offer a {kind:?} challenge"))?;
         let proof = challenge.key_authorization();
         match kind {
             ChallengeType::Dns01 => proofs.texts.lock().push(proof.dns_value()),
@@ -343,8 +362,8 @@ async fn listen(
         .route("/.well-known/acme-challenge/{token}", get(answer))
         .with_state(proofs);
     let listener = tokio::net::TcpListener::bind(at).await;
-    let listener = listener
-        .with_context(|| format!("{at} cannot be listened on for the server's questions"))?;
+    let listener =
+        listener.with_context(|| format!("cannot listen on {at} for ACME challenges"))?;
     let serving = http::serve(listener, routes, CHALLENGE_CONNECTIONS_MAX);
     Ok(tokio::spawn(serving))
 }
@@ -362,7 +381,7 @@ async fn refusal(order: &mut Order) -> String {
         why.extend(problems.map(|p| format!("{}: {p}", state.identifier())));
     }
     match why.is_empty() {
-        true => "it did not look at the proofs in time".into(),
+        true => "the ACME server did not validate the challenges in time".into(),
         false => why.join("; "),
     }
 }
@@ -377,7 +396,7 @@ impl Client {
             (*pontoon_net::tls::provider()).clone(),
         );
         let mut client = reqwest::Client::builder()
-            .timeout(PATIENCE)
+            .timeout(REQUEST_TIMEOUT)
             .https_only(true);
         if let Some(path) = &options.server_ca {
             let text = std::fs::read(path).with_context(|| path.display().to_string())?;

@@ -1,8 +1,9 @@
-//! Backups of the console's services: taken by a schedule and when asked for, proven, kept for as long as the plan says, and
-//! services restored from them.
+//! Backups of the console's services: takes them on schedule and on request, verifies them, keeps
+//! them for the plan's retention period, and restores from them.
 //!
-//! Always: one of a service is taken at a time, from a standby where one answers; its data path never waits for it. Each name that
-//! a service's cluster had is a timeline with an archive of its own: a restore begins one, and none is ever continued.
+//! A service has one backup in progress at a time, taken from a standby if one is healthy, and its
+//! data path never waits for it. Each cluster ID that a service has had is a timeline with its own
+//! archive. A restore starts a new timeline; an old one is never continued.
 
 mod rules;
 mod schedule;
@@ -25,21 +26,22 @@ use pontoon_control::model::{DesiredState, Node, RecoveryOption, Service};
 use pontoon_supervisor::self_exec::ours;
 
 use super::db::ARCHIVED;
-use super::provider::{Deployment, DiscoveredService};
+use super::provider::{Deployment, DiscoveredService, RestoreRequest, RestoreTo};
 use super::{Console, Error, alerts, now_ms, reconciler};
 use crate::limits;
 
+pub(crate) use schedule::Troubles;
 pub use schedule::{Base, Turns, keep, schedule};
 
 /// How often the console's own database is put into its archive.
 const DATABASE_EVERY_MS: i64 = 600_000;
 /// How long a node that a backup is taken from may take to answer for the first time.
-const ANSWER: Duration = Duration::from_secs(10);
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// How long the backups of a deleted service are kept, milliseconds.
 pub const GRACE_MS: i64 = 7 * DAY_MS;
 /// How long a proof may take.
-const PROOF: Duration = Duration::from_secs(6 * 3600);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The file of the master key.
 pub const MASTER_KEY: &str = "master.key";
 /// The settings, of each service, that say when its newest timeline began by a restore or the choice of a disk, and that its
@@ -109,22 +111,22 @@ impl Archives {
     }
 }
 
-/// What a part of a service's backup holds.
+/// One file in a service's archive: a full backup or a range of the log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Backup {
-    /// The timeline that it belongs to: the name of the service's cluster then.
+    /// The timeline that the file belongs to: the service's cluster ID at that time.
     pub timeline: String,
-    /// Its place in the chain.
+    /// Sequence number within the timeline.
     pub number: u64,
-    /// base or log.
+    /// `base` for a full backup, `log` for a range of the log.
     pub kind: String,
-    /// Its first log index.
+    /// First log index in the file.
     pub first: u64,
-    /// Its last log index.
+    /// Last log index in the file.
     pub last: u64,
-    /// The time that the primary stamped on the last, Unix milliseconds.
+    /// Cluster time of the last log entry, in Unix milliseconds.
     pub time_ms: u64,
-    /// Bytes as stored.
+    /// Stored size, in bytes.
     pub bytes: u64,
 }
 
@@ -133,10 +135,7 @@ impl From<&Manifest> for Backup {
         Backup {
             timeline: m.cluster.clone(),
             number: m.number,
-            kind: match m.part.kind {
-                Kind::Base => "base".into(),
-                Kind::Log => "log".into(),
-            },
+            kind: <&str>::from(m.part.kind).into(),
             first: m.part.first.index,
             last: m.part.last.index,
             time_ms: m.part.last_time_ms,
@@ -172,11 +171,13 @@ impl PointInTime {
                     ms.map_err(Error::Invalid)?,
                 ))
             }
-            _ => Err(Error::Invalid("give an index or a time, not both".into())),
+            _ => Err(Error::Invalid(
+                "specify either a log index or a time, not both".into(),
+            )),
         }
     }
 
-    /// As it is stored and as an argument has it.
+    /// The form stored in the database.
     fn name(&self) -> String {
         match self {
             PointInTime::Newest => "newest".into(),
@@ -230,32 +231,33 @@ impl RestoreTarget {
     }
 }
 
-/// What is asked for in a fork.
+/// A request to create a new service from the backups of another.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = Wish)]
 pub struct ForkRequest {
-    /// The new service's name.
+    /// Display name of the new service.
     pub name: String,
-    /// Its plan.
+    /// Plan ID of the new service.
     pub plan: String,
-    /// Up to that log index; the newest where neither is given.
+    /// Restore up to this log index. Without `index` and `time`, the latest state is restored.
     pub index: Option<u64>,
-    /// Up to that time, such as 2026-11-25T14:03:07Z.
+    /// Restore up to this time, such as `2026-11-25T14:03:07Z`.
     pub time: Option<String>,
-    /// Keys have as much time left as they had then; otherwise they expire when they did.
+    /// Give each key the time to live that it had at the restore point. By default, keys keep their
+    /// original expiry times.
     #[serde(default)]
     pub shift_expiry: bool,
 }
 
-/// A service that was made from a backup.
+/// The result of a fork.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Forked {
     /// The new service.
     pub service: Service,
-    /// The last log index in it.
+    /// Last log index that was restored.
     pub index: u64,
-    /// Its time, Unix milliseconds.
+    /// Time of that log entry, in Unix milliseconds.
     pub time_ms: u64,
 }
 
@@ -334,12 +336,13 @@ impl Console {
         }
         Err(Error::Conflict(match oldest {
             Some((index, ms)) => format!(
-                "its backups reach back to log index {index}, {}, and up to log index {}, {}: choose a moment between them",
+                "the backups cover log index {index} ({}) up to log index {} ({}); choose a point \
+                 in that range",
                 stamp(ms),
                 end.0,
                 stamp(end.1)
             ),
-            None => "nothing of it is archived yet".into(),
+            None => "the service has no backups yet".into(),
         }))
     }
 
@@ -349,26 +352,26 @@ impl Console {
         found.into_iter().find(|f| f.id == id).map(|f| f.cluster)
     }
 
-    /// What `pontoon backup restore` is told about the archive.
-    pub(super) fn restore_args(
+    /// The request that restores `aim` from one timeline of a service's archive.
+    pub(super) fn restore_request(
         &self,
         id: &str,
         (cluster, seen): &(String, u64),
         aim: &RestoreTarget,
-    ) -> anyhow::Result<Vec<String>> {
-        let mut args = vec![
-            format!("--store={}", self.store_of(id)?),
-            format!("--master-key={}", self.archives.key_file.display()),
-            format!("--service={cluster}"),
-            format!("--seen={seen}"),
-        ];
-        if aim.moment != PointInTime::Newest {
-            args.push(format!("--{}", aim.moment.name()));
-        }
-        if aim.shift_expiry {
-            args.push("--shift-expiry".into());
-        }
-        Ok(args)
+    ) -> anyhow::Result<RestoreRequest> {
+        Ok(RestoreRequest {
+            store: self.store_of(id)?,
+            master_key: self.archives.key_file.clone(),
+            timeline: cluster.clone(),
+            seen: *seen,
+            to: match &aim.moment {
+                PointInTime::Newest => RestoreTo::Newest,
+                PointInTime::Index(index) => RestoreTo::Index(*index),
+                PointInTime::Time(text, _) => RestoreTo::Time(text.clone()),
+            },
+            shift_expiry: aim.shift_expiry,
+            rules: None,
+        })
     }
 
     /// What may be asked of a service's backups by its plan.
@@ -382,7 +385,8 @@ impl Console {
             .map(|p| format!("{} ({})", p.name, p.history))
             .collect();
         Err(Error::Invalid(format!(
-            "the backups of its plan keep the newest state alone; a moment can be chosen with {}",
+            "this plan can restore only the latest state; point-in-time restore is available with \
+             {}",
             plans.join(", ")
         )))
     }
@@ -400,13 +404,13 @@ impl Console {
         self.offered(service, &aim.moment)?;
         if service.wanted != DesiredState::On {
             return Err(Error::Conflict(format!(
-                "{} is not powered on",
+                "service {} is not running; power it on first",
                 service.name
             )));
         }
         // What it holds now can be asked for afterwards.
         if let Err(error) = self.back_up(id, Base::No).await {
-            let text = format!("its newest log could not be archived before a restore: {error}");
+            let text = format!("cannot archive the latest log before the restore: {error}");
             self.note(Some(id), "problem", &text);
         }
         self.timeline(id, &aim.moment).await?;
@@ -426,7 +430,7 @@ impl Console {
         }
         let aim = RestoreTarget::named(&service.restore)?;
         let (timeline, _) = self.timeline(id, &aim.moment).await?;
-        let mut args = self.restore_args(id, &timeline, &aim)?;
+        let mut request = self.restore_request(id, &timeline, &aim)?;
         // The restore also reads the rules on the nodes' disks, but would have to copy a
         // container's whole volume for that.
         if self
@@ -434,7 +438,7 @@ impl Console {
             .place(id)?
             .is_some_and(|p| p.is_of_containers())
         {
-            args.extend(self.rules_flag(id));
+            request.rules = self.rules_path(id);
         }
         // It may accept passwords that have ended since. Noted first: where this console is killed meanwhile, the restore comes to
         // its end all the same, and is done once more.
@@ -445,7 +449,7 @@ impl Console {
         let before = self.store.setting(&restored)?.unwrap_or_default();
         let cluster = self.cluster_of(id);
         self.store.set(&restored, &now_ms().to_string())?;
-        let done = self.provider.restore_in_place(id, &args).await;
+        let done = self.provider.restore_backup(id, &request).await;
         if done.is_err() && self.cluster_of(id) == cluster {
             // No timeline began by it: the one that goes on began when it did.
             self.store.set(&restored, &before)?;
@@ -457,7 +461,7 @@ impl Console {
             self.store.set(&strange, &was_strange)?;
         }
         Ok(format!(
-            "it holds what it held at log index {}, {}; what was written after that is not there{}",
+            "restored to log index {}, {}; later writes were discarded{}",
             done.index,
             stamp(done.time_ms),
             report.map_or_else(String::new, |r| format!("; {}", r.text("the backup")))
@@ -507,7 +511,7 @@ impl Console {
         let service = self.service(id)?;
         if service.wanted != DesiredState::On {
             return Err(Error::Conflict(format!(
-                "{} is not powered on",
+                "service {} is not running; power it on first",
                 service.name
             )));
         }
@@ -536,7 +540,8 @@ impl Console {
                 // The nodes have purged what would come next.
                 Err(backup::Error::LogPurged(why)) if may => {
                     let text = format!(
-                        "the archive fell behind, and begins anew with a base; no moment between its last log and that can be \
+                        "the archive fell behind the log and continues with a new full backup; \
+                         the time between the last archived log and that backup cannot be \
                          restored: {why}"
                     );
                     self.note(Some(id), "problem", &text);
@@ -565,9 +570,9 @@ impl Console {
                 Kind::Base => {
                     let base = format!("{} {}", place.cluster, newest.number);
                     self.store.set(&format!("{UNPROVEN}/{id}"), &base)?;
-                    ("backup", format!("a base was taken at log index {last}"))
+                    ("backup", format!("full backup taken at log index {last}"))
                 }
-                Kind::Log => (ARCHIVED, format!("log {first} to {last} was archived")),
+                Kind::Log => (ARCHIVED, format!("archived log entries {first} to {last}")),
             };
             self.note(Some(id), kind, &text);
         }
@@ -593,7 +598,7 @@ impl Console {
     fn placed(&self, id: &str) -> Result<Deployment, Error> {
         self.service(id)?;
         let place = self.provider.place(id)?.filter(|p| !p.cluster.is_empty());
-        place.ok_or_else(|| Error::Conflict("it has not served yet".into()))
+        place.ok_or_else(|| Error::Conflict("the service has not started yet".into()))
     }
 
     async fn vault(&self, id: &str, cluster: &str, make: bool) -> Result<Repository, Error> {
@@ -650,11 +655,11 @@ impl Console {
             if !newest && end < from {
                 // Removed like those of services that are gone: begun again where it is broken off.
                 self.store.bury_timeline(id, &cluster, now_ms())?;
-                let text = format!("the backups from before {} went by their age", stamp(end));
+                let text = format!("deleted the expired backups up to {}", stamp(end));
                 self.note(Some(id), "backup", &text);
             } else if vault.prune(seen, from).await.map_err(failed)? > 0 {
                 let text = format!(
-                    "backups that are not needed from {} on went by their age",
+                    "deleted expired backups that are not needed to restore to {} or later",
                     stamp(from)
                 );
                 self.note(Some(id), "backup", &text);
@@ -670,16 +675,18 @@ impl Console {
             return Ok(());
         };
         let mut args = vec!["backup".into(), "prove".into(), "--output=json".into()];
-        args.extend(self.restore_args(id, &timeline, &RestoreTarget::NEWEST)?);
+        let request = self.restore_request(id, &timeline, &RestoreTarget::NEWEST)?;
+        args.extend(request.to_args());
         #[derive(Deserialize)]
         struct Proof {
             index: u64,
             keys: u64,
         }
         let said = proven(args, &self.archives.scratch).await?;
-        let proof: Proof = serde_json::from_slice(&said).context("what the proof said")?;
+        let proof: Proof =
+            serde_json::from_slice(&said).context("invalid output from the backup verification")?;
         let text = format!(
-            "the base at log index {} was brought back and loaded: {} keys, and the digest that was recorded",
+            "verified the full backup at log index {}: {} keys loaded, and the digest matches",
             proof.index, proof.keys
         );
         self.note(Some(id), "proof", &text);
@@ -699,12 +706,12 @@ impl Console {
                 }
                 // A console that was begun a moment ago has not heard of the nodes yet.
                 if changes.changed().await.is_err() {
-                    return Err(Error::Conflict("the console ends".into()));
+                    return Err(Error::Conflict("the console is shutting down".into()));
                 }
             }
         };
-        let placed = tokio::time::timeout(ANSWER, answers).await;
-        let none = || Error::Conflict("no node with data answers".into());
+        let placed = tokio::time::timeout(SOURCE_TIMEOUT, answers).await;
+        let none = || Error::Conflict("no data node is reachable".into());
         let mut clients = Vec::new();
         let mut failed = none();
         for node in placed.unwrap_or_else(|_| Err(none()))? {
@@ -733,7 +740,7 @@ fn ranked(nodes: &[Node]) -> Vec<u64> {
 async fn proven(mut args: Vec<String>, scratch: &Path) -> anyhow::Result<Vec<u8>> {
     let own = scratch.join("proof");
     args.push(format!("--scratch={}", own.display()));
-    let said = ours(&args, PROOF).await;
+    let said = ours(&args, VERIFY_TIMEOUT).await;
     let _ = tokio::fs::remove_dir_all(&own).await;
     said
 }
@@ -772,7 +779,7 @@ pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
                 let noted = region.map_or(Ok(()), |(cloud, at)| store.set_region(id, cloud, at));
                 let noted = noted.and_then(|()| store.archived(id, &found.cluster, newest));
                 if let Err(error) = noted {
-                    tracing::error!(%error, "an archive could not be noted");
+                    tracing::error!(%error, "cannot record the archive of an adopted service");
                 }
                 return;
             }
@@ -781,7 +788,7 @@ pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
         }
     }
     if let Some(error) = failed {
-        let text = format!("its archive cannot be used: {error}");
+        let text = format!("cannot use the archive of this service: {error}");
         console.note(Some(&found.id), "problem", &text);
     }
 }

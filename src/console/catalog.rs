@@ -1,6 +1,8 @@
-//! The catalog: plans, clouds and regions that a service can be created with. A file that an operator edits.
+//! The catalog: the plans, clouds, regions and releases that a service can use. An operator can
+//! replace the default with a file.
 //!
-//! A region can have Docker engines, on which its services run as containers. Elsewhere a cloud and a region are labels.
+//! A region can have Docker hosts, on which its services run as containers. Otherwise clouds and
+//! regions are only labels.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,42 +12,42 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use pontoon_control::model::Service;
+use pontoon_control::plan;
 
 use super::Error;
 use super::provider::Deployment;
 
 /// The default one.
 const DEFAULT: &str = include_str!("catalog.toml");
-/// The plans that nodes know of.
-const PLANS: [&str; 4] = ["hobbyist", "startup", "business", "premium"];
 
-/// All that can be chosen.
+/// The plans, clouds and releases that are available for services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Catalog {
-    /// In the order in which they are shown.
+    /// Plans, in display order.
     #[serde(rename = "plan")]
     pub plans: Vec<Plan>,
-    /// In the order in which they are shown.
+    /// Clouds, in display order.
     #[serde(rename = "cloud")]
     pub clouds: Vec<Cloud>,
-    /// Versions that services can run, the one for new services first. The console's own program is always the last.
+    /// Releases that services can run. New services use the first. The last is always the console's
+    /// own binary.
     #[serde(rename = "release", default)]
     pub releases: Vec<Release>,
 }
 
-/// A version that services can run.
+/// A Pontoon version that services can run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
-    /// In the API.
+    /// Release ID.
     pub id: String,
-    /// For people.
+    /// Display name.
     pub name: String,
-    /// The absolute path of its program on the host.
+    /// Absolute path of the release's binary on the console's machine.
     #[serde(skip_serializing)]
     pub program: String,
-    /// Its image on the Docker engines, for regions that have them; empty where there is none.
+    /// The release's image, for regions with Docker hosts; empty if there is none.
     #[serde(skip_serializing, default)]
     pub image: String,
 }
@@ -53,45 +55,46 @@ pub struct Release {
 /// The id of the console's own program as a release.
 pub const OWN: &str = "console";
 
-/// A plan.
+/// A service plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// hobbyist, startup, business or premium.
+    /// One of `hobbyist`, `startup`, `business` and `premium`.
     pub id: String,
-    /// For people.
+    /// Display name.
     pub name: String,
-    /// Its nodes, for people.
+    /// Description of the plan's nodes.
     pub nodes: String,
-    /// The memory of one data node, MiB.
+    /// Memory of each data node, in MiB.
     pub memory_mib: u32,
-    /// The processor time of one data node, % of one processor; 0 is no bound. Held to where nodes are containers.
+    /// CPU limit of each data node, in percent of one core (0 = unlimited). Enforced only for
+    /// containers.
     #[serde(default)]
     pub cpu_percent: u64,
-    /// The disk of one data node, MiB; 0 is no bound.
+    /// Disk limit of each data node, in MiB (0 = unlimited).
     #[serde(default)]
     pub disk_mib: u64,
-    /// How far back its backups reach, for people.
+    /// Description of the backup retention.
     pub history: String,
-    /// The same in days; 0 is the newest state alone.
+    /// Backup retention in days. With 0, only the latest state can be restored.
     #[serde(default)]
     pub history_days: u32,
-    /// What it costs, for people, where region and cloud do not say.
+    /// Displayed price, unless the region or the cloud overrides it.
     pub price: String,
 }
 
-/// A cloud.
+/// A cloud provider.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Cloud {
-    /// In the API.
+    /// Cloud ID.
     pub id: String,
-    /// For people.
+    /// Display name.
     pub name: String,
-    /// What plans cost there, by their ids; one that is not named has its own price.
+    /// Prices by plan ID, which override the plans' own prices.
     #[serde(default)]
     pub prices: BTreeMap<String, String>,
-    /// Where it has services.
+    /// The cloud's regions.
     #[serde(rename = "region")]
     pub regions: Vec<Region>,
 }
@@ -100,11 +103,11 @@ pub struct Cloud {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Region {
-    /// In the API.
+    /// Region ID.
     pub id: String,
-    /// For people.
+    /// Display name.
     pub name: String,
-    /// What plans cost there, by their ids; one that is not named has the price that the cloud has for it.
+    /// Prices by plan ID, which override those of the cloud and the plans.
     #[serde(default)]
     pub prices: BTreeMap<String, String>,
     /// The file of the Docker engines on which its services run; none, they are processes of the console's machine.
@@ -155,22 +158,22 @@ impl Catalog {
             toml::from_str(&text).with_context(|| path.display().to_string())?;
         for plan in &catalog.plans {
             ensure!(
-                PLANS.contains(&plan.id.as_str()),
-                "{}: there is no plan {:?}; it is one of {}",
+                plan::Plan::NAMES.contains(&plan.id.as_str()),
+                "{}: unknown plan {:?}; expected one of {}",
                 path.display(),
                 plan.id,
-                PLANS.join(", ")
+                plan::Plan::NAMES.join(", ")
             );
             ensure!(
                 (64..=1 << 20).contains(&plan.memory_mib),
-                "{}: plan {} has memory_mib = {}; it is between 64 and 1048576",
+                "{}: plan {} has memory_mib = {}; the value must be between 64 and 1048576",
                 path.display(),
                 plan.id,
                 plan.memory_mib
             );
             ensure!(
                 plan.history_days <= 3650,
-                "{}: plan {} has history_days = {}; it is at most 3650",
+                "{}: plan {} has history_days = {}; the value must be at most 3650",
                 path.display(),
                 plan.id,
                 plan.history_days
@@ -180,7 +183,7 @@ impl Catalog {
             let regions = cloud.regions.iter().map(|r| (&r.id, &r.prices));
             for (place, prices) in regions.chain([(&cloud.id, &cloud.prices)]) {
                 for plan in prices.keys() {
-                    let what = || format!("{}: the prices of {place}", path.display());
+                    let what = || format!("{}: invalid prices for {place}", path.display());
                     catalog.chosen(plan).with_context(what)?;
                 }
             }
@@ -189,7 +192,8 @@ impl Catalog {
             let program = Path::new(&release.program);
             ensure!(
                 program.is_absolute() && program.is_file() && release.id != OWN,
-                "{}: the release {:?} has the program {:?}; it is the absolute path of a file, and {OWN:?} is the console's own",
+                "{}: invalid release {:?} with program = {:?}; program must be the absolute path \
+                 of a file, and the ID {OWN:?} is reserved",
                 path.display(),
                 release.id,
                 release.program
@@ -197,7 +201,7 @@ impl Catalog {
         }
         catalog.releases.push(Release {
             id: OWN.into(),
-            name: format!("the console's own ({})", env!("CARGO_PKG_VERSION")),
+            name: format!("Console version ({})", env!("CARGO_PKG_VERSION")),
             program: String::new(),
             image: String::new(),
         });
@@ -208,7 +212,8 @@ impl Catalog {
             if let Some(engines) = &region.engines {
                 ensure!(
                     engines.is_absolute() && engines.is_file(),
-                    "{}: region {} has engines = {engines:?}; it is the absolute path of a file of Docker engines",
+                    "{}: region {} has engines = {engines:?}; the value must be the absolute path \
+                     of a file that lists Docker hosts",
                     path.display(),
                     region.id
                 );
@@ -216,7 +221,7 @@ impl Catalog {
         }
         ensure!(
             !catalog.plans.is_empty() && catalog.clouds.iter().any(|c| !c.regions.is_empty()),
-            "{}: at least one plan and one region are needed",
+            "{}: the catalog needs at least one plan and one region",
             path.display()
         );
         Ok(catalog)
@@ -235,7 +240,7 @@ impl Catalog {
         self.plan(id).ok_or_else(|| {
             let all: Vec<&str> = self.plans.iter().map(|p| p.id.as_str()).collect();
             let all = all.join(", ");
-            Error::Invalid(format!("there is no plan {id:?}; it is one of {all}"))
+            Error::Invalid(format!("unknown plan {id:?}; expected one of {all}"))
         })
     }
 
@@ -253,7 +258,7 @@ impl Catalog {
         };
         let all: Vec<String> = self.clouds.iter().map(of).collect();
         Err(Error::Invalid(format!(
-            "there is no region {region:?} of a cloud {cloud:?}; there are {}",
+            "unknown region {region:?} in cloud {cloud:?}; available clouds and regions: {}",
             all.join(", ")
         )))
     }
@@ -374,7 +379,7 @@ mod tests {
         };
         let plan = with("\"startup\"", "\"tiny\"");
         assert!(
-            plan.contains("there is no plan \"tiny\"; it is one of hobbyist"),
+            plan.contains("unknown plan \"tiny\"; expected one of hobbyist"),
             "{plan}"
         );
         let memory = with("memory_mib = 256", "memory_mib = 1");
@@ -387,7 +392,7 @@ mod tests {
         for place in ["name = \"AWS\"", "name = \"EU (Frankfurt)\""] {
             let price = with(place, &format!("{place}\nprices = {{ tiny = \"$1\" }}"));
             assert!(
-                price.contains("there is no plan \"tiny\"; it is one of hobbyist"),
+                price.contains("unknown plan \"tiny\"; expected one of hobbyist"),
                 "{price}"
             );
         }

@@ -1,8 +1,10 @@
-//! The name server: a service's name answers with its primary, `replica.` before it with its standbys. An address has no port, so
-//! where those do not listen at the service's own, it answers with a node that does, which relays, or with the gateway.
+//! The DNS server. A service's name resolves to its primary, and `replica.` plus that name to its
+//! standbys. DNS answers carry no port, so if those nodes do not listen on the service's port, the
+//! name resolves to a node that does and forwards, or to the gateway.
 //!
-//! Always: what is answered is what the board shows at that moment, with a time to live of seconds, so that a driver that
-//! looks a name up again finds the node that leads now. Names outside of the zone are refused, and nothing is asked of others.
+//! Answers come from the current status cache and have a TTL of seconds, so a driver that resolves
+//! the name again finds the current primary. Names outside the zone are refused, and no query is
+//! forwarded to another server.
 
 mod tcp;
 
@@ -60,9 +62,9 @@ pub fn name_of(id: &str, zone: &str) -> String {
 /// Where it is none.
 pub fn zone(text: &str) -> Result<String, String> {
     let zone = text.trim_end_matches('.').to_ascii_lowercase();
-    let name = Name::from_ascii(&zone).map_err(|e| format!("{text:?} is no domain name: {e}"))?;
+    let name = Name::from_ascii(&zone).map_err(|e| format!("invalid domain name {text:?}: {e}"))?;
     match name.num_labels() {
-        0 => Err("a zone has one label at least, such as cache.example.com".into()),
+        0 => Err("the zone needs at least one label, as in cache.example.com".into()),
         _ => Ok(zone),
     }
 }
@@ -81,7 +83,7 @@ impl Dns {
     /// When the address cannot be listened on.
     pub async fn start(options: &Options, console: &Arc<Console>) -> anyhow::Result<Dns> {
         let addr = options.listen;
-        let refused = || format!("{addr} cannot be listened on for DNS");
+        let refused = || format!("cannot listen on {addr} for DNS");
         let udp = tokio::net::UdpSocket::bind(addr)
             .await
             .with_context(refused)?;
@@ -99,7 +101,7 @@ impl Dns {
         server.register_socket(udp);
         let mut tasks = JoinSet::new();
         tasks.spawn(tcp::serve(tcp, answers));
-        tracing::info!(%addr, zone = options.zone, "names of services are answered");
+        tracing::info!(%addr, zone = options.zone, "DNS server listening");
         Ok(Dns {
             udp: server,
             _tcp: tasks,

@@ -1,7 +1,7 @@
-//! Forks: services that are made from what the archive of another holds.
+//! Forks: new services created from the archive of another service.
 //!
-//! Always: what was asked for is on disk until the service is there, or until it was said why it is not: a console that was killed goes on
-//! with it, up to the same moment.
+//! A fork request stays in the database until the service exists or the failure has been reported,
+//! so a console that was killed resumes the fork with the same restore point.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
 
 use super::backups::{Base, ForkRequest, Forked, PointInTime, RestoreTarget};
 use super::db::NewEvent;
-use super::provider::{DiscoveredService, RestorePoint};
+use super::provider::{DiscoveredService, ForkOptions, RestorePoint};
 use super::{Console, Error, checked_name, dns, new_id, now_ms, reconciler};
 use crate::limits;
 
@@ -105,12 +105,12 @@ impl Console {
                 Ok(asked) => asked,
                 Err(error) => {
                     // Another version wrote it. The services are served all the same.
-                    tracing::error!(%error, "{} cannot be read: that fork is not made", setting(&id));
+                    tracing::error!(service = id, %error, "skipping an unreadable fork request");
                     continue;
                 }
             };
             let text = format!(
-                "the fork {} is begun again: the console had ended before it was made",
+                "resuming the fork {} after a console restart",
                 asked.new.name
             );
             self.tell(&asked, &asked.source, "fork", &text);
@@ -137,7 +137,7 @@ impl Console {
         all.retain(|_, (source, _)| *source == id);
         let far = |new: &str| {
             let far = self.provider.restored_so_far(new);
-            far.unwrap_or_else(|| "it begins".into())
+            far.unwrap_or_else(|| "starting".into())
         };
         let making = |(new, (_, name)): (String, (String, String))| PendingFork {
             said: far(&new),
@@ -161,7 +161,7 @@ impl Console {
                 console.tell_forked(&asked, &id, &format!(" at log index {}", made.index));
             }
             if let Err(Err(error)) = answer.send(made) {
-                let text = format!("the fork {} could not be made: {error}", asked.new.name);
+                let text = format!("cannot create the fork {}: {error}", asked.new.name);
                 console.tell(&asked, &asked.source, "problem", &text);
             }
             console.ended(&setting(&id));
@@ -179,7 +179,8 @@ impl Console {
             Some(cluster) => {
                 let all = self.store.timelines(id)?;
                 let found = all.into_iter().find(|(name, _)| name == cluster);
-                let gone = || Error::Conflict("the backups that it was to hold are gone".into());
+                let gone =
+                    || Error::Conflict("the backups chosen for this fork no longer exist".into());
                 found.ok_or_else(gone)?
             }
             None => self.choose(new, asked, &source, &aim).await?,
@@ -189,22 +190,19 @@ impl Console {
         let taken: Vec<u16> = self.store.services()?.iter().map(|s| s.port).collect();
         let reserved = Reserved::new(self, &taken)?;
         let port = reserved.1;
-        let mut args = self.restore_args(id, &timeline, &aim)?;
-        // It begins with one node; its plan's others join.
-        args.push("--plan=startup".into());
-        args.push(format!("--memory={}", plan.memory_mib));
-        if let Some(engines) = self.catalog.engines(&source) {
-            args.push(format!("--engines={}", engines.display()));
-        }
-        if let Some(dns) = &self.dns {
-            args.push(format!("--name={}", dns::name_of(new, &dns.zone)));
-        }
+        let mut request = self.restore_request(id, &timeline, &aim)?;
+        // The fork starts with one node. The reconciler adds the others of its plan.
+        let options = ForkOptions {
+            port,
+            memory_mib: plan.memory_mib,
+            engines: self.catalog.engines(&source).map(Into::into),
+            name: self.dns.as_ref().map(|dns| dns::name_of(new, &dns.zone)),
+        };
         self.refresh_rules(id).await;
-        args.extend(self.rules_flag(id));
-        args.push("--new-password".into());
+        request.rules = self.rules_path(id);
         // An earlier console may have made it and could not note it.
         self.provider.delete(new).await?;
-        let made = self.provider.restore(new, port, &args).await;
+        let made = self.provider.fork(new, &request, &options).await;
         let RestorePoint { index, time_ms } =
             made.map_err(|e| Error::Conflict(format!("{e:#}")))?;
         let service = match self.enter(new, asked, port, plan.memory_mib) {
@@ -240,7 +238,7 @@ impl Console {
         if source.wanted == DesiredState::On
             && let Err(error) = self.back_up(id, Base::No).await
         {
-            let text = format!("its newest log could not be archived before a fork: {error}");
+            let text = format!("cannot archive the latest log before the fork: {error}");
             self.note(Some(id), "problem", &text);
         }
         let (timeline, end) = self.timeline(id, &aim.moment).await?;
@@ -416,7 +414,7 @@ pub(super) mod tests {
         let ended = async {
             loop {
                 let events = console.store.events("o-1", Some("old"), 10).unwrap();
-                if events.iter().any(|e| e.text.contains("nothing of it is")) {
+                if events.iter().any(|e| e.text.contains("has no backups yet")) {
                     return events;
                 }
                 changes.changed().await.unwrap();
@@ -424,7 +422,7 @@ pub(super) mod tests {
         };
         let events = tokio::time::timeout(Duration::from_secs(60), ended).await;
         let events = events.unwrap();
-        assert!(events.iter().any(|e| e.text.contains("is begun again")));
+        assert!(events.iter().any(|e| e.text.contains("resuming the fork")));
         assert!(events.iter().all(|e| e.by == "ada"), "{events:?}");
     }
 

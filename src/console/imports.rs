@@ -1,7 +1,9 @@
-//! Imports of a running Redis into a service: each is a `pontoon import` of its own, followed here until its cut-over.
+//! Imports from a running Redis server. Each import is a `pontoon import` child process, which this
+//! module monitors until the cut-over.
 //!
-//! Always: one at a time of a service. What it carries over is written like any client's writes. It ends with the console, and the
-//! next one goes on with it where the service keeps its place, or says why not; it empties nothing for that.
+//! A service has at most one import at a time, and imported data is written like any client's. An
+//! import exits with the console. The next console resumes it if the service holds a checkpoint,
+//! and otherwise reports why it cannot; it never empties a service to resume.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -27,15 +29,13 @@ const ASKED: &str = "import";
 /// The key in which a service keeps an import's place in the source's history, in database 0. While all data are copied something
 /// else stands there.
 const PLACE: &str = "pontoon:import";
-/// What an import says that has not said anything yet.
-const BEGINS: &str = "it begins";
 
-/// An import that runs.
+/// A running import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Import {
-    /// Where the data comes from, without its password.
+    /// URI of the source, without its password.
     pub source: String,
-    /// What it said last.
+    /// Latest progress message.
     pub said: String,
 }
 
@@ -48,6 +48,8 @@ enum Outcome {
 struct Job {
     import: Import,
     pid: Option<Pid>,
+    /// The process has printed a line, so it has installed its signal handlers.
+    has_reported: bool,
 }
 
 /// Those that run, by service.
@@ -60,13 +62,18 @@ impl Imports {
         self.0.lock().get(id).map(|job| job.import.clone())
     }
 
+    fn is_starting(&self, id: &str) -> bool {
+        self.0.lock().get(id).is_some_and(|job| !job.has_reported)
+    }
+
     fn signal(&self, id: &str, signal: Signal) -> Result<(), Error> {
         let all = self.0.lock();
         let job = all.get(id);
-        let job = job.ok_or_else(|| Error::Conflict("no import of it runs".into()))?;
+        let job =
+            job.ok_or_else(|| Error::Conflict("no import is running for this service".into()))?;
         let pid = job
             .pid
-            .ok_or_else(|| Error::Conflict("it ends already".into()))?;
+            .ok_or_else(|| Error::Conflict("the import is already finishing".into()))?;
         // Not waited for while the lock is held: the pid is its own.
         kill_process(pid, signal).map_err(|e| Error::Failed(std::io::Error::from(e).into()))
     }
@@ -127,7 +134,7 @@ impl Console {
         let place = self.provider.place(&id)?;
         let connection = place.and_then(|p| p.connection);
         let connection =
-            connection.ok_or_else(|| Error::Conflict("it has not served yet".into()))?;
+            connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
         let mut all = self.imports.0.lock();
         may_begin(&all, &id)?;
         // Before it changes anything, so that the next console knows of it.
@@ -141,9 +148,14 @@ impl Console {
         let pid = child.id().and_then(|p| Pid::from_raw(p.cast_signed()));
         let import = Import {
             source: shown,
-            said: BEGINS.into(),
+            said: "starting".into(),
         };
-        all.insert(id.clone(), Job { import, pid });
+        let job = Job {
+            import,
+            pid,
+            has_reported: false,
+        };
+        all.insert(id.clone(), job);
         drop(all);
         let console = self.clone();
         tokio::spawn(async move {
@@ -162,7 +174,7 @@ impl Console {
             Ok(Outcome::Complete(text)) => self.note(Some(id), "import", &text),
             Ok(Outcome::Incomplete(text)) => self.note(Some(id), "problem", &text),
             Err(error) => {
-                let text = format!("the import has ended: {error:#}");
+                let text = format!("the import stopped: {error:#}");
                 self.note(Some(id), "problem", &text);
             }
         }
@@ -197,14 +209,14 @@ impl Console {
         match begun {
             Ok(()) => {
                 let text = format!(
-                    "the import from {from} ended with the console, and goes on; a cut-over is to be asked for again"
+                    "resumed the import from {from} after a console restart; if you had requested \
+                     a cut-over, request it again"
                 );
                 self.note(Some(id), "import", &text);
             }
             Err(why) => {
-                let text = format!(
-                    "the import from {from} ended with the console, and does not go on: {why}"
-                );
+                let text =
+                    format!("cannot resume the import from {from} after a console restart: {why}");
                 self.note(Some(id), "problem", &text);
                 // Somebody may have begun another one just now.
                 if self.imports.of(id).is_none() {
@@ -217,10 +229,10 @@ impl Console {
 
     /// Has it pause the source's writers, carry over the rest and compare.
     pub(super) fn cut_over(&self, id: &str) -> Result<(), Error> {
-        if self.imports.of(id).is_some_and(|i| i.said == BEGINS) {
+        if self.imports.is_starting(id) {
             // It does not listen yet, and the signal would end it.
             return Err(Error::Conflict(
-                "the import has only just begun: try again in a moment".into(),
+                "the import is still starting; try again in a moment".into(),
             ));
         }
         self.imports.signal(id, Signal::USR1)
@@ -232,8 +244,16 @@ impl Console {
     }
 
     async fn follow(&self, id: &str, mut child: Child) -> anyhow::Result<Outcome> {
-        let mut errors = BufReader::new(child.stderr.take().context("it has no output")?);
-        let mut out = child.stdout.take().context("it has no output")?;
+        let mut errors = BufReader::new(
+            child
+                .stderr
+                .take()
+                .context("cannot read the output of the import")?,
+        );
+        let mut out = child
+            .stdout
+            .take()
+            .context("cannot read the output of the import")?;
         let mut report = Vec::new();
         let listen = async {
             let mut last = String::new();
@@ -241,6 +261,7 @@ impl Console {
                 last = line.trim_start_matches("pontoon: ").to_string();
                 if let Some(job) = self.imports.0.lock().get_mut(id) {
                     job.import.said.clone_from(&last);
+                    job.has_reported = true;
                 }
                 self.changed.send_modify(|n| *n += 1);
             }
@@ -272,11 +293,11 @@ impl Console {
 /// An import's JSON report as the text of an event.
 fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
     let verdict = match is_complete {
-        true => "carried over and compared: all is there",
-        false => "carried over, but the import is INCOMPLETE",
+        true => "imported and verified: the data is complete",
+        false => "imported, but the import is INCOMPLETE",
     };
     let Some(report) = report else {
-        return format!("the data were {verdict}; the report is too long to be shown");
+        return format!("the keys were {verdict}; the report is too long to display");
     };
     let counts = report["keys"].as_object().into_iter().flatten();
     let keys: u64 = counts.filter_map(|(_, keys)| keys.as_u64()).sum();
@@ -333,11 +354,14 @@ async fn next_said(from: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<Op
 /// Whether an import of a service may run beside those that do. Each is a process, whose memory goes by what its source sends.
 fn may_begin(all: &BTreeMap<String, Job>, id: &str) -> Result<(), Error> {
     if all.contains_key(id) {
-        return Err(Error::Conflict("an import of it runs already".into()));
+        return Err(Error::Conflict(
+            "an import is already running for this service".into(),
+        ));
     }
     if all.len() >= IMPORTS_MAX {
         return Err(Error::Conflict(format!(
-            "{IMPORTS_MAX} imports run at this console: try again when one has ended"
+            "the console is already running its limit of {IMPORTS_MAX} imports; try again when \
+             one has finished"
         )));
     }
     Ok(())
@@ -353,17 +377,24 @@ fn goes_on(place: Option<&str>) -> Result<(), &'static str> {
         Some(place) if Checkpoint::parse(place.as_bytes()).is_some() => Ok(()),
         // To copy all anew takes an empty service, and somebody may have written to it since.
         Some(_) => Err(
-            "only a part of the data is there; ask for it again, and have the service emptied first",
+            "only part of the data was copied; start the import again with the option to replace \
+             the existing data",
         ),
         // It had not begun, or was over already.
-        None => Err("its place is not kept; unless all data are there, ask for it again"),
+        None => Err(
+            "the service holds no import checkpoint; start the import again unless the data is \
+             already complete",
+        ),
     }
 }
 
 /// A source for people: without its password.
 fn shown(source: &str) -> Result<String, Error> {
     let wrong = || {
-        Error::Invalid("a source is redis://[user:password@]host:port, or rediss:// for TLS".into())
+        Error::Invalid(
+            "invalid source: expected redis://[user:password@]host:port, or rediss:// for TLS"
+                .into(),
+        )
     };
     // As the import itself reads it.
     let uri = Uri::parse(source).map_err(|_| wrong())?;
@@ -379,9 +410,9 @@ mod tests {
         let place = "0123456789abcdef0123456789abcdef01234567 1234 0";
         assert_eq!(goes_on(Some(place)), Ok(()));
         let why = goes_on(Some("copying")).unwrap_err();
-        assert!(why.contains("emptied first"), "{why}");
+        assert!(why.contains("replace the existing data"), "{why}");
         let why = goes_on(None).unwrap_err();
-        assert!(!why.contains("emptied"), "it may be in use: {why}");
+        assert!(!why.contains("replace"), "it may be in use: {why}");
     }
 
     #[tokio::test]
@@ -404,11 +435,16 @@ mod tests {
                 source: String::new(),
                 said: String::new(),
             };
-            all.insert(n.to_string(), Job { import, pid: None });
+            let job = Job {
+                import,
+                pid: None,
+                has_reported: false,
+            };
+            all.insert(n.to_string(), job);
             may_begin(&all, &n.to_string()).unwrap_err();
         }
         let why = may_begin(&all, "another").unwrap_err().to_string();
-        assert!(why.contains("when one has ended"), "{why}");
+        assert!(why.contains("when one has finished"), "{why}");
     }
 
     #[test]

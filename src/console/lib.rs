@@ -1,13 +1,15 @@
-//! The console: creates services, watches them, replaces what is lost, and shows all of it.
+//! The console: creates services, monitors and repairs them, and serves the web UI and REST API.
 //!
-//! `model` what there is; `catalog` what can be chosen; `store` what is wanted, on disk; `provider` where services run; `planner`
-//! what to do next; `keeper` sees and does it; `diagnosis` what is wrong with a node;
-//! `backups` archives and restores; `forks` makes services from archives; `loss` what a
-//! service without a majority of its disks goes on with; `inside` sets and shows what a service holds; `imports` carries a Redis
-//! into one; `samples` its figures over time; `hooks` tells others what happened; `dns` the name server; `acme` certificates from
-//! elsewhere; `auth` who is let in; `desk` what each of them may ask for; `web` the pages and the API.
+//! - `db` stores the desired state, `provider` runs the services, and `reconciler` carries out the
+//!   planner's steps.
+//! - `backups`, `forks` and `quorum_loss` archive, restore, fork and recover services.
+//! - `inside` and `imports` inspect and change what a service holds.
+//! - `alerts`, `metrics_history` and `webhooks` report on services.
+//! - `dns` is the DNS server, and `acme` obtains public certificates.
+//! - `auth` authenticates callers, `operations` authorizes them, and `web` serves HTTP.
 //!
-//! It is in the path of no client and no decision of the nodes: they serve and fail over without it.
+//! The console is not on the path of any client request or any decision of the nodes. Services keep
+//! running and fail over without it.
 
 pub mod acme;
 pub mod alerts;
@@ -44,12 +46,13 @@ use backups::Archives;
 use catalog::Catalog;
 use db::{NewEvent, Store};
 use provider::{DeployedNode, Deployment, Provider};
+use reconciler::CachedStatus;
 
 /// What was asked for cannot be.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no such service.
-    #[error("there is no service {0}")]
+    #[error("service {0} was not found")]
     NoService(String),
     /// There is no such member, token or organization.
     #[error("{0}")]
@@ -120,12 +123,36 @@ impl Console {
         dns: Option<dns::Options>,
         ground: &ProviderConfig,
     ) -> anyhow::Result<Arc<Console>> {
+        let provider = provider::local(dir.join("services"), ground)?;
+        Console::with_provider(
+            dir,
+            archives,
+            hooks,
+            dns,
+            ground.engines.as_deref(),
+            provider,
+        )
+    }
+
+    /// Like [`Console::open`], with services run by `provider`. `engines` is the file of Docker
+    /// hosts for regions that have none of their own.
+    ///
+    /// # Errors
+    /// When the database, the catalog or another file in `dir` cannot be used.
+    pub fn with_provider(
+        dir: &Path,
+        archives: Archives,
+        hooks: webhooks::Hooks,
+        dns: Option<dns::Options>,
+        engines: Option<&Path>,
+        provider: Arc<dyn Provider>,
+    ) -> anyhow::Result<Arc<Console>> {
         let store = Store::open(&dir.join("console.db"))?;
         auth::prepare(&store, dir)?;
         let console = Arc::new(Console {
             store,
-            catalog: Catalog::open(&dir.join("catalog.toml"), ground.engines.as_deref())?,
-            provider: provider::local(dir.join("services"), ground)?,
+            catalog: Catalog::open(&dir.join("catalog.toml"), engines)?,
+            provider,
             board: reconciler::StatusCache::default(),
             changed: watch::Sender::new(0),
             guard: auth::LoginThrottle::new()?,
@@ -172,7 +199,7 @@ impl Console {
             };
             if let Err(error) = kept {
                 // Another may have its port. The services that are known are served all the same.
-                tracing::error!("{} was found and cannot be kept: {error:#}", found.id);
+                tracing::error!(service = found.id, "cannot adopt the service: {error:#}");
                 continue;
             }
             let releases = self.catalog.releases.iter();
@@ -182,7 +209,7 @@ impl Console {
             // Where it is none of the catalog's it is not known, and stays.
             let release = release.map_or("", |r| &r.id);
             self.store.set_release(&found.id, release, true)?;
-            let text = format!("{} was found and is kept from now on", found.id);
+            let text = format!("adopted the existing service {}", found.id);
             self.note(Some(&found.id), "adopted", &text);
             tokio::spawn(backups::adopt(self.clone(), found));
         }
@@ -193,7 +220,7 @@ impl Console {
     fn has_room(&self) -> Result<(), Error> {
         match self.store.services()?.len() {
             count if count >= limits::SERVICES_MAX => Err(Error::Conflict(format!(
-                "there are {count} services, and no more are taken"
+                "the console has reached its limit of {count} services; delete one first"
             ))),
             _ => Ok(()),
         }
@@ -240,8 +267,11 @@ impl Console {
 
     /// As on the board; what is wanted is the store's word.
     fn as_seen(&self, service: Service) -> Overview {
-        match self.board.overview(&service.id) {
-            Some(seen) => {
+        match self.board.status(&service.id) {
+            Some(CachedStatus {
+                overview: seen,
+                is_restoring,
+            }) => {
                 // What is wanted anew the keeper has not looked at yet.
                 let (before, now) = (&seen.service, &service);
                 let anew = before.plan != now.plan
@@ -255,20 +285,16 @@ impl Console {
                         (_, health) => health,
                     },
                     doing: match (seen.doing.as_str(), self.imports.of(&service.id)) {
-                        ("", Some(i)) => format!("an import from {}: {}", i.source, i.said),
+                        ("", Some(i)) => format!("importing from {}: {}", i.source, i.said),
                         ("", None) => String::new(),
-                        (doing, _) => match self.provider.restored_so_far(&service.id) {
-                            // What one that was killed left says nothing of other work.
-                            Some(far)
-                                if doing
-                                    == pontoon_control::planner::doing(
-                                        &pontoon_control::planner::Action::Restore,
-                                    ) =>
-                            {
-                                format!("{doing}: {far}")
+                        // Progress that a killed restore left behind says nothing about other work.
+                        (doing, _) if is_restoring => {
+                            match self.provider.restored_so_far(&service.id) {
+                                Some(progress) => format!("{doing}: {progress}"),
+                                None => doing.to_string(),
                             }
-                            _ => doing.to_string(),
-                        },
+                        }
+                        (doing, _) => doing.to_string(),
                     },
                     forks: self.forks_of(&service.id),
                     service,
@@ -299,19 +325,23 @@ impl Console {
     fn primary(&self, id: &str) -> Result<(Deployment, DeployedNode), Error> {
         let seen = self.overview(id)?;
         let primary = seen.nodes.iter().find(|n| n.role == "primary");
-        let primary = primary.ok_or_else(|| Error::Conflict("no primary serves".into()))?;
+        let primary =
+            primary.ok_or_else(|| Error::Conflict("the service has no primary".into()))?;
         let place = self.provider.place(id)?;
         let found = place.and_then(|place| {
             let node = place.nodes.iter().find(|n| n.id == primary.id)?.clone();
             Some((place, node))
         });
-        found.ok_or_else(|| Error::Conflict("the primary is not there any more".into()))
+        found.ok_or_else(|| Error::Conflict("the primary node no longer exists".into()))
     }
 
     /// A node's Admin service.
     async fn operator(&self, id: &str, view: &Topology, node: u64) -> anyhow::Result<grpc::Client> {
-        let place = self.provider.place(id)?.context("it is not there")?;
-        let seen = view.nodes.get(&node).context("the primary is not known")?;
+        let place = self
+            .provider
+            .place(id)?
+            .context("the service is not deployed")?;
+        let seen = view.nodes.get(&node).context("the primary is unknown")?;
         reconciler::connect(&place, &seen.address.peer, node).await
     }
 
@@ -335,7 +365,7 @@ impl Console {
     /// Forgets the setting of something that was under way and has ended: until then the next console goes on with it.
     fn ended(&self, setting: &str) {
         if let Err(error) = self.store.unset(setting) {
-            tracing::error!(%error, "{setting} has ended, and the next console will go on with it");
+            tracing::error!(%error, setting, "cannot mark a task as done; a restart repeats it");
         }
     }
 
@@ -374,7 +404,7 @@ impl Console {
         *self.noted.lock().entry(kind).or_default() += 1;
         self.hooks.tell(now_ms(), &note);
         if let Err(error) = self.store.note(now_ms(), note) {
-            tracing::error!(%error, "an event could not be noted");
+            tracing::error!(%error, "cannot record an event");
         }
         self.changed.send_modify(|n| *n += 1);
     }
@@ -389,7 +419,8 @@ fn checked_name(name: &str) -> Result<String, Error> {
     let length = name.chars().count();
     if !(1..=60).contains(&length) || name.chars().any(char::is_control) {
         return Err(Error::Invalid(format!(
-            "the name has {length} characters; it has 1 to 60, and no line breaks"
+            "invalid name ({length} characters): a name must have 1 to 60 characters and cannot \
+             contain line breaks or other control characters"
         )));
     }
     Ok(name.to_string())

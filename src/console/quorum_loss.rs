@@ -1,7 +1,9 @@
-//! A service that lost a majority of its disks for good: what is left of it, and with which of that it goes on.
+//! Recovery of a service that permanently lost a majority of its disks: lists the surviving sources
+//! and recovers from the chosen one.
 //!
-//! Always: a disk that may be later than the archive is given up for it, or goes on without what only the others had, after a
-//! person repeated how far each of them reaches; never by itself.
+//! If a surviving disk may be newer than the archive, the console never chooses by itself. It
+//! discards that disk for the archive, or continues from it without the writes that only the other
+//! nodes had, only after an operator has confirmed the source and its last log index.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +13,12 @@ use pontoon_common::time::stamp;
 use pontoon_control::model::{RecoveryOption, Service};
 use pontoon_control::planner::ServiceStatus;
 
+use super::backups::Troubles;
 use super::provider::Deployment;
 use super::{Console, Error};
 
 /// How long what a node says may be on its way.
-const MARGIN: Duration = Duration::from_secs(1);
+const REPORT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The disks of nodes with data that answer.
 fn disks(observed: &ServiceStatus) -> impl Iterator<Item = RecoveryOption> {
@@ -34,7 +37,7 @@ pub fn is_quiet(since: &mut Option<Instant>, place: &Deployment) -> bool {
         *since = None;
         return false;
     }
-    since.get_or_insert_with(Instant::now).elapsed() > SILENCE + MARGIN
+    since.get_or_insert_with(Instant::now).elapsed() > SILENCE + REPORT_DELAY_MAX
 }
 
 /// The last index of a node's log, while it answers.
@@ -51,17 +54,22 @@ impl Console {
         id: &str,
         cluster: &str,
         observed: &mut ServiceStatus,
+        failures: &mut Troubles,
     ) -> Vec<RecoveryOption> {
+        const UNREADABLE: &str = "cannot read the archive";
         let archive = match self.known_backups(id).await {
             // The last part may be a base of a standby that lagged: the log before it reaches further.
             Ok(parts) => {
+                failures.news(UNREADABLE, Ok(()));
                 let newest = parts.last().map(|b| b.timeline.clone());
                 let parts = parts.into_iter();
                 let of = parts.filter(|b| Some(&b.timeline) == newest.as_ref());
                 of.max_by_key(|b| b.last)
             }
             Err(error) => {
-                tracing::warn!("the archive of {id} cannot be read: {error}");
+                if let Some(text) = failures.news(UNREADABLE, Err(error)) {
+                    tracing::warn!(service = id, "{text}");
+                }
                 None
             }
         };
@@ -90,7 +98,8 @@ impl Console {
         let report = self.rules_report(&service.id);
         let rules = report.map_or_else(String::new, |r| format!("; {}", r.text("that disk")));
         Ok(format!(
-            "it goes on with what node {node} had, up to log index {last}{time}; what only the others had is lost{rules}"
+            "recovered from the disk of node {node} up to log index {last}{time}; writes that \
+             only the other nodes had are lost{rules}"
         ))
     }
 }
@@ -102,14 +111,16 @@ impl Console {
 pub fn chosen<'a>(left: &'a [RecoveryOption], confirm: &str) -> Result<&'a RecoveryOption, Error> {
     if left.is_empty() {
         return Err(Error::Conflict(
-            "there is nothing to choose: a majority of its disks is there, or nothing of it is left".into(),
+            "there is nothing to recover from: the service still has a majority of its disks, or \
+             no disk or backup is left"
+                .into(),
         ));
     }
     let found = left.iter().find(|l| l.confirm == confirm);
     found.ok_or_else(|| {
         let all: Vec<_> = left.iter().map(|l| l.confirm.as_str()).collect();
         Error::Conflict(format!(
-            "{confirm:?} is none of what is left, which is {}: nothing was changed",
+            "{confirm:?} is not a recovery option; the options are {}. Nothing was changed",
             all.join(" and ")
         ))
     })

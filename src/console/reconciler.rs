@@ -1,7 +1,8 @@
-//! Watches every service and does what the planner says: monitor and executor, one task a service.
+//! The reconcile loop: one task per service observes it and carries out the planner's next action.
 //!
-//! Always: what is wanted is in the store, what is done follows from it and from what is observed, and nothing else is
-//! remembered, so that a console that was killed goes on where it was. The services serve and fail over without it.
+//! The desired state is in the database, and every action follows from it and from the observed
+//! state. Nothing else has to be remembered, so a console that was killed continues where it
+//! stopped. Services keep running and fail over without the loop.
 
 mod liveness;
 mod observe;
@@ -24,35 +25,43 @@ use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::{AddRequest, Empty, NodeRequest, PromoteRequest, ReplaceRequest};
 
-use super::backups::{self, GRACE_MS};
+use super::backups::{self, GRACE_MS, Troubles};
 use super::metrics_history::{self, Sample};
 use super::provider::{Deployment, NodeTemplate};
-use super::{Console, alerts, dns, now_ms, quorum_loss};
+use super::{Console, Error, alerts, dns, now_ms, quorum_loss};
 use crate::limits;
 use observe::{committed, node_of, observe, role_of, says, sick};
 use reasons::{why_replaced, why_succeeded};
 use status::{connection_of, limits_of, shared};
 
 /// How often a service is looked at, besides each change that its nodes report.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a step waits for a node that catches up. Where that is too short the next look goes on with it, and what else is wanted
 /// meanwhile is not held up.
-const CATCH_UP: Duration = Duration::from_secs(1);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a step that failed.
-const RETRY: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// After a replacement, the next one waits this long: a host that loses disk after disk is looked at by a person.
-const CALM: Duration = Duration::from_secs(20);
+const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
 /// How long a node may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// After so long a host is asked again to end what it did not end.
-const END_AGAIN: Duration = Duration::from_secs(30);
+const STOP_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a primary may take to do what it is asked.
-const ANSWER: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The last observed status of a service.
+#[derive(Clone, PartialEq, Eq)]
+pub struct CachedStatus {
+    pub overview: Overview,
+    /// The operation in progress is a restore.
+    pub is_restoring: bool,
+}
 
 /// What is known of each service now.
 #[derive(Default)]
 pub struct StatusCache {
-    overviews: RwLock<BTreeMap<String, Overview>>,
+    overviews: RwLock<BTreeMap<String, CachedStatus>>,
     /// The newest figures of each, the oldest first.
     samples: RwLock<HashMap<String, VecDeque<Sample>>>,
     /// Rung when something is wanted anew.
@@ -64,6 +73,11 @@ pub struct StatusCache {
 impl StatusCache {
     /// A service as it was last seen.
     pub fn overview(&self, id: &str) -> Option<Overview> {
+        self.status(id).map(|status| status.overview)
+    }
+
+    /// The same, with the details that the API does not show.
+    pub fn status(&self, id: &str) -> Option<CachedStatus> {
         self.overviews.read().get(id).cloned()
     }
 
@@ -113,6 +127,7 @@ pub fn keep(console: Arc<Console>, service: Service) {
             primary: None,
             served: false,
             said: String::new(),
+            failures: Troubles::default(),
             replaced: None,
             admitted: None,
             sampler: metrics_history::Sampler::default(),
@@ -145,6 +160,8 @@ struct Reconciler {
     served: bool,
     /// The last failure or alarm that was noted: it is noted once.
     said: String,
+    /// Failures that are retried on every pass, and logged only when they start or change.
+    failures: Troubles,
     replaced: Option<Instant>,
     /// The primary that was seen to accept the password that clients are given.
     admitted: Option<u64>,
@@ -175,10 +192,10 @@ impl Reconciler {
                 Ok(false) => {}
                 Err(error) => {
                     self.complain(format!("{error:#}"));
-                    self.wait(RETRY).await;
+                    self.wait(RETRY_DELAY).await;
                 }
             }
-            self.wait(LOOK).await;
+            self.wait(POLL_INTERVAL).await;
         }
     }
 
@@ -206,17 +223,16 @@ impl Reconciler {
     async fn turn(&mut self) -> anyhow::Result<bool> {
         let id = self.service.id.clone();
         let stored = self.console.store.service(&id)?;
-        self.service = stored.context("it is not in the database any more")?;
+        self.service = stored.context("the service is no longer in the database")?;
         self.take_release()?;
         if self.service.wanted != DesiredState::On {
             self.stand_in = None;
         }
         let place = self.console.provider.place(&id)?;
-        if place.is_some()
-            && let Err(error) = self.console.provider.keep_name(&id, &self.service.name)
-        {
-            // On a full disk, say: the next look tries again.
-            tracing::debug!("its name is not kept with it: {error:#}");
+        if place.is_some() {
+            // This can fail on a full disk, for example. The next pass tries again.
+            let saved = self.console.provider.keep_name(&id, &self.service.name);
+            self.debug_once("cannot save the service name", saved.map_err(Error::from));
         }
         self.follow(place.as_ref())?;
         let view = self.watch.as_ref().map(|(_, w)| w.view().borrow().clone());
@@ -227,11 +243,15 @@ impl Reconciler {
         self.left = match &place {
             Some(place) if observed.has_lost_majority() => {
                 observed.quiet = quorum_loss::is_quiet(&mut self.quiet_since, place);
-                self.console.left(&id, &place.cluster, &mut observed).await
+                self.console
+                    .left(&id, &place.cluster, &mut observed, &mut self.failures)
+                    .await
             }
             Some(place) if observed.is_cut_off() => {
                 self.quiet_since = None;
-                self.console.left(&id, &place.cluster, &mut observed).await
+                self.console
+                    .left(&id, &place.cluster, &mut observed, &mut self.failures)
+                    .await
             }
             _ => {
                 self.quiet_since = None;
@@ -267,13 +287,16 @@ impl Reconciler {
         };
         let mut action = planner::next(&wish, &observed);
         if matches!(action, Some(Action::AddNode { lost: Some(_), .. }))
-            && self.replaced.is_some_and(|at| at.elapsed() < CALM)
+            && self
+                .replaced
+                .is_some_and(|at| at.elapsed() < REPLACEMENT_COOLDOWN)
         {
             action = None;
         }
         if action == Some(Action::Restore) && self.console.provider.kept_elsewhere(&id) {
             // To stop it would end what keeps it, and this console with it.
-            let why = "its disks are gone: stop it, and restore it there with `pontoon backup restore --in-place`";
+            let why = "the disks are lost, and the service is not supervised by this console; \
+                       stop it and restore it with `pontoon backup restore --in-place`";
             action = Some(Action::Alarm(why.into()));
         }
         if action == Some(Action::Restore)
@@ -290,10 +313,10 @@ impl Reconciler {
                 Ok(()) => self.console.resume_import(&self.service).await,
                 refused => refused,
             };
-            match ready {
-                Ok(()) => self.admitted = observed.primary,
-                Err(error) => tracing::debug!(%error, "password and import wait"),
+            if ready.is_ok() {
+                self.admitted = observed.primary;
             }
+            self.debug_once("cannot apply the password or resume the import yet", ready);
         }
         self.sample(place.as_ref(), &observed).await;
         let Some(action) = action else {
@@ -348,7 +371,7 @@ impl Reconciler {
         let to = &self.service.release;
         self.note(
             "upgrade",
-            format!("from {from} to {to}, in the maintenance window"),
+            format!("upgrading from release {from} to {to} in the maintenance window"),
         );
         Ok(())
     }
@@ -400,14 +423,13 @@ impl Reconciler {
         // Of note after a restore: they were there at the moment that was restored.
         let expired = match status.map_or(0, |s| s.expired_before) {
             0 => String::new(),
-            n => format!("; {n} keys had expired before"),
+            n => format!("; {n} keys had already expired"),
         };
         match self.primary {
-            None => self.note("serving", format!("node {now} serves as primary{expired}")),
+            None => self.note("serving", format!("node {now} is the primary{expired}")),
             Some(before) if before != now => {
                 let why = why_succeeded(before, place, view);
-                let text =
-                    format!("node {now} serves as primary in the place of node {before}, {why}");
+                let text = format!("node {now} was promoted to primary: node {before} {why}");
                 self.note("failover", text);
             }
             Some(_) => {}
@@ -428,7 +450,7 @@ impl Reconciler {
             Action::Start => {
                 self.stand_in = None;
                 provider.start(&self.service, &self.birth(place)).await?;
-                self.note("start", "its processes were started".into());
+                self.note("start", "service started".into());
             }
             Action::Stop => {
                 // An import that has nothing to carry over would not notice, and of a service that is gone nobody can end it.
@@ -440,23 +462,26 @@ impl Reconciler {
                     .place(&id)?
                     .is_some_and(|p| p.nodes.iter().any(|n| n.running))
                 {
-                    let why = "a host does not answer, and what it has of this may run on: it is ended once the host answers, \
-                               or left to you once that is out of the file of engines";
+                    let why = "a Docker host is unreachable, so nodes of this service may \
+                               still be running there; they are stopped when the host is back, \
+                               or left to you if you remove it from the Docker hosts file";
                     self.complain(why.into());
-                    self.wait(END_AGAIN).await;
+                    self.wait(STOP_RETRY_DELAY).await;
                     return Ok(());
                 }
-                self.note("stop", "all its processes have ended".into());
+                self.note("stop", "service stopped".into());
             }
             Action::Delete => {
                 self.stand_in = None;
                 provider.delete(&id).await?;
                 let kept = match console.store.timelines(&id)?.first() {
                     None => String::new(),
-                    Some((of, _)) => format!("; its backups are kept for seven days, as {of}"),
+                    Some((of, _)) => {
+                        format!("; its backups are kept for seven days under the name {of}")
+                    }
                 };
                 let name = &self.service.name;
-                self.note("delete", format!("{name} and its data are deleted{kept}"));
+                self.note("delete", format!("deleted {name} and its data{kept}"));
                 console.store.forget(&id, now_ms() + GRACE_MS)?;
             }
             Action::HandOver(to) => {
@@ -464,8 +489,8 @@ impl Reconciler {
                 answer(leader.transfer(NodeRequest { id: to }))
                     .await
                     .map_err(refused)?;
-                let why =
-                    "the primary was asked to hand over: it is to be begun anew, or taken out";
+                let why = "requested a switchover so that the current primary can be restarted \
+                           or removed";
                 self.note("hand-over", why.into());
             }
             Action::Restore => {
@@ -484,7 +509,7 @@ impl Reconciler {
                 match provider.stand_in(&id).await {
                     Ok(stand_in) => self.stand_in = Some(stand_in),
                     Err(error) => {
-                        tracing::warn!(%error, id, "clients are not told that it is restored");
+                        tracing::warn!(%error, id, "cannot reply LOADING during the restore");
                     }
                 }
                 let restored = console.restore_now(&self.service).await;
@@ -499,8 +524,10 @@ impl Reconciler {
                 provider.set_plan(&self.service, &self.birth(place)).await?;
                 let (plan, memory) = (&self.service.plan, self.service.memory_mib);
                 let release = &self.service.release;
-                let text =
-                    format!("nodes are begun as {plan} with {memory} MiB, release {release}");
+                let text = format!(
+                    "nodes now start with plan {plan}, {memory} MiB of memory and release \
+                         {release}"
+                );
                 self.note("plan", text);
             }
             Action::AddNode { witness, lost } => {
@@ -509,9 +536,12 @@ impl Reconciler {
                 match lost {
                     Some(old) => {
                         let why = why_replaced(old, place, view);
-                        self.note("replacement", format!("{why}: {what} takes its place"));
+                        self.note(
+                            "replacement",
+                            format!("{why}; adding {what} as a replacement"),
+                        );
                     }
-                    None => self.note("plan", format!("{what} is added")),
+                    None => self.note("plan", format!("added {what}")),
                 }
                 self.replaced = lost.map(|_| Instant::now()).or(self.replaced);
             }
@@ -526,7 +556,9 @@ impl Reconciler {
                 let (memory, release) = (self.service.memory_mib, &self.service.release);
                 self.note(
                     "plan",
-                    format!("node {node} was begun anew with {memory} MiB, release {release}"),
+                    format!(
+                        "node {node} restarted with {memory} MiB of memory and release {release}"
+                    ),
                 );
             }
             Action::Revive(node) => self.revive(node).await?,
@@ -536,7 +568,7 @@ impl Reconciler {
                     .await
                     .map_err(refused)?;
                 provider.remove_node(&id, node).await?;
-                self.note("plan", format!("node {node} was taken out"));
+                self.note("plan", format!("node {node} was removed from the cluster"));
             }
             Action::Replace { old, new } => {
                 let node = self.request_for(new, place)?;
@@ -544,7 +576,7 @@ impl Reconciler {
                 let request = ReplaceRequest {
                     old_id: old,
                     node: Some(node),
-                    timeout_ms: u64::try_from(CATCH_UP.as_millis())?,
+                    timeout_ms: u64::try_from(CATCH_UP_TIMEOUT.as_millis())?,
                 };
                 if let Err(why) = answer(leader.replace(request)).await {
                     return match why.code() {
@@ -554,7 +586,7 @@ impl Reconciler {
                 }
                 self.note(
                     "replacement",
-                    format!("node {new} holds all data and votes in the place of node {old}"),
+                    format!("node {new} has caught up and replaced node {old}"),
                 );
                 provider.remove_node(&id, old).await?;
             }
@@ -562,7 +594,7 @@ impl Reconciler {
                 provider.remove_node(&id, node).await?;
                 self.note(
                     "replacement",
-                    format!("node {node}, which is no member, was removed"),
+                    format!("deleted node {node}, which is not a cluster member"),
                 );
             }
             Action::Alarm(why) => self.complain(why),
@@ -573,7 +605,7 @@ impl Reconciler {
     /// How a node is named to the primary.
     fn request_for(&self, node: u64, place: Option<&Deployment>) -> anyhow::Result<AddRequest> {
         let placed = place.and_then(|p| p.nodes.iter().find(|n| n.id == node));
-        let placed = placed.context("the new node is not there yet")?;
+        let placed = placed.context("the new node has not been created yet")?;
         let address = placed.address.clone();
         Ok(AddRequest {
             id: node,
@@ -586,7 +618,7 @@ impl Reconciler {
 
     /// Makes a node a learner, and a voter once it has caught up: the next look tries again where it has not.
     async fn join(
-        &self,
+        &mut self,
         new: u64,
         view: &Topology,
         place: Option<&Deployment>,
@@ -602,21 +634,36 @@ impl Reconciler {
             id: new,
             lag_max: 0,
         };
-        match answer(leader.promote(promote)).await {
-            Ok(_) => self.note("plan", format!("node {new} has caught up and votes")),
-            Err(why) => tracing::debug!("node {new} is not promoted yet: {}", why.message()),
+        let promoted = answer(leader.promote(promote)).await;
+        if promoted.is_ok() {
+            self.note(
+                "plan",
+                format!("node {new} has caught up and is now a voter"),
+            );
         }
+        let refusal = |why: tonic::Status| Error::Conflict(why.message().into());
+        self.debug_once(
+            "cannot promote the new node yet",
+            promoted.map(drop).map_err(refusal),
+        );
         Ok(())
     }
 
     /// The primary's Admin service.
     async fn leader(&self, view: &Topology) -> anyhow::Result<grpc::Client> {
-        let (id, _) = view.target().context("no primary serves")?;
+        let (id, _) = view.target().context("the service has no primary")?;
         self.console.operator(&self.service.id, view, id).await
     }
 
     fn note(&self, kind: &str, text: String) {
         self.console.note(Some(&self.service.id), kind, &text);
+    }
+
+    /// Logs the failure of a step that every pass retries, unless it failed the same way last time.
+    fn debug_once(&mut self, what: &'static str, result: Result<(), Error>) {
+        if let Some(text) = self.failures.news(what, result) {
+            tracing::debug!(service = self.service.id, "{text}");
+        }
     }
 
     /// Notes what is wrong, once for as long as it stays the same.
@@ -686,11 +733,24 @@ impl Reconciler {
             archive_due: says(view, |s| s.archive_due),
             segment_due: says(view, |s| s.segment_due),
         };
-        let changed = {
-            let mut board = self.console.board.overviews.write();
-            board.insert(self.service.id.clone(), overview.clone()) != Some(overview)
+        let status = CachedStatus {
+            overview,
+            is_restoring: action == Some(&Action::Restore),
         };
-        if changed {
+        let id = &self.service.id;
+        let previous = self
+            .console
+            .board
+            .overviews
+            .write()
+            .insert(id.clone(), status.clone());
+        if let Some(from) = previous.as_ref().map(|p| p.overview.health)
+            && from != health
+        {
+            let (from, to) = (from.name(), health.name());
+            tracing::info!(service = id, from, to, "service health changed");
+        }
+        if previous != Some(status) {
             self.console.changed.send_modify(|n| *n += 1);
         }
     }
@@ -714,12 +774,14 @@ fn planned_work(action: Option<&Action>) -> bool {
 async fn answer<T>(
     asked: impl Future<Output = Result<T, tonic::Status>>,
 ) -> Result<T, tonic::Status> {
-    let late = |_| tonic::Status::deadline_exceeded("it did not answer in time");
-    tokio::time::timeout(ANSWER, asked).await.map_err(late)?
+    let late = |_| tonic::Status::deadline_exceeded("timed out waiting for a reply");
+    tokio::time::timeout(REQUEST_TIMEOUT, asked)
+        .await
+        .map_err(late)?
 }
 
 fn refused(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("the primary refused: {}", status.message())
+    anyhow::anyhow!("a request to the primary failed: {}", status.message())
 }
 
 /// Rung whenever the board or the events change.
@@ -731,5 +793,5 @@ pub(super) async fn connect(
     id: u64,
 ) -> anyhow::Result<grpc::Client> {
     let credentials = Credentials::open(&place.cluster, place.operator.clone())?;
-    Ok(grpc::connect(&credentials, view_peer, Some(id), CONNECT).await?)
+    Ok(grpc::connect(&credentials, view_peer, Some(id), CONNECT_TIMEOUT).await?)
 }

@@ -173,10 +173,9 @@ impl Console {
         Some((path, read.ok()??))
     }
 
-    /// The flag that makes `pontoon backup restore` use that copy.
-    pub(crate) fn rules_flag(&self, id: &str) -> Option<String> {
-        let (path, _) = self.saved_rules(id)?;
-        Some(format!("--rules={}", path.display()))
+    /// The path of that copy, for a restore or fork to start with.
+    pub(crate) fn rules_path(&self, id: &str) -> Option<PathBuf> {
+        self.saved_rules(id).map(|(path, _)| path)
     }
 
     /// Which rules a service starts with that was just restored, recovered or forked.

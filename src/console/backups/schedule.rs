@@ -1,6 +1,8 @@
-//! When backups are taken without being asked for, whose turn it is, and what becomes of them afterwards.
+//! The backup schedule: decides when backups are due, limits how many run at once, and verifies and
+//! prunes them afterwards.
 //!
-//! Always: one is taken at a time of each service, and a few of all; a base that takes long holds up the log of no other service.
+//! Each service has one backup in progress at a time, and the console only a few in total. A slow
+//! full backup never blocks the log archiving of another service.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,15 +19,15 @@ use crate::limits;
 use crate::{Console, Error, now_ms};
 
 /// How often the schedule is looked at.
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The log is archived when it was not for this long, milliseconds.
 const LOG_EVERY_MS: i64 = 5 * 60 * 1000;
 /// What fails rests for so many times as long as it took, at least for so long, and until the next log is due at the latest.
-const REST: u32 = 10;
-const REST_MIN: Duration = Duration::from_secs(60);
-const REST_MAX: Duration = Duration::from_secs(5 * 60);
+const RETRY_DELAY_FACTOR: u32 = 10;
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// A proof that failed rests for so long at least: it reads a whole base.
-const PROOF_REST_MIN: Duration = Duration::from_secs(10 * 60);
+const VERIFY_RETRY_DELAY_MIN: Duration = Duration::from_secs(10 * 60);
 /// A base is taken when the newest is this old, milliseconds.
 const BASE_EVERY_MS: i64 = DAY_MS;
 
@@ -86,7 +88,7 @@ impl Console {
                 return Ok(turn);
             }
             drop(turn);
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -95,14 +97,14 @@ impl Console {
 pub async fn schedule(console: Arc<Console>) {
     let mut troubles = Troubles::default();
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let buried = bury(&console).await;
         let ended = console.end_passwords().await;
         let kept = console.keep_database().await;
         for (what, done) in [
-            ("archives of deleted services cannot be removed", buried),
-            ("old passwords cannot be ended", ended),
-            ("the console's own database cannot be backed up", kept),
+            ("cannot remove the archives of deleted services", buried),
+            ("cannot expire old passwords", ended),
+            ("cannot back up the console database", kept),
         ] {
             if let Some(text) = troubles.news(what, done) {
                 console.note(None, "problem", &text);
@@ -113,7 +115,7 @@ pub async fn schedule(console: Arc<Console>) {
 
 /// What could not be done at the last look, and why: it is tried again at each, and told once.
 #[derive(Default)]
-pub(super) struct Troubles(HashMap<&'static str, String>);
+pub(crate) struct Troubles(HashMap<&'static str, String>);
 
 impl Troubles {
     pub fn news(&mut self, what: &'static str, done: Result<(), Error>) -> Option<String> {
@@ -134,7 +136,7 @@ pub async fn keep(console: Arc<Console>, id: String) {
     tokio::spawn(async move { super::rules::keep_copied(&copier, &of).await });
     if let Err(error) = console.remove_unfinished(&id).await {
         // They go by their age then; what is wrong with the archive is told when the next backup fails.
-        tracing::warn!(service = id, %error, "unfinished parts of backups stay for a day");
+        tracing::warn!(service = id, %error, "cannot remove unfinished backup files yet");
     }
     // A proof takes long, and the log is archived meanwhile.
     tokio::join!(keep_archived(&console, &id), keep_proven(&console, &id));
@@ -144,7 +146,7 @@ pub async fn keep(console: Arc<Console>, id: String) {
 async fn keep_archived(console: &Arc<Console>, id: &str) {
     let mut complained = None;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         match console.store.service(id) {
             Ok(Some(service)) if service.wanted == DesiredState::On => {
                 look(console, &service, &mut complained).await;
@@ -163,7 +165,7 @@ async fn keep_proven(console: &Console, id: &str) {
             Ok(None) => return,
             Err(_) => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -190,14 +192,16 @@ async fn look(
         _ if rests => {}
         Ok(()) => *complained = None,
         Err(error) => {
-            let why = format!("a backup failed: {error}");
+            let why = format!("backup failed: {error}");
             let gist = gist(&why);
             if before.is_none_or(|(told, _)| *told != gist) {
                 console.note(Some(&service.id), "problem", &why);
             }
             // A base costs the nodes and the archive's disk as much each time. One whose node stopped is taken from another.
             let rest = match error {
-                Error::Failed(_) => (begun.elapsed() * REST).clamp(REST_MIN, REST_MAX),
+                Error::Failed(_) => {
+                    (begun.elapsed() * RETRY_DELAY_FACTOR).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
+                }
                 _ => Duration::ZERO,
             };
             *complained = Some((gist, Instant::now() + rest));
@@ -267,8 +271,8 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     }
     // Where neither was done the cause is the same.
     let (what, done) = match proven {
-        Ok(()) => ("backups that are too old could not be removed", pruned),
-        failed => ("its newest base could not be proven", failed),
+        Ok(()) => ("cannot delete expired backups", pruned),
+        failed => ("cannot verify the newest full backup", failed),
     };
     let Err(error) = done else {
         return;
@@ -280,7 +284,7 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     if known.is_none_or(|told| told.base != base || told.gist != gist) {
         console.note(Some(id), "problem", &text);
     }
-    let rest = (begun.elapsed() * REST).max(PROOF_REST_MIN);
+    let rest = (begun.elapsed() * RETRY_DELAY_FACTOR).max(VERIFY_RETRY_DELAY_MIN);
     let until = Instant::now() + rest;
     *doubt = Some(Doubt { base, gist, until });
 }
@@ -350,7 +354,7 @@ async fn bury(console: &Console) -> Result<(), Error> {
         }
         if done.is_ok() {
             console.store.forget_grave(&id)?;
-            let text = format!("the backups of {id}, which is no more, are gone");
+            let text = format!("deleted the expired backups of {id}");
             console.note(None, "backup", &text);
         }
     }
@@ -402,7 +406,7 @@ mod tests {
         };
         let told = tokio::time::timeout(Duration::from_secs(60), told).await;
         let told = told.unwrap();
-        assert!(told.starts_with("its newest base could not be proven: "));
+        assert!(told.starts_with("cannot verify the newest full backup: "));
         let base = unproven(&console, "s-1");
         assert_eq!(base.as_deref(), Some("c-one 1"), "it is tried again");
         assert!(crate::webhooks::KINDS.contains(&"problem"));
@@ -425,10 +429,10 @@ mod tests {
         let doubt = Doubt {
             base: "c-one 1".into(),
             gist: String::new(),
-            until: now + PROOF_REST_MIN,
+            until: now + VERIFY_RETRY_DELAY_MIN,
         };
         assert!(doubt.rests("c-one 1", now));
-        assert!(!doubt.rests("c-one 1", now + PROOF_REST_MIN));
+        assert!(!doubt.rests("c-one 1", now + VERIFY_RETRY_DELAY_MIN));
         assert!(!doubt.rests("c-one 5", now));
     }
 

@@ -1,7 +1,8 @@
-//! Nodes that hang: their processes run and answer nobody, while their disks and hosts are fine. They are begun anew.
+//! Restarts hung nodes: those whose process runs but responds to no one, although disk and host are
+//! healthy.
 //!
-//! Always: one that loads its data, or takes another's, is none of them; and one that hangs again and again is waited for twice as
-//! long each time.
+//! A node that is loading its data or receiving a snapshot never counts as hung. Each time the same
+//! node hangs again, the wait before its restart doubles.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use pontoon_admin_client::Topology;
+use pontoon_common::backoff::doubling;
 use pontoon_control::planner::ServiceStatus;
 
 use super::Reconciler;
@@ -17,13 +19,13 @@ use crate::alerts::Kind;
 use crate::provider::Deployment;
 
 /// How long a node is silent before it is begun anew for the first time.
-const PATIENCE: Duration = Duration::from_secs(120);
+const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest that it may be, however often that was done.
-const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+const HANG_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 /// After so long it is as if it had never hung.
-const FORGOTTEN: Duration = Duration::from_secs(24 * 3600);
+const HANG_HISTORY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How long a node that lives may take to answer.
-const ANSWER: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often nodes were begun anew since they hung, and when last.
 #[derive(Debug, Default)]
@@ -33,19 +35,18 @@ impl Record {
     /// Whether one that has been silent since then is to be begun anew.
     fn is_due(&self, node: u64, silent_since: Instant, now: Instant) -> bool {
         let (times, since) = match self.0.get(&node) {
-            Some((times, last)) if now.saturating_duration_since(*last) < FORGOTTEN => {
+            Some((times, last)) if now.saturating_duration_since(*last) < HANG_HISTORY_TTL => {
                 (*times, silent_since.max(*last))
             }
             _ => (0, silent_since),
         };
-        let patience = PATIENCE * (1_u32 << times.min(5));
-        now.saturating_duration_since(since) >= patience.min(PATIENCE_MAX)
+        now.saturating_duration_since(since) >= doubling(HANG_TIMEOUT, HANG_TIMEOUT_MAX, times)
     }
 
     /// One is begun anew.
     fn begun(&mut self, node: u64, now: Instant) {
         self.0
-            .retain(|_, (_, last)| now.saturating_duration_since(*last) < FORGOTTEN);
+            .retain(|_, (_, last)| now.saturating_duration_since(*last) < HANG_HISTORY_TTL);
         let (times, last) = self.0.entry(node).or_insert((0, now));
         (*times, *last) = (*times + 1, now);
     }
@@ -88,7 +89,9 @@ impl Reconciler {
         // Before it is done: what fails is not tried again at once either.
         self.hangs.begun(node, Instant::now());
         console.provider.restart_node(&id, node).await?;
-        let text = format!("node {node} ran and answered nobody for minutes: it was begun anew");
+        let text = format!(
+            "node {node} restarted: it was running but had not responded for several minutes"
+        );
         self.note("restart", text);
         Ok(())
     }
@@ -102,7 +105,7 @@ async fn is_mute(peer: &str) -> bool {
         tcp.write_all(b"PING\r\n\r\n").await?;
         tcp.read_u8().await
     };
-    tokio::time::timeout(ANSWER, asked).await.is_err()
+    tokio::time::timeout(PROBE_TIMEOUT, asked).await.is_err()
 }
 
 #[cfg(test)]
@@ -129,8 +132,8 @@ mod tests {
         let minutes = |n: u64| now + Duration::from_secs(n * 60);
         assert!(!record.is_due(2, minutes(100), minutes(159)));
         assert!(record.is_due(2, minutes(100), minutes(160)));
-        let later = now + FORGOTTEN;
-        assert!(record.is_due(2, later, later + PATIENCE));
+        let later = now + HANG_HISTORY_TTL;
+        assert!(record.is_due(2, later, later + HANG_TIMEOUT));
     }
 
     #[tokio::test]

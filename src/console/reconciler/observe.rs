@@ -1,6 +1,7 @@
-//! What is seen of a service: what its nodes say and what their place knows of them, put together for the planner and for the board.
+//! Combines the reports of a service's nodes and of its provider into the observed state, for the
+//! planner and the status cache.
 //!
-//! Always: nobody is asked anything here, and nothing is decided.
+//! This module sends no requests and makes no decisions.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -15,7 +16,7 @@ use crate::provider::{DeployedNode, Deployment};
 use crate::{now_ms, quorum_loss};
 
 /// A host that does not answer for so long is given up, with those of its nodes that do not either, milliseconds.
-const HOST_SILENCE_MS: u64 = 30_000;
+const HOST_TIMEOUT_MS: u64 = 30_000;
 
 /// What the planner is told.
 pub fn observe(
@@ -54,7 +55,7 @@ pub fn observe(
             crowded: false,
             away: n.away_since_ms.is_some_and(|since| {
                 let silent = view.nodes.get(&n.id).is_none_or(|o| !o.answers(now));
-                silent && u64::try_from(now_ms()).is_ok_and(|now| now >= since + HOST_SILENCE_MS)
+                silent && u64::try_from(now_ms()).is_ok_and(|now| now >= since + HOST_TIMEOUT_MS)
             }),
             outdated: n.program != program
                 || !n.witness && n.memory_mib != u64::from(service.memory_mib),

@@ -1,6 +1,6 @@
-//! Why a node gave its place to another, for people: the end of what the events of failovers and replacements say.
+//! Describes why a node was succeeded as primary or replaced, for failover and replacement events.
 //!
-//! Always: it is what was seen at that moment. Nothing is decided by it.
+//! A reason reports what was observed at that moment. No decision depends on it.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use pontoon_admin_client::Topology;
 use crate::provider::Deployment;
 
 /// A process that began so lately had ended when another node took over, seconds.
-const ANEW_S: u64 = 10;
+const RECENT_RESTART_S: u64 = 10;
 
 /// Why another node serves as primary in the place of that one.
 pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &'static str {
@@ -17,12 +17,12 @@ pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &
     let seen = view.nodes.get(&old).filter(|o| o.answers(Instant::now()));
     let runs_for = seen.and_then(|o| o.status.as_ref()).map(|s| s.uptime_s);
     match (node, runs_for) {
-        (None, _) => "which was taken out",
-        (Some(n), _) if n.lost || n.damaged => "whose disk is gone or damaged",
-        (Some(n), None) if n.away_since_ms.is_some() => "whose host does not answer",
-        (_, None) => "which does not answer",
-        (_, Some(s)) if s < ANEW_S => "whose process had ended",
-        (_, Some(_)) => "which answers, and gave it up",
+        (None, _) => "was removed",
+        (Some(n), _) if n.lost || n.damaged => "has a lost or corrupt disk",
+        (Some(n), None) if n.away_since_ms.is_some() => "is on an unreachable host",
+        (_, None) => "is unreachable",
+        (_, Some(s)) if s < RECENT_RESTART_S => "restarted",
+        (_, Some(_)) => "is healthy and stepped down",
     }
 }
 
@@ -32,20 +32,21 @@ pub fn why_replaced(old: u64, place: Option<&Deployment>, view: &Topology) -> St
     let seen = view.nodes.get(&old);
     match node {
         Some(n) if !n.lost && !n.damaged && n.away_since_ms.is_some() => {
-            format!("the host {} of node {old} does not answer", n.host)
+            format!("the host {} of node {old} is unreachable", n.host)
         }
         Some(n) if !n.lost && !n.damaged && seen.is_none_or(|o| !o.answers(Instant::now())) => {
             format!(
-                "node {old} does not answer, and the witness has no room to keep the log for it"
+                "node {old} is unreachable, and the witness has no space left to keep the log for \
+                 it"
             )
         }
         Some(n) if !n.lost && !n.damaged => {
             format!(
-                "node {old} shares the host {} while another is free",
+                "node {old} shares the host {} while another host is free",
                 n.host
             )
         }
-        _ => format!("the disk of node {old} is gone or damaged"),
+        _ => format!("the disk of node {old} is lost or corrupt"),
     }
 }
 
@@ -109,14 +110,14 @@ mod tests {
         };
         let why = |place: &Deployment, view: &Topology| why_succeeded(1, Some(place), view);
         let silent = Topology::default();
-        assert_eq!(why(&place, &silent), "which does not answer");
-        assert_eq!(why(&place, &runs_for(1)), "whose process had ended");
-        assert!(why(&place, &runs_for(3600)).contains("gave it up"));
+        assert_eq!(why(&place, &silent), "is unreachable");
+        assert_eq!(why(&place, &runs_for(1)), "restarted");
+        assert!(why(&place, &runs_for(3600)).contains("stepped down"));
         place.nodes[0].away_since_ms = Some(7);
-        assert_eq!(why(&place, &silent), "whose host does not answer");
+        assert_eq!(why(&place, &silent), "is on an unreachable host");
         place.nodes[0].lost = true;
-        assert!(why(&place, &silent).contains("disk is gone"));
+        assert!(why(&place, &silent).contains("lost or corrupt disk"));
         place.nodes.clear();
-        assert_eq!(why(&place, &silent), "which was taken out");
+        assert_eq!(why(&place, &silent), "was removed");
     }
 }

@@ -1,13 +1,16 @@
-//! Restores that a service without its disks needs, and that fail: each reads its archive anew, perhaps to the last part.
+//! Backoff for the automatic restore of a service that lost its disks. Every attempt reads the
+//! archive again, possibly all of it.
 //!
-//! Always: the next one waits for twice as long as the one before did. What a person asks for does not wait.
+//! The delay doubles after each failure. A restore that a user requests is never delayed.
 
 use std::time::{Duration, Instant};
 
-/// How long the second one waits.
-const PAUSE: Duration = Duration::from_secs(5);
-/// The longest that one does.
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+use pontoon_common::backoff::doubling;
+
+/// The delay after the first failure.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The longest delay.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3600);
 
 /// Those that failed since the service last served.
 #[derive(Debug, Default)]
@@ -26,8 +29,8 @@ impl RestoreBackoff {
 
     /// One has failed.
     pub fn begin(&mut self, why: String, now: Instant) {
-        let pause = PAUSE * (1_u32 << self.times.min(10));
-        self.last = Some((now + pause.min(PAUSE_MAX), why));
+        let delay = doubling(RETRY_DELAY, RETRY_DELAY_MAX, self.times);
+        self.last = Some((now + delay, why));
         self.times += 1;
     }
 }

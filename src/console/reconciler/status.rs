@@ -1,4 +1,5 @@
-//! What the board shows of where a service runs: how clients connect, and what of its plan is not held to.
+//! The parts of a service's status that depend on where it runs: connection details, and the plan
+//! limits that are not enforced there.
 
 use pontoon_control::colocation::sharing;
 use pontoon_control::model::{Connection, Node};
@@ -40,7 +41,7 @@ pub fn limits_of(
 ) -> Vec<String> {
     let mut limits = console.limits(place.is_some_and(Deployment::is_of_containers));
     let shared = place.map_or(Vec::new(), |p| shared(&p.nodes, seen));
-    limits.extend(shared.iter().map(|text| format!("Its {text}.")));
+    limits.extend(shared.iter().map(|text| format!("Warning: {text}.")));
     limits
 }
 
