@@ -1,8 +1,9 @@
-//! The digest of the data set: order-independent, kept up to date by each mutation.
+//! The digest of the data set. It is independent of order and updated by each mutation.
 //!
-//! A key's digest covers its name, type, expiry and either its string or the sum of its elements'
-//! digests; a database's is the sum over its keys; the data set's a hash over its databases. The
-//! hash seed, access clocks and encodings are not in it. Equal data, equal digest, on every node.
+//! A key's digest covers its name, type, expiry, and either its string or the sum of its elements'
+//! digests. A database's digest is the sum over its keys, and the data set's is a hash over its
+//! databases. The hash seed, access clocks and encodings are excluded, so equal data has an equal
+//! digest on every node.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 

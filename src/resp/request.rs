@@ -1,4 +1,4 @@
-//! Requests as a client writes them.
+//! Encodes requests as a client sends them.
 
 /// Appends a request: an array of bulk strings.
 pub fn put_request<W: AsRef<[u8]>>(out: &mut Vec<u8>, words: &[W]) {

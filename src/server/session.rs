@@ -1,4 +1,4 @@
-//! What the server remembers of one client between its commands.
+//! The state that the server keeps for one client between its commands.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! A log file of bounded size: when it is full it becomes `FILE.1`, and the one before is gone.
+//! A log file of bounded size. When it is full it is renamed to `FILE.1`, replacing the previous
+//! one.
 //!
 //! A line that cannot be written is dropped and counted. Standard error reports the first failure,
 //! and the number of dropped lines once writing works again.

@@ -1,7 +1,8 @@
-//! Mutations as bytes: a kind, then its fields; numbers as LEB128, byte strings with their length.
+//! The binary encoding of mutations: a kind followed by its fields. Numbers are LEB128, and byte
+//! strings are length-prefixed.
 //!
-//! The high bit of a kind says that database and key are those of the mutation before, so that a
-//! command that touches many elements of one key pays for the key once. Kinds are never reused.
+//! The high bit of a kind means that the database and key are those of the previous mutation, so a
+//! command that changes many elements of one key stores the key once. Kinds are never reused.
 
 use pontoon_common::limits::ENTRY_LEN_MAX;
 

@@ -1,8 +1,10 @@
 //! The value of a set key.
 //!
-//! Sets of integers are sorted integers ("intset"), other small ones entries in one vector
-//! ("listpack"), large ones a table ("hashtable"). **Invariants.** A member is there once. The
-//! encoding goes from intset to listpack or table, from listpack to table, and never back.
+//! A small set of integers is a sorted array ("intset"), another small set is entries in one vector
+//! ("listpack"), and a large set is a hash table ("hashtable").
+//!
+//! Invariants: members are unique. The encoding changes from intset to listpack or hash table, and
+//! from listpack to hash table, but never back.
 
 use rand::RngCore;
 

@@ -1,6 +1,6 @@
-//! What an allocation costs: jemalloc's size classes.
+//! The real size of an allocation, by jemalloc's size classes.
 //!
-//! **Invariant.** `alloc_size(n) >= n`, and it is monotone.
+//! Invariant: `alloc_size(n) >= n`, and the function is monotonic.
 
 /// Bytes that jemalloc hands out for a request of `n` bytes: 8, then steps of 16 to 128, then four
 /// classes to each doubling (jemalloc(3), "size classes"). Zero costs nothing.

@@ -1,10 +1,13 @@
-//! The value of a sorted set key: members with scores, ordered by score, then by the member's bytes.
+//! The value of a sorted set key: members with scores, ordered by score and then by the member's
+//! bytes.
 //!
-//! Small ones are entries in one vector, in order ("listpack"); large ones have their members in
-//! slots, stored once, with a table of slot numbers for finding a member and a counted tree of
-//! scores and slot numbers for the order ("skiplist", as clients know it). **Invariants.** A member
-//! is there once. No score is NaN; the two zeros are equal, and setting one in place of the other
-//! changes nothing. Slots are dense. A sorted set never goes back to a listpack.
+//! A small one is ordered entries in one vector ("listpack"). A large one ("skiplist" to clients)
+//! stores each member once in a slot, with a hash table of slot numbers for lookups and a counted
+//! tree of scores and slot numbers for the order.
+//!
+//! Invariants: members are unique. No score is NaN. Positive and negative zero are equal, so
+//! replacing one with the other changes nothing. Slots are dense. A sorted set never converts back
+//! to a listpack.
 
 use std::cmp::Ordering;
 use std::ops;

@@ -1,5 +1,5 @@
-//! CLUSTER: in redirect mode this service looks like a cluster of one shard, whose master is the
-//! node that leads. Otherwise it answers as Redis without cluster mode.
+//! The CLUSTER command. In redirect mode the service appears as a cluster with one shard, whose
+//! master is the primary. Otherwise it replies like Redis without cluster mode.
 
 use sha2::{Digest, Sha256};
 

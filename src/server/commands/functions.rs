@@ -1,6 +1,6 @@
 //! FUNCTION and FCALL.
 //!
-//! Libraries are kept in their table, which is replicated; what is loaded of them is derived from it.
+//! Libraries are stored in a replicated system table, from which the loaded functions are derived.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! SYNC, PSYNC and REPLCONF, with which a Redis follows this service as its replica; and REPLICAOF, with which the
-//! service follows a Redis.
+//! SYNC, PSYNC and REPLCONF, with which a Redis server replicates this service; and REPLICAOF, with
+//! which this service replicates a Redis server.
 
 use std::sync::atomic::Ordering::Relaxed;
 

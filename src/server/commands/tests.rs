@@ -1,5 +1,5 @@
-//! The commands about connections and the server, as a client sees them. Replies are Redis 7.2.6's
-//! where nothing else is said.
+//! Tests of the connection and server commands. Expected replies are those of Redis 7.2.6 unless
+//! noted.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,7 +1,7 @@
-//! MULTI, EXEC, DISCARD, WATCH, UNWATCH.
+//! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! EXEC runs under the hold of the engine's lock that its connection already has, so its commands
-//! are one piece of one batch: all of them commit, or none.
+//! EXEC runs under its connection's hold of the engine lock, so its commands are in one batch and
+//! commit together or not at all.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,6 +1,6 @@
-//! DUMP and RESTORE: values as Redis's payloads.
+//! DUMP and RESTORE, with Redis's payload format.
 //!
-//! A payload is decoded whole before anything is changed, so one that is wrong changes nothing.
+//! A payload is decoded completely before anything is changed, so an invalid one changes nothing.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{self, ValueRef, kind, payload};

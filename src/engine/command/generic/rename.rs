@@ -1,4 +1,4 @@
-//! RENAME, RENAMENX, COPY, MOVE: a value gets another key or database, by one structural mutation.
+//! RENAME, RENAMENX, COPY and MOVE. Each is one structural mutation.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;

@@ -1,4 +1,4 @@
-//! KEYS, SCAN, RANDOMKEY: looking through a whole database.
+//! KEYS, SCAN and RANDOMKEY: commands that search a whole database.
 
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;

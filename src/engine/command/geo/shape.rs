@@ -1,7 +1,8 @@
-//! Distances, and the areas in which a search looks.
+//! Distances and search areas.
 //!
-//! **Invariant**: the earth is a ball, and every float is computed in the order in which Redis 7.2
-//! does it. [`Shape::cells`] covers the shape; [`Shape::distance`] alone decides what is in it.
+//! Invariants: the earth is modelled as a sphere, and every floating-point result is computed in
+//! the same order as in Redis 7.2. [`Shape::cells`] covers the shape; only [`Shape::distance`]
+//! decides what is inside it.
 
 use super::cell::{Cell, Position, STEP_MAX};
 

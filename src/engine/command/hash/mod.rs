@@ -1,7 +1,7 @@
 //! The hash commands.
 //!
-//! A field that keeps its value costs no mutation, yet counts as written: watchers and subscribers hear
-//! of it, as with Redis.
+//! Writing a field's existing value needs no mutation but still counts as a write: as in Redis,
+//! watchers and subscribers are notified.
 
 mod read;
 #[cfg(test)]

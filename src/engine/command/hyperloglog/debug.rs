@@ -1,4 +1,4 @@
-//! PFDEBUG and PFSELFTEST: looking inside, and a test of the arithmetic.
+//! PFDEBUG and PFSELFTEST: inspection of a HyperLogLog, and a test of the estimator.
 
 use rand::Rng;
 

@@ -1,7 +1,7 @@
-//! A HyperLogLog's bytes: a header of 16, then its registers, dense or sparse.
+//! The bytes of a HyperLogLog: a 16-byte header, then the dense or sparse registers.
 //!
-//! Header: "HYLL", the encoding (0 dense, 1 sparse), three unused bytes, the count that was
-//! estimated last, 8 bytes in little-endian order; its highest bit says that it no longer holds.
+//! The header is "HYLL", the encoding (0 dense, 1 sparse), three unused bytes, and the cached count
+//! as 8 little-endian bytes. The count's highest bit marks it as stale.
 
 use super::super::CommandError;
 use super::estimate::Histogram;

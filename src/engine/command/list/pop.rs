@@ -1,5 +1,5 @@
-//! LPOP, RPOP, LMPOP, LMOVE, RPOPLPUSH, and the steps that their waiting forms take as well:
-//! [`take`], [`move_one`], [`pop_first`].
+//! LPOP, RPOP, LMPOP, LMOVE and RPOPLPUSH, and the steps that their blocking forms share: [`take`],
+//! [`move_one`] and [`pop_first`].
 
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;

@@ -1,7 +1,7 @@
-//! Intersections, unions and differences of sets, replied or stored.
+//! Intersections, unions and differences of sets, returned or stored.
 //!
-//! **Invariant**: sources are read where they lie; only what is stored is copied, before the destination
-//! (which may be a source) is replaced.
+//! Invariant: sources are read in place. Only a result that is stored is copied, before the
+//! destination (which may be a source) is replaced.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::{Set, View};

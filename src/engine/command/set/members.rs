@@ -1,4 +1,4 @@
-//! Set commands about members that the request names, or about all of one set.
+//! Set commands that work on the named members, or on all members of one set.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Set;

@@ -1,5 +1,5 @@
-//! How many of a stream's entries a group has read, and how many it has yet to read, as far as that
-//! can be known: entries that were deleted cannot be counted.
+//! How many entries of a stream a group has read and has yet to read. This is not always known,
+//! because deleted entries cannot be counted.
 
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Group, Id};

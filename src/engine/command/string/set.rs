@@ -1,6 +1,7 @@
-//! Setting whole values: SET and its older forms, GETSET, MSET and MSETNX.
+//! Commands that write whole values: SET and its older forms, GETSET, MSET and MSETNX.
 //!
-//! An expiry in the past is stored as it is, as in Redis: the key is gone at the next look.
+//! As in Redis, an expiry in the past is stored as given, and the key is deleted at its next
+//! lookup.
 
 use pontoon_resp::ReplyBuffer;
 

@@ -1,7 +1,7 @@
-//! Which members a command means: by rank, by score or by the members' bytes, as ranks of one set.
+//! Resolves a range by rank, score or member bytes to ranks within one sorted set.
 //!
-//! **Invariant.** A range costs O(log n) to find, however many members it has, and a span lies
-//! within its set.
+//! Invariants: resolving a range is O(log n) regardless of its size, and the resulting span lies
+//! within the set.
 
 use std::ops;
 

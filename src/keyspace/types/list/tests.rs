@@ -1,4 +1,4 @@
-//! `List` against a vector of positions and elements.
+//! Tests of `List` against a model: a vector of positions and elements.
 
 use std::collections::{BTreeMap, VecDeque};
 
