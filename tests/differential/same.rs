@@ -190,10 +190,10 @@ fn by_design(command: &str, pontoon: &Reply, redis: &Reply) -> bool {
         "asking" | "readonly" | "readwrite" => ours("OK") && theirs("cluster support disabled"),
         "bgrewriteaof" | "bgsave" => ours("Background") && saves(),
         "save" => ours("OK") && saves(),
-        "failover" => ours("ERR a failover is the operator's") && redis.kind == b'-',
-        "shutdown" => ours("ERR a node is stopped by its operator") && redis.kind == b'-',
+        "failover" => ours("ERR FAILOVER is not supported") && redis.kind == b'-',
+        "shutdown" => ours("ERR SHUTDOWN is not supported") && redis.kind == b'-',
         "module|load" | "module|loadex" | "module|unload" => {
-            ours("ERR modules are not available") && redis.kind == b'-'
+            ours("ERR modules are not supported") && redis.kind == b'-'
         }
         "script|debug" => {
             theirs("outside a pipeline") && (ours("OK") || ours("ERR Use SCRIPT DEBUG"))

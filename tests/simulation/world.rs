@@ -249,7 +249,7 @@ impl World {
             "Raft stopped",
         ];
         let damaged =
-            why.contains("damage") || why.contains("checksum") || why.contains("incomplete");
+            why.contains("corrupt") || why.contains("checksum") || why.contains("incomplete");
         if self.nodes[at].gone && damaged {
             // It is replaced.
             self.nodes[at].back_at = None;

@@ -178,7 +178,7 @@ def test_a_giant_reply_is_refused(full):
     with full.client() as client:
         client.set("large", LARGE[:MIB])
         assert client.mget(["large"] * 20) == [LARGE[:MIB]] * 20
-        with pytest.raises(redis.ResponseError, match="longer than one may be"):
+        with pytest.raises(redis.ResponseError, match="the reply exceeds the size limit"):
             client.mget(["large"] * 3000)
 
 

@@ -9,7 +9,7 @@ DIR = TOP + "/cluster"
 passed = []
 CALM = [f"--set={s}" for s in STEADY]
 # What is said where nobody led or the answer was lost.
-LOST = ("no leader is known", "UNKNOWNOUTCOME", "CLUSTERDOWN", "unexpected end of file", "peer closed connection", "Connection reset", "Broken pipe")
+LOST = ("needs a primary, and none was found", "UNKNOWNOUTCOME", "CLUSTERDOWN", "unexpected end of file", "peer closed connection", "Connection reset", "Broken pipe")
 
 
 def check(what, ok, *detail):
@@ -138,7 +138,7 @@ class Cluster:
         """Makes a node lead. At the word every voter may stand: where another was quicker, that one hands over as well."""
         def leads():
             told = pontoon("admin", "transfer", "--to", to)
-            assert "failed" not in told or "leads already" in told["failed"], told
+            assert "failed" not in told or "is already the primary" in told["failed"], told
             return True
         until(f"node {to} to lead", leads)
 
