@@ -472,7 +472,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                     });
                     format!(
                         "restored to log index {} ({at}) from the full backup at index \
-                         {}{shifted}; start the cluster with: pontoon dev --dir {}\n\
+                         {}{shifted}; start the cluster with: pontoon cluster start --dir {}\n\
                          {}",
                         done.index,
                         done.base,

@@ -76,7 +76,8 @@ pub enum Error {
 pub struct ProviderConfig {
     /// The address that their gateways listen at.
     pub bind: IpAddr,
-    /// What `pontoon dev` is told of the host that clients use, and of a certificate for them that the operator has; none, services have their own.
+    /// The `--service-*` flags: the host that clients use, and the operator's certificate for it.
+    /// If empty, services use certificates of their own.
     pub certificate: Vec<String>,
     /// The absolute path of a file of Docker engines, if they are containers.
     pub engines: Option<PathBuf>,

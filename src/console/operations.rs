@@ -187,7 +187,7 @@ impl Operations {
     fn kept_here(&self, id: &str, instead: &str) -> Result<(), Error> {
         if self.console.provider.kept_elsewhere(id) {
             return Err(Error::Conflict(format!(
-                "this service is managed by the `pontoon dev` that started the console; {instead}"
+                "this service is managed by the supervisor that started the console; {instead}"
             )));
         }
         Ok(())
