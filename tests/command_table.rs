@@ -1,5 +1,5 @@
 //! Compares the command table with what a running Redis 7.2 reports of its commands, which is kept
-//! in `redis-7.2-commands.json`. Always: every entry and every field.
+//! in `compat/redis-7.2-commands.json`. Always: every entry and every field.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,10 @@ use serde_json::{Value, json};
 use pontoon_engine::command::table::{
     Argument, Begin, COUNT, Find, Flags, KeySpec, SPECS, Spec, by_full_name, key,
 };
+use pontoon_testkit::EXTENSIONS;
 
 /// What Redis 7.2.6 replied to COMMAND and COMMAND DOCS.
-const REFERENCE: &str = include_str!("redis-7.2-commands.json");
+const REFERENCE: &str = include_str!("compat/redis-7.2-commands.json");
 
 /// Every command and subcommand of the reference by its full name.
 fn entries(reference: &Value) -> Vec<(&String, &Value)> {
@@ -150,7 +151,11 @@ fn the_table_is_redis() {
     let reference: Value = serde_json::from_str(REFERENCE).expect("the reference is JSON");
     let entries = entries(&reference);
     assert_eq!(entries.len(), 241 + 129);
-    assert_eq!(COUNT, entries.len(), "entries that Redis has, and no other");
+    assert_eq!(
+        COUNT,
+        entries.len() + EXTENSIONS.len(),
+        "list a command that Redis 7.2 lacks in EXTENSIONS, in tests/testkit/lib.rs"
+    );
     for (name, expected) in entries {
         let spec =
             by_full_name(name.as_bytes()).unwrap_or_else(|| panic!("{name} is not in the table"));

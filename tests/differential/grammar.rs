@@ -651,9 +651,10 @@ pub fn commands() -> &'static [Shapes] {
     &ALL
 }
 
-/// The names of all commands of the table.
+/// The names of the commands that both Pontoon and Redis 7.2 have.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    table::SPECS.iter().map(|spec| spec.full_name)
+    let all = table::SPECS.iter().map(|spec| spec.full_name);
+    all.filter(|name| !pontoon_testkit::EXTENSIONS.contains(name))
 }
 
 /// Commands of the table that stand in no shape.
