@@ -239,9 +239,10 @@ pub fn check_stored<'a>(
             found: other.name.clone(),
         });
     }
-    match len < part.len {
-        true => Err(Error::Truncated(part.name.clone())),
-        false => Err(Error::Tampered(part.name.clone())),
+    if len < part.len {
+        Err(Error::Truncated(part.name.clone()))
+    } else {
+        Err(Error::Tampered(part.name.clone()))
     }
 }
 

@@ -123,9 +123,10 @@ pub fn open(
             .map_err(|_| {
                 // A sound chunk that is not marked as the last one: the object ends early.
                 let cut = last && stream.decrypt(count, false, payload(&chunk[..len])).is_ok();
-                match cut || len < TAG_LEN {
-                    true => Error::Truncated(name.into()),
-                    false => Error::Tampered(name.into()),
+                if cut || len < TAG_LEN {
+                    Error::Truncated(name.into())
+                } else {
+                    Error::Tampered(name.into())
                 }
             })?;
         zstd.write_all(&plain).map_err(failed)?;

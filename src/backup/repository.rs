@@ -449,11 +449,12 @@ impl Repository {
         let failed = |e: io::Error| Error::Io(folder.display().to_string(), e);
         let of = rustix::fs::statvfs(folder.as_path()).map_err(|e| failed(e.into()))?;
         let free = of.f_bavail.saturating_mul(of.f_frsize);
-        match free < len.saturating_add(limits::LOG_SPACE_LOW) {
-            true => Err(failed(io::Error::other(
+        if free < len.saturating_add(limits::LOG_SPACE_LOW) {
+            Err(failed(io::Error::other(
                 "not enough disk space for a full backup",
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

@@ -169,18 +169,19 @@ impl Report {
 
     /// One line for the operator. `origin` names where the data came from.
     pub fn text(&self, origin: &str) -> String {
-        let summary = match self.current {
-            true => "users, passwords, the allow-list and settings are the current ones".into(),
-            false => format!(
+        let summary = if self.current {
+            "users, passwords, the allow-list and settings are the current ones".into()
+        } else {
+            format!(
                 "users, passwords, the allow-list and settings came from {origin}, so check them \
-                 (users: {}; allow-list: {}; settings: {})",
+             (users: {}; allow-list: {}; settings: {})",
                 listed(&self.users, "default only"),
                 match self.allow_list.as_str() {
                     "" => "none, any address may connect",
                     list => list,
                 },
                 listed(&self.settings, "all defaults"),
-            ),
+            )
         };
         [&[summary], &self.notes[..]].concat().join("; ")
     }

@@ -35,11 +35,12 @@ pub fn home(shared: &Path, owner: &str) -> io::Result<PathBuf> {
     // Everybody may make files there: one of this name may be another's.
     let found = std::fs::symlink_metadata(&dir)?;
     let ours = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
-    match ours && found.mode() & 0o077 == 0 {
-        true => Ok(dir),
-        false => Err(io::Error::other(
+    if ours && found.mode() & 0o077 == 0 {
+        Ok(dir)
+    } else {
+        Err(io::Error::other(
             "the directory must be owned by the current user and inaccessible to others",
-        )),
+        ))
     }
 }
 

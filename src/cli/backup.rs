@@ -265,12 +265,13 @@ pub fn parse_store(text: &str) -> Result<String, String> {
         Some((scheme, _)) => !["s3", "az", "gs"].contains(&scheme),
         None => !text.is_empty(),
     };
-    match is_store {
-        true => Ok(text.to_string()),
-        false => Err(
+    if is_store {
+        Ok(text.to_string())
+    } else {
+        Err(
             "expected a directory, s3://bucket/path, az://container/path or gs://bucket/path"
                 .into(),
-        ),
+        )
     }
 }
 

@@ -217,9 +217,10 @@ fn ensure_no_cluster(dir: &Path) -> anyhow::Result<()> {
 /// Where services listen unless they are told: they take clients from everywhere, and their allow-list says from where not. The names
 /// of a name server lead to nodes at addresses of their own, which they have in 127/8 alone.
 fn default_bind(has_names: bool) -> IpAddr {
-    let ip = match has_names {
-        true => Ipv4Addr::LOCALHOST,
-        false => Ipv4Addr::UNSPECIFIED,
+    let ip = if has_names {
+        Ipv4Addr::LOCALHOST
+    } else {
+        Ipv4Addr::UNSPECIFIED
     };
     ip.into()
 }
@@ -240,9 +241,10 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let Some(_lock) = lock_file::take(&path).with_context(|| path.display().to_string())? else {
         bail!("a console is already running in {}", dir.display());
     };
-    let authority = match dir.join(CA_CERT).exists() {
-        true => Authority::open(&dir)?,
-        false => Authority::create(&dir, "Pontoon console")?,
+    let authority = if dir.join(CA_CERT).exists() {
+        Authority::open(&dir)?
+    } else {
+        Authority::create(&dir, "Pontoon console")?
     };
     let pair = Pair {
         cert: dir.join("console.pem"),

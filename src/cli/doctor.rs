@@ -113,9 +113,10 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
                 Grade::Note => "note",
                 Grade::Bad => "BAD ",
             };
-            let fix = match f.fix.is_empty() {
-                true => String::new(),
-                false => format!("\n        {}", f.fix),
+            let fix = if f.fix.is_empty() {
+                String::new()
+            } else {
+                format!("\n        {}", f.fix)
             };
             format!("{grade}  {}: {}{fix}", f.what, f.found)
         });
@@ -321,15 +322,18 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
         ),
         n => good("processors", n.to_string()),
     });
-    all.extend(facts.clock_synchronized.map(|kept| match kept {
-        true => good("clock", "time synchronization is running"),
-        false => wrong(
-            Note,
-            "clock",
-            "no time synchronization detected",
-            "run chrony or systemd-timesyncd: key expiry, backup times and certificates depend \
-             on the clock",
-        ),
+    all.extend(facts.clock_synchronized.map(|kept| {
+        if kept {
+            good("clock", "time synchronization is running")
+        } else {
+            wrong(
+                Note,
+                "clock",
+                "no time synchronization detected",
+                "run chrony or systemd-timesyncd: key expiry, backup times and certificates depend \
+         on the clock",
+            )
+        }
     }));
     all.extend(facts.clock_source.as_deref().map(|source| match source {
         "hpet" | "acpi_pm" | "jiffies" => wrong(

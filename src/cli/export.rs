@@ -119,9 +119,10 @@ fn export(file: &Path, service: &mut Conn, told: &AtomicBool) -> anyhow::Result<
     });
     written.map_err(|error| {
         let _ = std::fs::remove_file(&part);
-        match told.load(Relaxed) {
-            true => anyhow!("interrupted; nothing was exported"),
-            false => error,
+        if told.load(Relaxed) {
+            anyhow!("interrupted; nothing was exported")
+        } else {
+            error
         }
     })
 }

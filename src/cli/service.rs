@@ -575,9 +575,10 @@ impl Where {
         let file = self.file(self.token_file.as_ref(), "token")?;
         if let (None, Some(dir), Ok(false)) = (&self.token_file, &self.dir, file.try_exists()) {
             let within = dir.join("console");
-            let right = match within.join("token").exists() {
-                true => format!("this cluster's console uses {}", within.display()),
-                false => "pass the same --dir as to `pontoon console`".into(),
+            let right = if within.join("token").exists() {
+                format!("this cluster's console uses {}", within.display())
+            } else {
+                "pass the same --dir as to `pontoon console`".into()
             };
             bail!("{} is not a console directory: {right}", dir.display());
         }
@@ -609,14 +610,15 @@ impl Where {
         })?;
         let status = response.status();
         let body = response.bytes().await?;
-        let answer: Json = match body.is_empty() {
-            true => Json::Null,
-            false => serde_json::from_slice(&body).with_context(|| {
+        let answer: Json = if body.is_empty() {
+            Json::Null
+        } else {
+            serde_json::from_slice(&body).with_context(|| {
                 format!(
                     "{url} returned {status} with a body that is not JSON; check that --url \
-                     points to a console"
+                 points to a console"
                 )
-            })?,
+            })?
         };
         if !status.is_success() {
             let why = answer["message"].as_str().unwrap_or(status.as_str());

@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 /// When it cannot be opened or synced.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
     // What stands before a bare name is empty, and means the working directory.
-    let dir = match dir.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => dir,
+    let dir = if dir.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        dir
     };
     File::open(dir)?.sync_all()
 }

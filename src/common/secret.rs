@@ -83,9 +83,10 @@ pub fn redact(message: &str) -> String {
     let word = |word: &str| {
         let uri = word.trim_end_matches(|c: char| ends_word(c) || "',:;)".contains(c));
         let is_usage = uri.contains("[user:password@]") || uri.contains(":PASSWORD@");
-        match uri.contains("://") && !is_usage {
-            true => redact_uri(uri) + &word[uri.len()..],
-            false => word.to_string(),
+        if uri.contains("://") && !is_usage {
+            redact_uri(uri) + &word[uri.len()..]
+        } else {
+            word.to_string()
         }
     };
     message.split_inclusive(ends_word).map(word).collect()

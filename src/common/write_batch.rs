@@ -132,9 +132,10 @@ impl WriteBatch {
 
     /// Adds the changes of `other` after those here.
     pub fn append(&mut self, other: &WriteBatch) {
-        match other.shared.is_empty() {
-            true => self.bytes.extend_from_slice(&other.bytes),
-            false => self.append(&other.iter().collect()),
+        if other.shared.is_empty() {
+            self.bytes.extend_from_slice(&other.bytes)
+        } else {
+            self.append(&other.iter().collect())
         }
     }
 

@@ -325,9 +325,10 @@ async fn prove(
         if one.status == AuthorizationStatus::Valid {
             continue;
         }
-        let kind = match one.wildcard {
-            true => ChallengeType::Dns01,
-            false => ChallengeType::Http01,
+        let kind = if one.wildcard {
+            ChallengeType::Dns01
+        } else {
+            ChallengeType::Http01
         };
         let challenge = one.challenge(kind.clone());
         let mut challenge = challenge
@@ -380,9 +381,10 @@ async fn refusal(order: &mut Order) -> String {
         let problems = state.challenges.iter().filter_map(|c| c.error.as_ref());
         why.extend(problems.map(|p| format!("{}: {p}", state.identifier())));
     }
-    match why.is_empty() {
-        true => "the ACME server did not validate the challenges in time".into(),
-        false => why.join("; "),
+    if why.is_empty() {
+        "the ACME server did not validate the challenges in time".into()
+    } else {
+        why.join("; ")
     }
 }
 

@@ -720,9 +720,10 @@ impl Console {
                 Err(e) => failed = Error::Conflict(format!("{e:#}")),
             }
         }
-        match clients.is_empty() {
-            true => Err(failed),
-            false => Ok(clients),
+        if clients.is_empty() {
+            Err(failed)
+        } else {
+            Ok(clients)
         }
     }
 }

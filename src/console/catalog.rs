@@ -132,9 +132,10 @@ impl Plan {
 impl Release {
     /// What nodes are begun with: an image where they are containers, else a program.
     pub fn begins(&self, containers: bool) -> &str {
-        match containers {
-            true => &self.image,
-            false => &self.program,
+        if containers {
+            &self.image
+        } else {
+            &self.program
         }
     }
 

@@ -204,9 +204,10 @@ impl Store {
 
     /// Notes a service that is there already.
     pub fn adopt(&self, found: &DiscoveredService, org: &str, now_ms: i64) -> anyhow::Result<()> {
-        let name = match found.name.is_empty() {
-            true => &found.id,
-            false => &found.name,
+        let name = if found.name.is_empty() {
+            &found.id
+        } else {
+            &found.name
         };
         self.0.lock().execute(
             "INSERT INTO services (id, name, cloud, region, plan, port, wanted, created_ms, org, memory_mib)
@@ -260,9 +261,10 @@ impl Store {
 
     /// Gives a service another release, now or in its maintenance window; what waited before waits no more.
     pub fn set_release(&self, id: &str, release: &str, now: bool) -> anyhow::Result<()> {
-        let sql = match now {
-            true => "UPDATE services SET release = ?2, next_release = '' WHERE id = ?1",
-            false => "UPDATE services SET next_release = ?2 WHERE id = ?1",
+        let sql = if now {
+            "UPDATE services SET release = ?2, next_release = '' WHERE id = ?1"
+        } else {
+            "UPDATE services SET next_release = ?2 WHERE id = ?1"
         };
         self.0.lock().execute(sql, [id, release])?;
         Ok(())

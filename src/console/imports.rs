@@ -292,9 +292,10 @@ impl Console {
 
 /// An import's JSON report as the text of an event.
 fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
-    let verdict = match is_complete {
-        true => "imported and verified: the data is complete",
-        false => "imported, but the import is INCOMPLETE",
+    let verdict = if is_complete {
+        "imported and verified: the data is complete"
+    } else {
+        "imported, but the import is INCOMPLETE"
     };
     let Some(report) = report else {
         return format!("the keys were {verdict}; the report is too long to display");

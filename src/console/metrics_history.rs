@@ -133,9 +133,10 @@ impl Sampler {
         let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
         let hits = now.hits.saturating_sub(before.hits);
         let misses = now.misses.saturating_sub(before.misses);
-        let earlier: &[(u64, u64)] = match before.most == now.most {
-            true => &before.curve[..],
-            false => &[],
+        let earlier: &[(u64, u64)] = if before.most == now.most {
+            &before.curve[..]
+        } else {
+            &[]
         };
         Some(Sample {
             at_ms: now_ms(),

@@ -264,9 +264,10 @@ impl Operations {
         self.note(
             Some(id),
             "restore",
-            &match aim.shift_expiry {
-                true => format!("restore to {to} requested, keeping the TTLs of that point"),
-                false => format!("restore to {to} requested"),
+            &if aim.shift_expiry {
+                format!("restore to {to} requested, keeping the TTLs of that point")
+            } else {
+                format!("restore to {to} requested")
             },
         );
         Ok(())
@@ -355,9 +356,10 @@ impl Operations {
     /// When no node answers, or node or archive fail.
     pub async fn back_up(&self, id: &str, base: bool) -> Result<Vec<Backup>, Error> {
         self.changing(id)?;
-        let (what, base) = match base {
-            true => ("full backup", Base::Now),
-            false => ("log archiving", Base::No),
+        let (what, base) = if base {
+            ("full backup", Base::Now)
+        } else {
+            ("log archiving", Base::No)
         };
         self.note(Some(id), "backup", &format!("{what} requested"));
         self.console.back_up(id, base).await

@@ -110,10 +110,10 @@ impl ServiceStatus {
     fn lacks_majority(&self, is_gone: impl Fn(&NodeStatus) -> bool) -> bool {
         // Where nobody says who votes, all do that are not empty still.
         let is_known = self.nodes.iter().any(|n| n.voter);
-        let voters = self.nodes.iter().filter(|n| match is_known {
-            true => n.voter,
-            false => n.last != Some(0),
-        });
+        let voters = self
+            .nodes
+            .iter()
+            .filter(|n| if is_known { n.voter } else { n.last != Some(0) });
         let (gone, left): (Vec<_>, Vec<_>) = voters.partition(|n| is_gone(n));
         self.supervised && self.primary.is_none() && !gone.is_empty() && gone.len() >= left.len()
     }
@@ -283,14 +283,15 @@ fn leaderless(seen: &ServiceStatus) -> Option<Action> {
             node_list(&gone)
         )));
     }
-    let what = match left.is_empty() {
-        true => "The service has no backups, so its data is lost".to_string(),
+    let what = if left.is_empty() {
+        "The service has no backups, so its data is lost".to_string()
+    } else {
         // A disk that is left may hold more than the archive.
-        false => format!(
+        format!(
             "The data on {} may be newer than the archive; choose which to recover from on the \
              service page or with `pontoon service recover`",
             node_list(&left)
-        ),
+        )
     };
     Some(Action::Alarm(format!(
         "no primary is available: disk lost on {}. {what}",
@@ -365,10 +366,13 @@ fn shape(wish: &ServiceSpec, primary: u64, seen: &ServiceStatus) -> Option<Actio
         true => 2,
         false => wish.data,
     };
-    let missing = |witness: bool| match witness {
-        false => data < room,
-        // A witness beside one node with data would only be in the way.
-        true => witnesses < wish.witnesses && data > 1,
+    let missing = |witness: bool| {
+        if witness {
+            // A witness beside one node with data would only be in the way.
+            witnesses < wish.witnesses && data > 1
+        } else {
+            data < room
+        }
     };
     if let Some(new) = seen.nodes.iter().find(|n| !n.voter && !n.lost) {
         return match (missing(new.witness), new.member) {

@@ -228,12 +228,11 @@ impl EngineState {
                 (false, false) => self.apply_mutations(&std::mem::take(&mut begun), &mut fx)?,
             }
         }
-        let mutations = match begun.is_empty() {
-            true => mutations,
-            false => {
-                begun.extend_from_slice(mutations);
-                &begun[..]
-            }
+        let mutations = if begun.is_empty() {
+            mutations
+        } else {
+            begun.extend_from_slice(mutations);
+            &begun[..]
         };
         self.apply_mutations(mutations, &mut fx)?;
         if twice {

@@ -55,9 +55,12 @@ impl Pause {
 
     /// Resolves once sessions are not held up.
     pub async fn over(&self) {
-        poll_fn(|cx| match self.holds(cx.waker()) {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        poll_fn(|cx| {
+            if self.holds(cx.waker()) {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
         })
         .await;
     }

@@ -409,9 +409,10 @@ impl EngineState {
 
     /// The last batch that is executed and not committed, if there is one.
     pub fn unsettled(&self) -> Option<u64> {
-        match self.turn.is_empty() && !self.mark_wanted {
-            true => self.in_flight.back().map(|b| b.batch),
-            false => Some(self.turn.batch),
+        if self.turn.is_empty() && !self.mark_wanted {
+            self.in_flight.back().map(|b| b.batch)
+        } else {
+            Some(self.turn.batch)
         }
     }
 

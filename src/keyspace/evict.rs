@@ -197,9 +197,10 @@ impl Keyspace {
         // Each as it is now: since it was remembered it may have been used, or be gone.
         let idle = |(db, key): &(u32, Small)| {
             let entry = self.entry(*db, key.as_bytes())?;
-            let idle = match s.policy.is_lfu() {
-                true => 255 - u64::from(lfu_counter(entry.access, now_ms, s)),
-                false => idle_seconds(entry.access, now_ms),
+            let idle = if s.policy.is_lfu() {
+                255 - u64::from(lfu_counter(entry.access, now_ms, s))
+            } else {
+                idle_seconds(entry.access, now_ms)
             };
             (!volatile || entry.expire_at != 0).then_some(idle)
         };
@@ -216,17 +217,15 @@ impl Keyspace {
 
     /// Keys by chance, some perhaps twice; all, where there are no more than `count`.
     fn some(&self, count: usize, volatile: bool, rng: &mut impl Rng) -> Keys {
-        let len = |db: &Db| match volatile {
-            true => db.expires.len(),
-            false => db.len(),
-        };
+        let len = |db: &Db| if volatile { db.expires.len() } else { db.len() };
         let total: usize = self.dbs.iter().map(len).sum();
         let mut keys = Keys::new();
         if total <= count {
             for (i, db) in self.dbs.iter().enumerate() {
-                match volatile {
-                    true => keys.extend(db.expires.iter().map(|(_, key)| (i as u32, key.clone()))),
-                    false => keys.extend(db.table.iter().map(|e| (i as u32, e.key.clone()))),
+                if volatile {
+                    keys.extend(db.expires.iter().map(|(_, key)| (i as u32, key.clone())))
+                } else {
+                    keys.extend(db.table.iter().map(|e| (i as u32, e.key.clone())))
                 }
             }
             return keys;
@@ -364,9 +363,10 @@ mod tests {
             };
             let mut ks = Keyspace::new(2, Seed::new(1, 2));
             for (key, db, idle, used, ttl) in keys {
-                let access = match policy.is_lfu() {
-                    true => fresh(NOW, &s) & !0xff | used,
-                    false => lru_clock(NOW - 1000 * idle),
+                let access = if policy.is_lfu() {
+                    fresh(NOW, &s) & !0xff | used
+                } else {
+                    lru_clock(NOW - 1000 * idle)
                 };
                 let expire_at = if ttl == 0 { 0 } else { NOW + 1000 * ttl };
                 put(&mut ks, db, key, expire_at, access);

@@ -79,9 +79,10 @@ impl Strings {
         self.expires.extend(other.expires);
         for (mine, theirs) in self.items.iter_mut().zip(other.items) {
             background::maybe_yield();
-            match mine.is_empty() {
-                true => *mine = theirs,
-                false => mine.extend(theirs),
+            if mine.is_empty() {
+                *mine = theirs
+            } else {
+                mine.extend(theirs)
             }
         }
     }
@@ -177,9 +178,10 @@ pub struct Recorded {
 }
 
 fn room_for(ks: &mut Keyspace, db: u32) -> Result<(), Error> {
-    match ks.room_for(db) {
-        true => Ok(()),
-        false => Err(Error::Databases(db, DATABASES_MAX)),
+    if ks.room_for(db) {
+        Ok(())
+    } else {
+        Err(Error::Databases(db, DATABASES_MAX))
     }
 }
 

@@ -281,9 +281,10 @@ impl Keyspace {
             } => {
                 self.change(db, key.as_bytes(), |entry| {
                     if let Value::Long(c) = &mut entry.value {
-                        let end = match c.data.len() > old_len {
-                            true => c.data.len(),
-                            false => offset + was.len(),
+                        let end = if c.data.len() > old_len {
+                            c.data.len()
+                        } else {
+                            offset + was.len()
                         };
                         let now = digest::chunks(&c.data.as_bytes(), offset, end);
                         c.data.set_range(offset, &was);
@@ -373,9 +374,10 @@ impl Keyspace {
             }
             Undo::ListPushed { db, key, front } => self.change_list(db, &key, |c, limits| {
                 let at = end_of(&c.data, front);
-                let value = match front {
-                    true => c.data.pop_front(limits),
-                    false => c.data.pop_back(limits),
+                let value = if front {
+                    c.data.pop_front(limits)
+                } else {
+                    c.data.pop_back(limits)
                 };
                 let pushed = value.map_or(0, |v| digest::list_element(at, &v));
                 c.sum = c.sum.wrapping_sub(pushed);
@@ -387,9 +389,10 @@ impl Keyspace {
                 values,
             } => self.change_list(db, &key, |c, limits| {
                 for value in values.iter().rev() {
-                    match front {
-                        true => c.data.push_front(value, limits),
-                        false => c.data.push_back(value, limits),
+                    if front {
+                        c.data.push_front(value, limits)
+                    } else {
+                        c.data.push_back(value, limits)
                     }
                     let at = end_of(&c.data, front);
                     c.sum = c.sum.wrapping_add(digest::list_element(at, value));
@@ -464,8 +467,9 @@ impl Keyspace {
 
 /// The position of a list's first or last element.
 fn end_of(list: &List, front: bool) -> i64 {
-    match front {
-        true => list.first_pos(),
-        false => list.first_pos() + list.len() as i64 - 1,
+    if front {
+        list.first_pos()
+    } else {
+        list.first_pos() + list.len() as i64 - 1
     }
 }

@@ -165,9 +165,10 @@ impl Listen for TlsListen {
                 Ok(Accepted {
                     stream: Box::new(accepted.stream),
                     identity: accepted.identity,
-                    carries: match accepted.relay {
-                        true => Protocol::Relay,
-                        false => Protocol::Grpc,
+                    carries: if accepted.relay {
+                        Protocol::Relay
+                    } else {
+                        Protocol::Grpc
                     },
                 })
             });

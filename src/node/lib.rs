@@ -177,14 +177,13 @@ async fn serve_on(
         let (engine, store) = (engine.clone(), Arc::new(store));
         // The port for clients opens once the stored rules are known, and before the data loads:
         // clients then get LOADING instead of silence. A witness has no such port.
-        let pool = match witness {
-            true => None,
-            false => {
-                let stored = store.clone();
-                let rules = background::blocking(move || rules::in_store(&stored)).await??;
-                server.enforce_while_loading(&rules)?;
-                Some(ground.clients(&config, &server).await?)
-            }
+        let pool = if witness {
+            None
+        } else {
+            let stored = store.clone();
+            let rules = background::blocking(move || rules::in_store(&stored)).await??;
+            server.enforce_while_loading(&rules)?;
+            Some(ground.clients(&config, &server).await?)
         };
         let for_sm = store.clone();
         let snapshots = config.data_dir.join("snapshots");

@@ -163,9 +163,10 @@ impl Service {
         StatusReply {
             id: g.id,
             cluster_id: g.cluster_id.clone(),
-            role: match g.is_witness() {
-                true => "witness",
-                false => role_name(role, own_voter),
+            role: if g.is_witness() {
+                "witness"
+            } else {
+                role_name(role, own_voter)
             }
             .into(),
             term: m.current_term,

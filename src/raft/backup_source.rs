@@ -28,11 +28,12 @@ struct Busy;
 
 impl Busy {
     fn begin() -> Result<Busy, Status> {
-        match BUSY.swap(true, Ordering::AcqRel) {
-            true => Err(Status::resource_exhausted(
+        if BUSY.swap(true, Ordering::AcqRel) {
+            Err(Status::resource_exhausted(
                 "this node is already sending a full backup; retry when it has finished",
-            )),
-            false => Ok(Busy),
+            ))
+        } else {
+            Ok(Busy)
         }
     }
 }

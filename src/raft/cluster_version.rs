@@ -48,9 +48,10 @@ impl Group {
             nodes.map(|(id, n)| (*id, n.peer_addr.clone())).collect()
         };
         let asked = members.iter().map(|(id, addr)| async move {
-            let held = match *id == self.id {
-                true => Some(self.extent(*id)),
-                false => extent(&self.peers, *id, addr).await,
+            let held = if *id == self.id {
+                Some(self.extent(*id))
+            } else {
+                extent(&self.peers, *id, addr).await
             };
             (*id, knows(held))
         });

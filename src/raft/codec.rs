@@ -112,9 +112,10 @@ pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
 pub fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
     need(buf, VOTE_LEN, "a vote")?;
     let (term, node) = (buf.get_u64_le(), buf.get_u64_le());
-    Ok(match flag(buf, "a vote")? {
-        true => Vote::new_committed(term, node),
-        false => Vote::new(term, node),
+    Ok(if flag(buf, "a vote")? {
+        Vote::new_committed(term, node)
+    } else {
+        Vote::new(term, node)
     })
 }
 

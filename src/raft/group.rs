@@ -471,9 +471,10 @@ impl Group {
                 let (proposal, gathers) = {
                     let mut core = self.engine.locked().await;
                     // To write many entries takes a while, in which heartbeats are to leave.
-                    let proposal = match core.turn_len() > ENTRY_LEN_MAX {
-                        true => background::in_place(|| core.take_proposal()),
-                        false => core.take_proposal(),
+                    let proposal = if core.turn_len() > ENTRY_LEN_MAX {
+                        background::in_place(|| core.take_proposal())
+                    } else {
+                        core.take_proposal()
                     };
                     (proposal, core.gathers())
                 };

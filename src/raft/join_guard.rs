@@ -107,9 +107,10 @@ impl Group {
                 );
                 said = Some(silent);
             }
-            in_vain = match makes && came_to_nothing(&replies) {
-                true => in_vain + 1,
-                false => 0,
+            in_vain = if makes && came_to_nothing(&replies) {
+                in_vain + 1
+            } else {
+                0
             };
             if in_vain == FAILED_ROUNDS_TO_WARN {
                 tracing::warn!(

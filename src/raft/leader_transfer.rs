@@ -64,13 +64,10 @@ impl Group {
         }
         let _held = Held(self);
         if !self.settle().await {
-            return Err(match self.engine.long.active() {
-                true => {
-                    "a script is running; wait for it, or stop it with SCRIPT KILL or FUNCTION KILL"
-                }
-                false => {
-                    "pending writes did not commit; check that a majority of the nodes is reachable"
-                }
+            return Err(if self.engine.long.active() {
+                "a script is running; wait for it, or stop it with SCRIPT KILL or FUNCTION KILL"
+            } else {
+                "pending writes did not commit; check that a majority of the nodes is reachable"
             }
             .into());
         }

@@ -241,11 +241,11 @@ impl Lease {
     }
 
     fn refresh(&self, state: &State) {
-        let until = match state.held && state.suspended == 0 {
-            true => self
-                .quorum_time(state)
-                .map_or(0, |t| t.saturating_add(self.length_in(state))),
-            false => 0,
+        let until = if state.held && state.suspended == 0 {
+            self.quorum_time(state)
+                .map_or(0, |t| t.saturating_add(self.length_in(state)))
+        } else {
+            0
         };
         self.until.store(until, Ordering::Release);
     }

@@ -361,9 +361,12 @@ impl RaftNetworkV2<Config> for Client {
         let (out, parts) = tokio::sync::mpsc::channel(limits::SNAPSHOT_QUEUE);
         let (dir, data) = (snapshot.snapshot, self.data);
         let taken = progress.clone();
-        let begin = move || match data {
-            true => snapshot_stream::Sender::of(dir, header, progress),
-            false => Ok(snapshot_stream::Sender::marker(dir, header)),
+        let begin = move || {
+            if data {
+                snapshot_stream::Sender::of(dir, header, progress)
+            } else {
+                Ok(snapshot_stream::Sender::marker(dir, header))
+            }
         };
         let load = self.shared.peers.load().clone();
         let pace = move |_| Throttle::of_snapshot(load);

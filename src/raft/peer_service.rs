@@ -260,11 +260,12 @@ impl VoteGate {
     }
 
     fn admitted(&self) -> Result<(), Status> {
-        match self.is_shut() {
-            true => Err(Status::unavailable(
+        if self.is_shut() {
+            Err(Status::unavailable(
                 "this node has an empty log and has not been admitted yet",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -399,9 +400,10 @@ fn speaks_for(vote: &Vote, sender: NodeId) -> Result<(), Status> {
 }
 
 fn has_room(disk: &DiskSpace, append: &AppendEntriesRequest<Config>) -> Result<(), Status> {
-    match append.entries.is_empty() || disk.get() != Space::Full {
-        true => Ok(()),
-        false => Err(disk_full()),
+    if append.entries.is_empty() || disk.get() != Space::Full {
+        Ok(())
+    } else {
+        Err(disk_full())
     }
 }
 

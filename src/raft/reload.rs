@@ -71,9 +71,12 @@ impl Group {
                     }
                 }
                 let mut waited = false;
-                poll_fn(|_| match std::mem::replace(&mut waited, true) {
-                    true => Poll::Ready(()),
-                    false => Poll::Pending,
+                poll_fn(|_| {
+                    if std::mem::replace(&mut waited, true) {
+                        Poll::Ready(())
+                    } else {
+                        Poll::Pending
+                    }
                 })
                 .await;
             }

@@ -537,9 +537,10 @@ pub fn clear(dir: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(at(dir))?;
     for entry in std::fs::read_dir(dir).map_err(at(dir))? {
         let path = entry.map_err(at(dir))?.path();
-        let removed = match path.is_dir() {
-            true => delete_scheduler::remove_dir_all(&path),
-            false => delete_scheduler::remove_file(&path),
+        let removed = if path.is_dir() {
+            delete_scheduler::remove_dir_all(&path)
+        } else {
+            delete_scheduler::remove_file(&path)
         };
         removed.map_err(at(&path))?;
     }

@@ -403,9 +403,10 @@ impl RaftStateMachine<Config> for StateMachine {
         self.begin_loading().await;
         self.unloaded = true;
         // It was read as a whole before Raft heard of it (`peer_service.rs`).
-        let installed = match pontoon_common::fault_injection::is("stale-snapshot") {
-            true => self.store.flush().await.map(drop),
-            false => self.store.install(snapshot.path()).await.map(drop),
+        let installed = if pontoon_common::fault_injection::is("stale-snapshot") {
+            self.store.flush().await.map(drop)
+        } else {
+            self.store.install(snapshot.path()).await.map(drop)
         };
         installed.map_err(io::Error::other)?;
         self.membership = meta.last_membership.clone();

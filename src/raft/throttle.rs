@@ -90,9 +90,10 @@ impl Throttle {
         let now = Instant::now();
         let mut seen = load.0.lock();
         seen.sending += 1;
-        let rate = match seen.is_busy {
-            true => busy_max,
-            false => limits::SNAPSHOT_RATE_MAX,
+        let rate = if seen.is_busy {
+            busy_max
+        } else {
+            limits::SNAPSHOT_RATE_MAX
         };
         drop(seen);
         Throttle {
@@ -224,9 +225,10 @@ mod tests {
         while last < committed {
             assert!(requests.0 + requests.1 < 1000, "it never catches up");
             last += 100;
-            match catch_up.has_time(last, committed) {
-                true => (requests.0, committed) = (requests.0 + 1, committed + slowly),
-                false => (requests.1, committed) = (requests.1 + 1, committed + quickly),
+            if catch_up.has_time(last, committed) {
+                (requests.0, committed) = (requests.0 + 1, committed + slowly)
+            } else {
+                (requests.1, committed) = (requests.1 + 1, committed + quickly)
             }
         }
         requests

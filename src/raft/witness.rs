@@ -117,9 +117,10 @@ impl Group {
         let first = self.log.first_index();
         let (wall_us, boot_us) = (self.clock.wall_us(), self.clock.boottime_us());
         let course = *self.engine.course.lock();
-        let service_ms = match course.known(boot_us) {
-            true => course.resume_ms(0, wall_us, boot_us),
-            false => 0,
+        let service_ms = if course.known(boot_us) {
+            course.resume_ms(0, wall_us, boot_us)
+        } else {
+            0
         };
         ExtentReply {
             durable: self.store.durable().map_or(0, |p| p.index),
@@ -159,9 +160,10 @@ impl Group {
         }
         let (mut durable, mut first) = ((u64::MAX, 0), (0, 0));
         for (id, node) in members {
-            let held = match id == self.id {
-                true => Some(self.extent(id)),
-                false => extent(&self.peers, id, &node.peer_addr).await,
+            let held = if id == self.id {
+                Some(self.extent(id))
+            } else {
+                extent(&self.peers, id, &node.peer_addr).await
             };
             let Some(held) = held else {
                 return Err(format!("node {id} did not report its log position"));
@@ -172,13 +174,14 @@ impl Group {
                 first = first.max((held.first, id));
             }
         }
-        match durable.0 + 1 < first.0 {
-            true => Err(format!(
+        if durable.0 + 1 < first.0 {
+            Err(format!(
                 "node {} has stored entries up to {}, but the log of witness {} starts at entry \
-                 {}; wait for the data node to catch up",
+             {}; wait for the data node to catch up",
                 durable.1, durable.0, first.1, first.0
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -165,9 +165,10 @@ impl Partial {
 
     /// Its length if the arguments to come resemble those so far.
     pub fn likely_len(self) -> usize {
-        match self.declared >= Self::SAMPLE_MIN && self.undeclared > Self::OPTIONS_MAX {
-            true => self.len + self.len.div_ceil(self.declared) * self.undeclared,
-            false => self.len,
+        if self.declared >= Self::SAMPLE_MIN && self.undeclared > Self::OPTIONS_MAX {
+            self.len + self.len.div_ceil(self.declared) * self.undeclared
+        } else {
+            self.len
         }
     }
 

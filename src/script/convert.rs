@@ -66,9 +66,10 @@ pub fn error_text(mut text: &[u8]) -> Vec<u8> {
     while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
     }
-    match text.contains(&b' ') {
-        true => text.into(),
-        false => [b"ERR ", text].concat(),
+    if text.contains(&b' ') {
+        text.into()
+    } else {
+        [b"ERR ", text].concat()
     }
 }
 

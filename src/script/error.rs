@@ -61,9 +61,10 @@ pub fn argument(lua: &Lua, at: usize, name: &str, why: &str) -> mlua::Error {
     let at = at.saturating_sub(method.into());
     text(
         lua,
-        match method && at == 0 {
-            true => format!("calling '{name}' on bad self ({why})"),
-            false => format!("bad argument #{at} to '{name}' ({why})"),
+        if method && at == 0 {
+            format!("calling '{name}' on bad self ({why})")
+        } else {
+            format!("bad argument #{at} to '{name}' ({why})")
         },
     )
 }

@@ -123,9 +123,10 @@ pub fn spend(lua: &Lua, steps: usize) -> mlua::Result<()> {
 /// # Errors
 /// The same.
 pub fn spend_each(lua: &Lua, number: usize) -> mlua::Result<()> {
-    match number.is_multiple_of(SPEND_BATCH) {
-        true => spend(lua, SPEND_BATCH),
-        false => Ok(()),
+    if number.is_multiple_of(SPEND_BATCH) {
+        spend(lua, SPEND_BATCH)
+    } else {
+        Ok(())
     }
 }
 

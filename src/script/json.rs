@@ -110,14 +110,15 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
 
 /// Refuses more arguments than a setting's function takes.
 fn at_most(lua: &Lua, args: &MultiValue, name: &str, most: usize) -> mlua::Result<()> {
-    match args.len() > most {
-        true => Err(error::argument(
+    if args.len() > most {
+        Err(error::argument(
             lua,
             most + 1,
             name,
             "found too many arguments",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -235,9 +236,12 @@ pub fn general(value: f64, precision: usize) -> String {
     let scientific = format!("{:.*e}", precision - 1, value);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
-    let trim = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
+    let trim = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
     };
     if exponent < -4 || exponent >= precision as i32 {
         let sign = if exponent < 0 { '-' } else { '+' };

@@ -25,13 +25,15 @@ static LIMIT: AtomicUsize = AtomicUsize::new(SCRIPT_MEMORY_MAX);
 pub(super) fn renew(lua: &Lua) -> mlua::Result<()> {
     // Lua does not count size classes, nor the old block while a table is moved.
     let allowance = (memory::recently_free() / 3 * 2).max(ALLOWANCE_MIN);
-    let limit = match allowance < SCRIPT_MEMORY_MAX {
-        true => SCRIPT_MEMORY_MAX.min(lua.used_memory() + allowance),
-        false => SCRIPT_MEMORY_MAX,
+    let limit = if allowance < SCRIPT_MEMORY_MAX {
+        SCRIPT_MEMORY_MAX.min(lua.used_memory() + allowance)
+    } else {
+        SCRIPT_MEMORY_MAX
     };
-    match LIMIT.swap(limit, Relaxed) == limit {
-        true => Ok(()),
-        false => bound(lua),
+    if LIMIT.swap(limit, Relaxed) == limit {
+        Ok(())
+    } else {
+        bound(lua)
     }
 }
 

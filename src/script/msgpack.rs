@@ -106,12 +106,13 @@ fn bytes(lua: &Lua, args: &MultiValue, name: &str) -> mlua::Result<Vec<u8>> {
 }
 
 fn room(lua: &Lua, values: &MultiValue) -> mlua::Result<()> {
-    match values.len() > RESULTS_MAX {
-        true => Err(error::text(
+    if values.len() > RESULTS_MAX {
+        Err(error::text(
             lua,
             "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

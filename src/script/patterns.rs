@@ -117,9 +117,10 @@ impl<'a> Matcher<'a> {
 
     fn step(&mut self) -> mlua::Result<()> {
         self.steps += 1;
-        match self.steps.is_multiple_of(DEADLINE_CHECK_STEPS) {
-            true => spend(self.lua, DEADLINE_CHECK_STEPS),
-            false => Ok(()),
+        if self.steps.is_multiple_of(DEADLINE_CHECK_STEPS) {
+            spend(self.lua, DEADLINE_CHECK_STEPS)
+        } else {
+            Ok(())
         }
     }
 

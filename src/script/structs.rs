@@ -103,9 +103,10 @@ impl<'a> Format<'a> {
             } else {
                 size.min(self.align)
             };
-            let padding = match align > 1 {
-                true => (align - (offset & (align - 1))) & (align - 1),
-                false => 0,
+            let padding = if align > 1 {
+                (align - (offset & (align - 1))) & (align - 1)
+            } else {
+                0
             };
             return Ok(Some(Item {
                 kind,
@@ -120,17 +121,19 @@ impl<'a> Format<'a> {
         let little = value.to_le_bytes();
         // Beyond eight bytes Redis has zeros, for negative numbers too.
         let byte = |i: usize| little.get(i).copied().unwrap_or(0);
-        match self.little {
-            true => out.extend((0..size).map(byte)),
-            false => out.extend((0..size).rev().map(byte)),
+        if self.little {
+            out.extend((0..size).map(byte))
+        } else {
+            out.extend((0..size).rev().map(byte))
         }
     }
 
     fn get(&self, bytes: &[u8], signed: bool) -> f64 {
         let fold = |all: u64, b: &u8| all << 8 | u64::from(*b);
-        let n = match self.little {
-            true => bytes.iter().rev().fold(0, fold),
-            false => bytes.iter().fold(0, fold),
+        let n = if self.little {
+            bytes.iter().rev().fold(0, fold)
+        } else {
+            bytes.iter().fold(0, fold)
         };
         if !signed {
             return n as f64;

@@ -125,12 +125,13 @@ fn sort_plain(lua: &Lua, table: Table) -> mlua::Result<bool> {
         Value::Number(n) => *n,
         _ => 0.0,
     };
-    match numbers {
-        true => in_pieces(lua, &mut items, |a, b| value(a).total_cmp(&value(b)))?,
-        false => in_pieces(lua, &mut items, |a, b| match (a, b) {
+    if numbers {
+        in_pieces(lua, &mut items, |a, b| value(a).total_cmp(&value(b)))?
+    } else {
+        in_pieces(lua, &mut items, |a, b| match (a, b) {
             (Value::String(a), Value::String(b)) => a.as_bytes().cmp(&b.as_bytes()),
             _ => std::cmp::Ordering::Equal,
-        })?,
+        })?
     }
     for (i, item) in items.into_iter().enumerate() {
         table.raw_set(i + 1, item)?;

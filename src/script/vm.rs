@@ -328,9 +328,10 @@ impl Vm {
             })?;
             exchange.lock().serve = Some(Arc::new(serve));
             drop(unbounded);
-            let result = match run.function {
-                true => self.run.call::<(bool, Value)>((&*script.0, keys, argv)),
-                false => self.run.call::<(bool, Value)>(&*script.0),
+            let result = if run.function {
+                self.run.call::<(bool, Value)>((&*script.0, keys, argv))
+            } else {
+                self.run.call::<(bool, Value)>(&*script.0)
             };
             exchange.lock().serve = None;
             result

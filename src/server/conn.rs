@@ -346,9 +346,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 && !self.flushing
             {
                 // Another node would take the rest of a refused request for commands.
-                return Poll::Ready(match self.intake.is_discarding() {
-                    true => Event::Closed,
-                    false => Event::Needs(need),
+                return Poll::Ready(if self.intake.is_discarding() {
+                    Event::Closed
+                } else {
+                    Event::Needs(need)
                 });
             }
             // Nothing runs before the client has read its replies, or while the log is behind.
@@ -376,9 +377,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 } else {
                     Backlog::None
                 };
-                let admission = match !progress && !self.eof && room {
-                    true => self.admit(cx, backlog),
-                    false => Admission::Wait,
+                let admission = if !progress && !self.eof && room {
+                    self.admit(cx, backlog)
+                } else {
+                    Admission::Wait
                 };
                 if admission == Admission::Close {
                     return Poll::Ready(Event::Closed);

@@ -132,9 +132,10 @@ pub fn redacted<'a>(name: &str, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
             let inner = args.split_off((2 + usize::from(name == "acl|dryrun")).min(args.len()));
             let spec = inner.first().and_then(|_| table::resolve(&inner).ok())?;
             let nests = spec.full_name == "acl|dryrun" || spec.full_name.starts_with("command|");
-            match nests {
-                true => args.push(REDACTED),
-                false => args.extend(redacted(spec.full_name, &inner)?),
+            if nests {
+                args.push(REDACTED)
+            } else {
+                args.extend(redacted(spec.full_name, &inner)?)
             }
         }
         "migrate" => {

@@ -218,9 +218,12 @@ mod tests {
         h.hold_back(from, 1, 6);
         assert!(!h.unproven(from, 6));
         let upto = |n| {
-            move |_, b| match b <= n {
-                true => Outcome::Committed,
-                false => Outcome::Pending,
+            move |_, b| {
+                if b <= n {
+                    Outcome::Committed
+                } else {
+                    Outcome::Pending
+                }
             }
         };
         h.release(upto(5));

@@ -67,9 +67,10 @@ impl Position {
     /// neither, it is the `applied` log index.
     pub fn of(server: &Server, core: &EngineState, applied: u64) -> Position {
         let link = server.follow.link();
-        let stream = match core.record.on {
-            true => Some((server.replicas.id.lock().clone(), core.record.offset)),
-            false => link.offset.map(|offset| (link.replication_id, offset)),
+        let stream = if core.record.on {
+            Some((server.replicas.id.lock().clone(), core.record.offset))
+        } else {
+            link.offset.map(|offset| (link.replication_id, offset))
         };
         let stream = stream.filter(|_| core.leading_role());
         let in_bytes = stream.is_some();
@@ -87,11 +88,11 @@ impl Position {
 
     /// The offset shown for a standby: behind this one by the log entries that the standby lacks.
     pub fn of_standby(&self, matched: u64) -> u64 {
-        match self.in_bytes {
-            true => self
-                .offset
-                .saturating_sub(self.applied.saturating_sub(matched)),
-            false => matched,
+        if self.in_bytes {
+            self.offset
+                .saturating_sub(self.applied.saturating_sub(matched))
+        } else {
+            matched
         }
     }
 }

@@ -138,9 +138,10 @@ impl Server {
                 return false;
             }
             // That nothing was there is a read like any other.
-            let wait = match self.engine.lease_valid() {
-                true => core.unsettled().unwrap_or(0),
-                false => core.want_mark(),
+            let wait = if self.engine.lease_valid() {
+                core.unsettled().unwrap_or(0)
+            } else {
+                core.want_mark()
             };
             return core.unblock_after(client, wait, ReplyBuffer::null_array);
         };

@@ -329,10 +329,11 @@ impl Store {
     pub fn close(&self) -> Result<(), Error> {
         self.shared.closing.store(true, Ordering::Relaxed);
         let threaded = self.thread.lock().is_some();
-        let result = match threaded {
-            true => self.flush_blocking().map(|_| ()),
+        let result = if threaded {
+            self.flush_blocking().map(|_| ())
+        } else {
             // Its task cannot work while this waits.
-            false => self.shared.write_now(),
+            self.shared.write_now()
         };
         self.end();
         result

@@ -238,9 +238,10 @@ impl Container {
         let (away, log) = (own.join(AWAY), own.join("log/node.log"));
         let failed = done.as_ref().err();
         let why = failed.and_then(|error| error.downcast_ref::<Error>());
-        match matches!(why, Some(Error::RequestTimeoutError)) {
-            true => note_away(&away, Clock::system().wall_ms()),
-            false => drop(std::fs::remove_file(&away)),
+        if matches!(why, Some(Error::RequestTimeoutError)) {
+            note_away(&away, Clock::system().wall_ms())
+        } else {
+            drop(std::fs::remove_file(&away))
         }
         if let Some(error) = failed
             && let Ok(mut log) = Rotating::open(&log, limits::LOG_FILE_LEN_MAX)
@@ -681,10 +682,11 @@ pub async fn sweep(
                 halt(&docker, &name).await?;
                 remove(&docker, &name, true).await?;
             }
-            match all {
-                true => Ok(()),
+            if all {
+                Ok(())
+            } else {
                 // No node is to move to where it cannot run.
-                false => engine.has(engines.image_of(&spec.program)).await,
+                engine.has(engines.image_of(&spec.program)).await
             }
         };
         match swept.await {

@@ -56,9 +56,10 @@ pub fn parse_host(text: &str) -> Result<String, String> {
         return Ok(format!("[{ip}]"));
     }
     let is_known = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
-    match !text.is_empty() && text.bytes().all(is_known) {
-        true => Ok(text.to_string()),
-        false => Err("expected a host name or an IP address, without a port".into()),
+    if !text.is_empty() && text.bytes().all(is_known) {
+        Ok(text.to_string())
+    } else {
+        Err("expected a host name or an IP address, without a port".into())
     }
 }
 

@@ -374,9 +374,10 @@ impl Node {
             id,
             client_port: free(bind)?,
             peer_port: free(bind)?,
-            metrics_port: match is_local {
-                true => free(Ipv4Addr::LOCALHOST.into())?,
-                false => 0,
+            metrics_port: if is_local {
+                free(Ipv4Addr::LOCALHOST.into())?
+            } else {
+                0
             },
             began: false,
             witness: None,
@@ -703,10 +704,13 @@ pub(super) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
         if (low..=high).contains(&port) || taken.contains(&port) {
             continue;
         }
-        let free = |ip: IpAddr| match is_local || ip.is_loopback() {
-            true => TcpListener::bind((ip, port)).is_ok(),
-            // Only a listener says that it is there; a container that does not run keeps no port.
-            false => TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err(),
+        let free = |ip: IpAddr| {
+            if is_local || ip.is_loopback() {
+                TcpListener::bind((ip, port)).is_ok()
+            } else {
+                // Only a listener says that it is there; a container that does not run keeps no port.
+                TcpStream::connect_timeout(&(ip, port).into(), PORT_PROBE_TIMEOUT).is_err()
+            }
         };
         if free(bind) && (!is_local || free(Ipv4Addr::LOCALHOST.into())) {
             taken.push(port);
@@ -722,9 +726,10 @@ pub(super) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
 /// # Errors
 /// When it cannot be written.
 pub fn replace(path: &Path, content: &[u8], sync: bool) -> anyhow::Result<()> {
-    let done = match sync {
-        true => fs::replace(path, content, 0o600),
-        false => fs::replace_unsynced(path, content, 0o600),
+    let done = if sync {
+        fs::replace(path, content, 0o600)
+    } else {
+        fs::replace_unsynced(path, content, 0o600)
     };
     done.with_context(|| path.display().to_string())
 }

@@ -88,9 +88,10 @@ impl LogIndex {
 
     /// The only index that may be appended, or none where any may: the log was never written.
     pub fn next(&self) -> Option<u64> {
-        match self.slots.is_empty() && self.state.purged.is_none() {
-            true => None,
-            false => Some(self.end()),
+        if self.slots.is_empty() && self.state.purged.is_none() {
+            None
+        } else {
+            Some(self.end())
         }
     }
 

@@ -370,11 +370,12 @@ impl Replay {
             // The term of the last one is not known where it was deleted.
             here.last = state.last;
         }
-        match here == state {
-            true => Ok(()),
-            false => Err(format!(
+        if here == state {
+            Ok(())
+        } else {
+            Err(format!(
                 "the segment starts from {state:?}, but the previous segments end with {here:?}"
-            )),
+            ))
         }
     }
 

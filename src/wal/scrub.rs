@@ -29,9 +29,10 @@ pub(super) fn scrub(shared: &Shared) -> Result<u64, Error> {
     };
     let mut bytes = 0;
     for seq in segments {
-        let looked = match seq == newest {
-            true => twice(shared, seq),
-            false => look(&shared.dir, seq, false),
+        let looked = if seq == newest {
+            twice(shared, seq)
+        } else {
+            look(&shared.dir, seq, false)
         };
         match looked {
             Ok(len) => bytes += len,
@@ -79,9 +80,10 @@ fn look(dir: &Path, seq: u32, last: bool) -> Result<u64, Error> {
     }
     let (_, header, data) = segment::load(dir, seq)?;
     let end = Replay::default().segment(&path, &header, &data)?;
-    let wrong = match last {
-        true => has_head_after(&data, &header, end.pos, |h| h.batch > end.pos),
-        false => end.torn || !record::is_zero(&data[end.pos as usize..]),
+    let wrong = if last {
+        has_head_after(&data, &header, end.pos, |h| h.batch > end.pos)
+    } else {
+        end.torn || !record::is_zero(&data[end.pos as usize..])
     };
     if wrong {
         let what = "a record is missing or incomplete, and later ones prove that it was synced";

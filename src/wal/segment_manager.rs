@@ -68,9 +68,10 @@ impl State {
 
     /// How long to pause between two of the `steps` of making a segment: short where the writer will soon need it.
     fn pause(&self, steps: u32, hurry: bool) -> Duration {
-        match hurry {
-            true => Duration::ZERO,
-            false => (self.lasted / PREALLOCATION_SPEEDUP / steps.max(1)).min(STEP_DELAY_MAX),
+        if hurry {
+            Duration::ZERO
+        } else {
+            (self.lasted / PREALLOCATION_SPEEDUP / steps.max(1)).min(STEP_DELAY_MAX)
         }
     }
 }

@@ -427,32 +427,29 @@ impl Stage<'_> {
         let in_flight = self.in_flight()?;
         let time = self.load.clock.now();
         ids.iter().try_for_each(|id| disks.fill(*id))?;
-        let struck = match leads {
-            true => {
-                wait_for("a refusal for want of room", PATIENCE, || {
-                    let reply = ask(&[b"APPEND", key, b"x"]).ok()?;
-                    let error = reply.as_error()?;
-                    error
-                        .starts_with("MISCONF the disk is nearly full")
-                        .then_some(())
-                })?;
-                let read = ask(&[b"GET", key])?;
-                ensure!(read.as_error().is_none(), "a read was refused: {read:?}");
-                let deleted = ask(&[b"DEL", key])?;
-                deleted == pontoon_resp::Value::Int(1)
-            }
-            false => {
-                wait_for("a standby without room", PATIENCE, || {
-                    // What its ballast gives goes as well.
-                    disks.fill(ids[0]).ok()?;
-                    let status = self.cluster.admin(&["status"]).ok()?;
-                    let nodes = status["nodes"].as_array()?;
-                    let node = nodes.iter().find(|n| n["id"] == ids[0])?;
-                    (node["state"] == "disk full").then_some(())
-                })?;
-                let full = self.load.clock.now();
-                self.load.wait_ack_after(full, PATIENCE).is_ok()
-            }
+        let struck = if leads {
+            wait_for("a refusal for want of room", PATIENCE, || {
+                let reply = ask(&[b"APPEND", key, b"x"]).ok()?;
+                let error = reply.as_error()?;
+                error
+                    .starts_with("MISCONF the disk is nearly full")
+                    .then_some(())
+            })?;
+            let read = ask(&[b"GET", key])?;
+            ensure!(read.as_error().is_none(), "a read was refused: {read:?}");
+            let deleted = ask(&[b"DEL", key])?;
+            deleted == pontoon_resp::Value::Int(1)
+        } else {
+            wait_for("a standby without room", PATIENCE, || {
+                // What its ballast gives goes as well.
+                disks.fill(ids[0]).ok()?;
+                let status = self.cluster.admin(&["status"]).ok()?;
+                let nodes = status["nodes"].as_array()?;
+                let node = nodes.iter().find(|n| n["id"] == ids[0])?;
+                (node["state"] == "disk full").then_some(())
+            })?;
+            let full = self.load.clock.now();
+            self.load.wait_ack_after(full, PATIENCE).is_ok()
         };
         ids.iter().try_for_each(|id| disks.empty(*id))?;
         let room = self.load.clock.now();

@@ -263,9 +263,10 @@ impl Shared {
         let journal = rng.random_range(0..JOURNALISTS);
         let acknowledged = &self.journals[journal].lock().acknowledged;
         let just = acknowledged.partition_point(|(_, end)| *end + bound < now);
-        let i = match rng.random_bool(0.7) {
-            true => just.checked_sub(1)?,
-            false => rng.random_range(0..acknowledged.len().max(1)),
+        let i = if rng.random_bool(0.7) {
+            just.checked_sub(1)?
+        } else {
+            rng.random_range(0..acknowledged.len().max(1))
         };
         let (number, end) = acknowledged.get(i)?;
         Some((self.entry(journal, *number), *end))

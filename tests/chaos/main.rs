@@ -209,9 +209,10 @@ impl Place {
             .tempdir()?;
         let home = dir.path().join("cluster");
         std::fs::create_dir_all(&home)?;
-        let disks = match with_disks {
-            true => Some(Disks::make(&home, dir.path(), 3)?),
-            false => None,
+        let disks = if with_disks {
+            Some(Disks::make(&home, dir.path(), 3)?)
+        } else {
+            None
         };
         let cluster = Cluster::start(bin, &home, setup)?;
         Ok(Place {

@@ -168,9 +168,10 @@ impl Worker {
     pub fn consume(&mut self) {
         let blocking = self.rng.random_bool(0.5);
         let key = self.shared.queue_key();
-        let pop = match blocking {
-            true => request([b"BLPOP", &key, b"0.2"]),
-            false => request([b"LPOP", &key]),
+        let pop = if blocking {
+            request([b"BLPOP", &key, b"0.2"])
+        } else {
+            request([b"LPOP", &key])
         };
         let Some((call, end, reply)) = self.command(pop, true) else {
             return;

@@ -142,9 +142,10 @@ impl Scene<'_> {
         let runs: Vec<&Node> = nodes.iter().filter(|n| n.pid.is_some()).collect();
         let primary = runs.iter().copied().find(|n| n.role == "primary");
         let any = runs.choose(rng).copied();
-        let node = match rng.random_bool(0.66) {
-            true => primary.or(any),
-            false => any,
+        let node = if rng.random_bool(0.66) {
+            primary.or(any)
+        } else {
+            any
         };
         let node = node.context("no node runs")?;
         Ok((node.clone(), node.pid.context("its process")?))

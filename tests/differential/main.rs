@@ -195,9 +195,10 @@ impl Servers {
         let password = service["password"].as_str().context("no password")?;
         let config = tls::trusting(tls::files::roots(&home.join("ca.pem"))?)?;
         let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
-        let port = match self.forwarded {
-            true => standby_port(&service).context("no standby")?,
-            false => self.port,
+        let port = if self.forwarded {
+            standby_port(&service).context("no standby")?
+        } else {
+            self.port
         };
         let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(port)?)));
         let reply = pontoon.words(&["AUTH", password])?;
@@ -631,9 +632,10 @@ fn main() -> anyhow::Result<ExitCode> {
         && args.commands.is_none_or(|n| tally.commands < n)
     {
         let both = rng.random_range(2..=3);
-        let mut pair = match args.forwarded {
-            true => servers.connect(args.resp.unwrap_or(both))?,
-            false => servers.try_connect(args.resp.unwrap_or(both))?,
+        let mut pair = if args.forwarded {
+            servers.connect(args.resp.unwrap_or(both))?
+        } else {
+            servers.try_connect(args.resp.unwrap_or(both))?
         };
         let sequence = draw(&mut rng);
         let found = match pair.run(&sequence, None, &mut tally) {

@@ -185,9 +185,12 @@ pub fn line(request: &[Vec<u8>]) -> String {
             && w.iter()
                 .all(|b| b.is_ascii_graphic() && !b"\"'\\".contains(b))
     };
-    let word = |w: &Vec<u8>| match plain(w) {
-        true => String::from_utf8_lossy(w).into_owned(),
-        false => format!("\"{}\"", w.escape_ascii()),
+    let word = |w: &Vec<u8>| {
+        if plain(w) {
+            String::from_utf8_lossy(w).into_owned()
+        } else {
+            format!("\"{}\"", w.escape_ascii())
+        }
     };
     request.iter().map(word).collect::<Vec<_>>().join(" ")
 }

@@ -64,9 +64,10 @@ impl SimDisk {
         let this = self.clone();
         Arc::new(move || {
             let mut inner = this.0.lock();
-            let us = match inner.slow {
-                true => inner.rng.random_range(20_000..400_000),
-                false => inner.rng.random_range(100..4000),
+            let us = if inner.slow {
+                inner.rng.random_range(20_000..400_000)
+            } else {
+                inner.rng.random_range(100..4000)
             };
             Duration::from_micros(us)
         })
@@ -139,9 +140,10 @@ impl SimDisk {
 
 /// The name that a segment has once it is made.
 fn made(path: &Path) -> PathBuf {
-    match path.extension().is_some_and(|e| e == "new") {
-        true => path.with_extension(""),
-        false => path.into(),
+    if path.extension().is_some_and(|e| e == "new") {
+        path.with_extension("")
+    } else {
+        path.into()
     }
 }
 

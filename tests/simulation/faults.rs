@@ -72,9 +72,10 @@ impl Faults {
     /// None yet: the nodes have a moment to elect a leader.
     pub fn new(seed: u64) -> Faults {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let mut first = match rng.random() {
-            true => vec![KILL, CUT, DEPOSE, CUT],
-            false => vec![CUT, DEPOSE, CUT, KILL],
+        let mut first = if rng.random() {
+            vec![KILL, CUT, DEPOSE, CUT]
+        } else {
+            vec![CUT, DEPOSE, CUT, KILL]
         };
         let member = [None, Some(CHANGE), Some(LOSE)][rng.random_range(0..3)];
         first = member.into_iter().chain(first).collect();
@@ -239,18 +240,20 @@ impl Faults {
                     },
                 );
                 world.coverage.disks += u64::from(!fails);
-                match fails {
-                    true => world.nodes[at].disk.fail_next(),
-                    false => world.nodes[at].disk.slow(true),
+                if fails {
+                    world.nodes[at].disk.fail_next()
+                } else {
+                    world.nodes[at].disk.slow(true)
                 }
                 self.quick_at =
                     Some(Instant::now() + Duration::from_millis(self.rng.random_range(200..4000)));
             }
             70..73 if self.alone => {}
             70..73 => {
-                let us = match self.rng.random() {
-                    true => CLOCK_OFF_US,
-                    false => -CLOCK_OFF_US,
+                let us = if self.rng.random() {
+                    CLOCK_OFF_US
+                } else {
+                    -CLOCK_OFF_US
                 };
                 say(world, &format!("its wall clock is off by {us} us"));
                 world.coverage.jumps += 1;

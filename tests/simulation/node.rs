@@ -194,9 +194,10 @@ impl Node {
             members: self.members.clone(),
             bootstrap: self.bootstrap,
             password: config::Secret::new("secret"),
-            role: match self.witness {
-                true => config::Role::Witness,
-                false => config::Role::Data,
+            role: if self.witness {
+                config::Role::Witness
+            } else {
+                config::Role::Data
             },
             unrestricted: true,
             io_threads: 1,

@@ -36,9 +36,10 @@ pub async fn command(
         &command.words.join(" ").to_ascii_lowercase()[..],
         "replicaof no one" | "slaveof no one"
     );
-    let before = match is_cut_over {
-        true => Modes::ask(&mut talk).await?,
-        false => Modes::default(),
+    let before = if is_cut_over {
+        Modes::ask(&mut talk).await?
+    } else {
+        Modes::default()
     };
     let reply = talk.ask(&command.words).await?;
     if let Value::Error(text) = &reply {

@@ -230,9 +230,10 @@ impl Cluster {
         answers.nodes.remove(&id).ok_or_else(|| {
             let said = answers.nodes.values().flat_map(|n| &n.status.members);
             let members: BTreeSet<u64> = said.map(|m| m.id).collect();
-            match members.is_empty() || members.contains(&id) {
-                true => anyhow!("node {id} is unreachable: {}", answers.summary()),
-                false => anyhow!("node {id} is not a member; the members are {members:?}"),
+            if members.is_empty() || members.contains(&id) {
+                anyhow!("node {id} is unreachable: {}", answers.summary())
+            } else {
+                anyhow!("node {id} is not a member; the members are {members:?}")
             }
         })
     }

@@ -84,9 +84,10 @@ pub fn run(follower: &mut Follower, args: &Args) -> anyhow::Result<Compared> {
             .push((db, expected.keys, found.keys, right));
         let share = expected.keys as f64 / total as f64;
         let extent = Extent {
-            values: match every_value {
-                true => usize::MAX,
-                false => (args.samples as f64 * share).ceil() as usize,
+            values: if every_value {
+                usize::MAX
+            } else {
+                (args.samples as f64 * share).ceil() as usize
             },
             budget: VALUES_BUDGET.mul_f64(if args.samples > 0 { share } else { 0.0 }),
             every_key: args.merge || found.expiring < expected.expiring,

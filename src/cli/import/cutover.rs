@@ -112,10 +112,11 @@ fn catch_up(follower: &mut Follower) -> anyhow::Result<()> {
     let began = Instant::now();
     let (mut progressed, mut polled) = (began, began);
     loop {
-        let is_done = match follower.control.has_byte_offsets {
-            true => follower.has_applied(goal),
+        let is_done = if follower.control.has_byte_offsets {
+            follower.has_applied(goal)
+        } else {
             // Only the comparison, which then covers every key, can tell.
-            false => progressed.elapsed() >= QUIET_PERIOD || began.elapsed() >= STALL_TIMEOUT,
+            progressed.elapsed() >= QUIET_PERIOD || began.elapsed() >= STALL_TIMEOUT
         };
         if is_done {
             return Ok(());

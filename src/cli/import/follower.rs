@@ -175,9 +175,10 @@ impl Follower {
             }
         }
         self.flush()?;
-        let interval = match self.dirty {
-            true => CHECKPOINT_INTERVAL,
-            false => IDLE_CHECKPOINT_INTERVAL,
+        let interval = if self.dirty {
+            CHECKPOINT_INTERVAL
+        } else {
+            IDLE_CHECKPOINT_INTERVAL
         };
         if self.saved.is_none_or(|at| at.elapsed() >= interval) {
             self.checkpoint()?;

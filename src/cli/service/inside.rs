@@ -112,12 +112,11 @@ pub(super) async fn act(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Settings { one, set, confirm } => {
             let settings: BTreeMap<String, String> = set.into_iter().collect();
-            let sets = match settings.is_empty() {
-                true => one.ask(Method::GET, "/settings", None).await?,
-                false => {
-                    let wish = json!({ "settings": settings, "confirm": confirm });
-                    one.ask(Method::PATCH, "/settings", Some(wish)).await?
-                }
+            let sets = if settings.is_empty() {
+                one.ask(Method::GET, "/settings", None).await?
+            } else {
+                let wish = json!({ "settings": settings, "confirm": confirm });
+                one.ask(Method::PATCH, "/settings", Some(wish)).await?
             };
             let text = || rows_of(&sets, ["name", "value"]);
             print(one.place.output, text, || sets.clone());

@@ -261,9 +261,10 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     let is_proven = proven.is_ok();
     // The base may be all that stays: only one that was proven takes the place of those before.
     let plan = console.catalog.plan(&service.plan);
-    let pruned = match is_proven || plan.is_some_and(|p| p.history_days > 0) {
-        true => console.prune(service).await,
-        false => Ok(()),
+    let pruned = if is_proven || plan.is_some_and(|p| p.history_days > 0) {
+        console.prune(service).await
+    } else {
+        Ok(())
     };
     // One that was taken meanwhile is next.
     if is_proven && unproven(console, id).as_ref() == Some(&base) {

@@ -134,13 +134,14 @@ impl Operations {
             .filter(|l| *l != chosen)
             .map(RecoveryOption::text);
         let others: Vec<_> = others.collect();
-        let text = match others.is_empty() {
-            true => format!("recovery requested from {}", chosen.text()),
-            false => format!(
+        let text = if others.is_empty() {
+            format!("recovery requested from {}", chosen.text())
+        } else {
+            format!(
                 "recovery requested from {}; not chosen: {}",
                 chosen.text(),
                 others.join("; ")
-            ),
+            )
         };
         self.note(Some(id), "recovery", &text);
         self.console.board.ring(id);
@@ -167,14 +168,16 @@ impl Operations {
             }
             return Ok(());
         }
-        let next = match service.release == release {
+        let next = if service.release == release {
             // What it has already needs no window.
-            true => "",
-            false => release,
+            ""
+        } else {
+            release
         };
-        match now {
-            true => self.console.store.set_release(id, release, true)?,
-            false => self.console.store.set_release(id, next, false)?,
+        if now {
+            self.console.store.set_release(id, release, true)?
+        } else {
+            self.console.store.set_release(id, next, false)?
         }
         let text = match now {
             true => format!("upgrade from {} to {release} requested", service.release),

@@ -49,9 +49,10 @@ pub struct Local {
 
 /// An engine, for people.
 fn host(name: &str, zone: &str) -> String {
-    match name == zone {
-        true => name.to_string(),
-        false => format!("{name} in {zone}"),
+    if name == zone {
+        name.to_string()
+    } else {
+        format!("{name} in {zone}")
     }
 }
 
@@ -496,9 +497,10 @@ impl Provider for Local {
                     host: host(&n.engine, &zone_of(&n)),
                     away_since_ms: n.away_since_ms,
                     id: n.id,
-                    announced: match n.announced.is_empty() {
-                        true => n.client_addr.clone(),
-                        false => n.announced,
+                    announced: if n.announced.is_empty() {
+                        n.client_addr.clone()
+                    } else {
+                        n.announced
                     },
                     address: Address {
                         client: n.client_addr,
@@ -517,16 +519,17 @@ impl Provider for Local {
     }
 
     fn limits(&self, containers: bool) -> &'static [&'static str] {
-        match containers {
-            false => &[
+        if !containers {
+            &[
                 "All nodes run on this machine. If it goes down, so does the service.",
                 "The plan's memory and disk limits are enforced; its CPU limit is not.",
-            ],
-            true => &[
+            ]
+        } else {
+            &[
                 "The service endpoint is a gateway on the console's machine. If that machine goes \
-                 down, clients can reach the nodes only at their own addresses.",
+             down, clients can reach the nodes only at their own addresses.",
                 "The plan's memory, disk and CPU limits are enforced.",
-            ],
+            ]
         }
     }
 

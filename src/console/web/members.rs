@@ -137,9 +137,10 @@ async fn change_member(
     if let Some(role) = change.role {
         desk.set_role(&name, role)?;
     }
-    let password = match change.reset_password {
-        true => Some(desk.reset_password(&name)?),
-        false => None,
+    let password = if change.reset_password {
+        Some(desk.reset_password(&name)?)
+    } else {
+        None
     };
     Ok(Json(Changed { password }))
 }

@@ -135,9 +135,10 @@ async fn nowhere(uri: Uri) -> Response {
 
 /// The path has other methods.
 async fn otherwise(uri: Uri) -> Response {
-    match Problem::concerns(&uri) {
-        true => Problem::no_method().into_response(),
-        false => StatusCode::METHOD_NOT_ALLOWED.into_response(),
+    if Problem::concerns(&uri) {
+        Problem::no_method().into_response()
+    } else {
+        StatusCode::METHOD_NOT_ALLOWED.into_response()
     }
 }
 

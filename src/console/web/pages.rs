@@ -175,9 +175,10 @@ fn labels(catalog: &Catalog) -> Option<String> {
             }
         }
     }
-    let which = match boxed.is_empty() {
-        true => "Services".to_string(),
-        false => format!("Services outside {}", boxed.join("; ")),
+    let which = if boxed.is_empty() {
+        "Services".to_string()
+    } else {
+        format!("Services outside {}", boxed.join("; "))
     };
     has_labels.then(|| {
         format!("{which} run as processes on this machine; their cloud and region are only labels.")

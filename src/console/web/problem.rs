@@ -45,12 +45,11 @@ impl Problem {
 
     /// Without a valid token: none was `sent`, or one that is not valid.
     pub fn unauthorized(sent: bool) -> Problem {
-        let message = match sent {
-            true => {
-                "invalid API token: it has expired, was revoked, or belongs to another console; \
-                 ask an administrator for a new one"
-            }
-            false => "missing API token; send the header Authorization: Bearer TOKEN",
+        let message = if sent {
+            "invalid API token: it has expired, was revoked, or belongs to another console; \
+             ask an administrator for a new one"
+        } else {
+            "missing API token; send the header Authorization: Bearer TOKEN"
         };
         Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }

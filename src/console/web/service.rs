@@ -327,18 +327,19 @@ pub async fn act(
         },
         "recover" => {
             let called = desk.overview(&id).map_err(fail)?.service.name;
-            match called == name.trim() {
-                true => desk.recover(&id, field(&fields, "confirm")),
-                false => Err(Error::Invalid(format!(
+            if called == name.trim() {
+                desk.recover(&id, field(&fields, "confirm"))
+            } else {
+                Err(Error::Invalid(format!(
                     "{name:?} does not match the service name {called:?}; nothing was changed"
-                ))),
+                )))
             }
         }
         "restore" => {
             let called = desk.overview(&id).map_err(fail)?.service.name;
             let moment = chosen(&fields).and_then(|(index, time)| PointInTime::of(index, time));
-            match called == name.trim() {
-                true => match moment {
+            if called == name.trim() {
+                match moment {
                     Ok(moment) => {
                         let shift_expiry = field(&fields, "shift-expiry") == "yes";
                         let aim = RestoreTarget {
@@ -348,19 +349,21 @@ pub async fn act(
                         desk.restore(&id, &aim).await
                     }
                     Err(error) => Err(error),
-                },
-                false => Err(Error::Invalid(format!(
+                }
+            } else {
+                Err(Error::Invalid(format!(
                     "{name:?} does not match the service name {called:?}; nothing was restored"
-                ))),
+                )))
             }
         }
         "delete" => {
             let called = desk.overview(&id).map_err(fail)?.service.name;
-            match called == name.trim() {
-                true => desk.want(&id, DesiredState::Gone),
-                false => Err(Error::Invalid(format!(
+            if called == name.trim() {
+                desk.want(&id, DesiredState::Gone)
+            } else {
+                Err(Error::Invalid(format!(
                     "{name:?} does not match the service name {called:?}; nothing was deleted"
-                ))),
+                )))
             }
         }
         other => Err(Error::Invalid(format!("unknown action {other:?}"))),

@@ -112,9 +112,10 @@ impl UnservedRequest {
         if let Some(left) = left {
             // Nothing would mean for ever.
             let ms = left.as_millis().max(1);
-            args[self.timeout_at] = match self.in_ms {
-                true => ms.to_string().into(),
-                false => format!("{}.{:03}", ms / 1000, ms % 1000).into(),
+            args[self.timeout_at] = if self.in_ms {
+                ms.to_string().into()
+            } else {
+                format!("{}.{:03}", ms / 1000, ms % 1000).into()
             };
         }
         let mut request = Vec::new();

@@ -238,9 +238,10 @@ impl Ctx<'_> {
     }
 
     fn tell_watchers(&mut self, db: u32, key: &[u8]) {
-        let sender = match self.script || self.expires {
-            true => 0,
-            false => self.client,
+        let sender = if self.script || self.expires {
+            0
+        } else {
+            self.client
         };
         self.tracking.touch(key, self.client, sender);
         if !self.watches.is_empty() {

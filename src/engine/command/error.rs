@@ -157,14 +157,13 @@ impl CommandError {
     pub fn vocabulary(since: u32, known: &[(u64, u32)]) -> CommandError {
         let old = known.iter().filter(|(_, knows)| *knows < since);
         let old: Vec<_> = old.map(|(id, _)| format!("node {id}")).collect();
-        CommandError::text(match old.is_empty() {
-            true => {
-                format!("{VOCABULARY}; if all nodes were just upgraded, try again in a few seconds")
-            }
-            false => format!(
+        CommandError::text(if old.is_empty() {
+            format!("{VOCABULARY}; if all nodes were just upgraded, try again in a few seconds")
+        } else {
+            format!(
                 "{VOCABULARY}: upgrade {}, and start any node that is down",
                 old.join(", ")
-            ),
+            )
         })
     }
 

@@ -272,10 +272,13 @@ impl Done<'_> {
             "getex" if deleted => self.one(&[removal(self.unlink_expired), key]),
             "getex" if expire_at? == 0 => self.one(&[b"PERSIST", key]),
             "getex" => self.one(&[b"PEXPIREAT", key, &number(expire_at?)]),
-            "expire" | "pexpire" | "expireat" | "pexpireat" => match deleted {
-                true => self.one(&[removal(self.unlink_expired), key]),
-                false => self.one(&[b"PEXPIREAT", key, &number(self.expire_at)]),
-            },
+            "expire" | "pexpire" | "expireat" | "pexpireat" => {
+                if deleted {
+                    self.one(&[removal(self.unlink_expired), key])
+                } else {
+                    self.one(&[b"PEXPIREAT", key, &number(self.expire_at)])
+                }
+            }
             "incrbyfloat" => self.one(&[b"SET", key, self.value()?.as_bytes()?, b"KEEPTTL"]),
             "hincrbyfloat" => self.one(&[b"HSET", key, args[2], self.value()?.as_bytes()?]),
             "restore" | "restore-asking" => match expire_at {

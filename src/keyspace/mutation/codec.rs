@@ -95,9 +95,10 @@ impl Writer {
 
     /// The bytes that are copied to make room for `more`.
     pub fn copied_by(&self, more: usize) -> usize {
-        match self.buf.capacity() - self.buf.len() < more {
-            true => self.buf.len(),
-            false => 0,
+        if self.buf.capacity() - self.buf.len() < more {
+            self.buf.len()
+        } else {
+            0
         }
     }
 

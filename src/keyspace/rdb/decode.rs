@@ -98,9 +98,12 @@ fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List
 
 fn set<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Set, Error> {
     let mut set = Set::new();
-    let mut add = |bytes: &[u8]| match set.insert(bytes, limits) {
-        true => Ok(()),
-        false => Err(TWICE),
+    let mut add = |bytes: &[u8]| {
+        if set.insert(bytes, limits) {
+            Ok(())
+        } else {
+            Err(TWICE)
+        }
     };
     match kind {
         kind::SET => each(input, |input| add(&input.string()?))?,

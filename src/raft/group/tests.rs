@@ -87,9 +87,10 @@ async fn start_with(
     claim(dir, cluster).unwrap();
     let ca = dir.join(format!("ca-{cluster}"));
     std::fs::create_dir_all(&ca).unwrap();
-    let authority = match ca.join("ca.pem").exists() {
-        true => Authority::open(&ca).unwrap(),
-        false => Authority::create(&ca, cluster).unwrap(),
+    let authority = if ca.join("ca.pem").exists() {
+        Authority::open(&ca).unwrap()
+    } else {
+        Authority::create(&ca, cluster).unwrap()
     };
     let issued = authority.issue_node(cluster, 1).unwrap();
     let (cert, key) = issued.write(&ca, "node-1").unwrap();

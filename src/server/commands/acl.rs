@@ -220,9 +220,10 @@ fn dryrun(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     if !spec.accepts(command.len()) {
         return Err(CommandError::text(table::wrong_arity(spec)));
     }
-    let checked = match dispatch::is_restricted(x.server, spec) {
-        true => Err(Denied::COMMAND),
-        false => user.check(spec, command),
+    let checked = if dispatch::is_restricted(x.server, spec) {
+        Err(Denied::COMMAND)
+    } else {
+        user.check(spec, command)
     };
     match checked {
         Ok(()) => out.ok(),

@@ -131,9 +131,10 @@ fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), C
     let replace = !options.is_empty();
     let (name, library) = machine(x, |m| {
         let (name, library) = m.load(code, LIBRARY_LOAD_MAX, |name| {
-            match !replace && m.libraries().contains_key(name) {
-                true => Err(CommandError::text(format!("ERR Library {}", exists(name)))),
-                false => Ok(()),
+            if !replace && m.libraries().contains_key(name) {
+                Err(CommandError::text(format!("ERR Library {}", exists(name))))
+            } else {
+                Ok(())
             }
         })?;
         match m.collision(&library, |owner| owner == name) {
@@ -336,9 +337,12 @@ fn libraries_of(machine: &CachedVm, parts: &[u8]) -> Result<Vec<(Vec<u8>, Librar
         }
         let left = until.saturating_duration_since(Instant::now());
         let known = |name: &[u8]| libraries.iter().any(|(n, _)| n == name);
-        let (name, library) = machine.load(&code, left, |name| match known(name) {
-            true => Err(CommandError::text(format!("ERR Library {}", exists(name)))),
-            false => Ok(()),
+        let (name, library) = machine.load(&code, left, |name| {
+            if known(name) {
+                Err(CommandError::text(format!("ERR Library {}", exists(name))))
+            } else {
+                Ok(())
+            }
         })?;
         let registered = |f: &&Registered| {
             let same = |g: &Registered| g.name.eq_ignore_ascii_case(&f.name);

@@ -35,9 +35,10 @@ fn attach(
     }
     // FAILOVER at the source: it would follow this service, and this service it. Refused, it keeps its role.
     if partial && args.get(3).is_some_and(|word| args::is(word, "failover")) {
-        return Err(CommandError::new(match x.core.settings.follows {
-            true => "ERR PSYNC FAILOVER replid must match my replid.",
-            false => "ERR PSYNC FAILOVER can't be sent to a master.",
+        return Err(CommandError::new(if x.core.settings.follows {
+            "ERR PSYNC FAILOVER replid must match my replid."
+        } else {
+            "ERR PSYNC FAILOVER can't be sent to a master."
         }));
     }
     if x.core.settings.follows && x.server.follow.link().state != replicaof::State::Connected {

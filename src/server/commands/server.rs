@@ -32,9 +32,10 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("bgsave", bgsave),
     ("bgrewriteaof", |x, _, out| {
         // The log is shortened by itself. Redis forks after the transaction.
-        out.simple(match x.session.in_exec {
-            true => "Background append only file rewriting scheduled",
-            false => "Background append only file rewriting started",
+        out.simple(if x.session.in_exec {
+            "Background append only file rewriting scheduled"
+        } else {
+            "Background append only file rewriting started"
         });
         Ok(())
     }),
@@ -67,9 +68,10 @@ fn bgsave(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     }
     x.core.saved();
     // Redis forks after the transaction.
-    out.simple(match x.session.in_exec {
-        true => "Background saving scheduled",
-        false => "Background saving started",
+    out.simple(if x.session.in_exec {
+        "Background saving scheduled"
+    } else {
+        "Background saving started"
     });
     Ok(())
 }

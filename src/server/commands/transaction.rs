@@ -153,9 +153,10 @@ fn crosses_slots(queue: &[Vec<Bytes>]) -> bool {
 /// The batch that the watched keys' state waits for. A watch from before a failover cannot be kept: it counts as touched.
 fn touched(x: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
     // Batches are counted anew in each era: one of another is nothing to wait for.
-    let mut wait = match watch.era == x.core.era() {
-        true => watch.wait,
-        false => 0,
+    let mut wait = if watch.era == x.core.era() {
+        watch.wait
+    } else {
+        0
     };
     if !watch.keys.is_empty() && watch.era != x.core.era() {
         watch.dirty.store(true, Relaxed);

@@ -13,17 +13,19 @@ use crate::limits::{LOGIN_MAX, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX};
 impl<S> Conn<S> {
     /// Reply bytes above which no further request is run.
     pub(super) fn backlog_max(&self) -> usize {
-        match self.is_stranger() {
-            true => UNAUTHENTICATED_BACKLOG_MAX,
-            false => REPLY_BACKLOG_MAX,
+        if self.is_stranger() {
+            UNAUTHENTICATED_BACKLOG_MAX
+        } else {
+            REPLY_BACKLOG_MAX
         }
     }
 
     /// How much is read ahead of what can run, bytes.
     pub(super) fn pipeline_len_max(&self) -> usize {
-        match self.is_stranger() {
-            true => UNAUTHENTICATED_BACKLOG_MAX,
-            false => self.server.live.request_len_max.load(Relaxed),
+        if self.is_stranger() {
+            UNAUTHENTICATED_BACKLOG_MAX
+        } else {
+            self.server.live.request_len_max.load(Relaxed)
         }
     }
 

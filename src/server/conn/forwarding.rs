@@ -242,9 +242,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     async fn resume(&mut self, returned: forward::Returned) -> bool {
         self.server.counters.returned.fetch_add(1, Relaxed);
         let forward::Returned { session, input, .. } = returned;
-        self.held.out.set_proto(match session.resp3 {
-            true => Proto::Resp3,
-            false => Proto::Resp2,
+        self.held.out.set_proto(if session.resp3 {
+            Proto::Resp3
+        } else {
+            Proto::Resp2
         });
         if self.invalidate_all(&session).await.is_err() {
             return false;
@@ -275,9 +276,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             return;
         };
         let client = &self.session.client;
-        match self.held.is_cut() && !client.killed() {
-            true => teller.abandon(),
-            false => teller.bye(),
+        if self.held.is_cut() && !client.killed() {
+            teller.abandon()
+        } else {
+            teller.bye()
         }
         let noticed = forward::close(&mut self.stream).await;
         // After QUIT or a half-close the client may take its time to read the last replies.

@@ -158,9 +158,10 @@ impl<S> Conn<S> {
     /// Decides whether more may be read from the socket.
     #[inline]
     pub(super) fn admit(&mut self, cx: &mut Context<'_>, backlog: Backlog) -> Admission {
-        match self.input.len() < UNCHECKED_LEN {
-            true => Admission::Read,
-            false => self.admit_large(cx, backlog),
+        if self.input.len() < UNCHECKED_LEN {
+            Admission::Read
+        } else {
+            self.admit_large(cx, backlog)
         }
     }
 
@@ -232,9 +233,10 @@ impl<S> Conn<S> {
             let core = engine.try_lock().filter(|_| !engine.pause.active());
             core.is_some_and(|mut core| core.evict_ahead(cost(known)))
         };
-        match state.keep_waiting(cx, evict) {
-            true => Admission::Wait,
-            false => self.refuse_request(request, CommandError::NO_MEMORY),
+        if state.keep_waiting(cx, evict) {
+            Admission::Wait
+        } else {
+            self.refuse_request(request, CommandError::NO_MEMORY)
         }
     }
 

@@ -53,20 +53,20 @@ pub fn execute(
     // Discard a refusal from outside any command, such as one met while serving a blocked client.
     core.take_version_refused();
     let mut run = |core: &mut EngineState| handle(server, core, session, spec, args, out);
-    let mut ran = match nested {
-        true => run(core),
-        false => core.within_budget(run),
+    let mut ran = if nested {
+        run(core)
+    } else {
+        core.within_budget(run)
     };
     let version_refused = core.take_version_refused();
     let overflow = CommandError::of_overflow(out);
     // A transaction or script is refused as a whole if one of its writes does not fit in memory.
     let refused = ran.result == Err(CommandError::NO_MEMORY);
-    let out_of_memory = match nested {
-        true => {
-            core.out_of_memory |= refused && spec.has(Flags::WRITE);
-            refused
-        }
-        false => std::mem::take(&mut core.out_of_memory) || refused,
+    let out_of_memory = if nested {
+        core.out_of_memory |= refused && spec.has(Flags::WRITE);
+        refused
+    } else {
+        std::mem::take(&mut core.out_of_memory) || refused
     };
     if std::mem::take(&mut session.overran) {
         // What encloses it learns of it, too.
@@ -362,12 +362,11 @@ fn note_slow(
         let hidden = monitor::redacted(spec.full_name, args);
         let shown = hidden.as_deref().unwrap_or(args);
         // As in Redis, what a script calls comes from no address.
-        let (addr, name) = match session.in_script {
-            true => ("", String::new()),
-            false => {
-                let name = session.client.about.lock().name.clone();
-                (session.client.addr.as_str(), name)
-            }
+        let (addr, name) = if session.in_script {
+            ("", String::new())
+        } else {
+            let name = session.client.about.lock().name.clone();
+            (session.client.addr.as_str(), name)
         };
         let max = core.settings.slowlog_len_max;
         server.slowlog.lock().add(shown, micros, max, addr, &name);
@@ -381,9 +380,10 @@ fn show(server: &Server, session: &Session, spec: &Spec, args: Args<'_>) {
     }
     let hidden = monitor::redacted(spec.full_name, args);
     let shown = hidden.as_deref().unwrap_or(args);
-    let by = match session.in_script {
-        true => "lua",
-        false => &session.client.addr,
+    let by = if session.in_script {
+        "lua"
+    } else {
+        &session.client.addr
     };
     // With the database that it leaves: SELECT shows the new one.
     server.monitors.tell(wall_us(), session.db, by, shown);

@@ -265,9 +265,10 @@ async fn read_preamble(server: &Server, stream: &mut Stream) -> std::io::Result<
 
 /// Turns a forwarded session away with `reply`, which may be empty.
 async fn refuse(mut stream: Stream, framed: bool, reply: &[u8]) {
-    let _ = match framed {
-        true => stream.write_all(&frames::refusal(reply)).await,
-        false => stream.write_all(reply).await,
+    let _ = if framed {
+        stream.write_all(&frames::refusal(reply)).await
+    } else {
+        stream.write_all(reply).await
     };
     close(&mut stream).await;
 }
@@ -318,13 +319,12 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     let mut session = Session::new(client);
     let (framed, takes_back) = (preamble.framed, preamble.takes_back);
     session.become_that_of(&server, preamble).await;
-    match framed {
-        true => {
-            Conn::<Framed>::relayed(stream, server, session, takes_back)
-                .run()
-                .await;
-        }
-        false => Conn::new(stream, server, session).run().await,
+    if framed {
+        Conn::<Framed>::relayed(stream, server, session, takes_back)
+            .run()
+            .await;
+    } else {
+        Conn::new(stream, server, session).run().await
     }
 }
 
@@ -369,9 +369,10 @@ impl Session {
         });
         // Nobody watched over what those have cached for whom it listens.
         if self.channels.contains(invalidation::CHANNEL) {
-            let proto = match self.client.resp3() {
-                true => Proto::Resp3,
-                false => Proto::Resp2,
+            let proto = if self.client.resp3() {
+                Proto::Resp3
+            } else {
+                Proto::Resp2
             };
             self.client.send(invalidation::forget_all(proto));
         }

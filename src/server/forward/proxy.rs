@@ -202,10 +202,7 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
         () = poll_fn(|cx| {
             // Who finds nothing there is woken, and nobody else.
             while client.receive(cx.waker()).is_some() {}
-            match client.killed() {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
-            }
+            if client.killed() { Poll::Ready(()) } else { Poll::Pending }
         }) => Ended::Session,
         () = overtaken(server, node, &way) => Ended::Lost,
     };

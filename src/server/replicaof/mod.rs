@@ -278,9 +278,10 @@ fn remove_row(ctx: &mut Ctx<'_>, name: &[u8]) -> Result<(), CommandError> {
 pub fn end(core: &mut EngineState) -> Result<(), CommandError> {
     let part = copying(core);
     let mut ctx = core.ctx(0);
-    match part {
-        true => empty(&mut ctx),
-        false => forget(&mut ctx),
+    if part {
+        empty(&mut ctx)
+    } else {
+        forget(&mut ctx)
     }
 }
 

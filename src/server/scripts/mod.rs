@@ -169,9 +169,10 @@ impl Scripts {
 impl Running {
     /// What others get while it takes long.
     pub fn busy(&self) -> CommandError {
-        match self.function {
-            true => BUSY_FUNCTION,
-            false => BUSY_SCRIPT,
+        if self.function {
+            BUSY_FUNCTION
+        } else {
+            BUSY_SCRIPT
         }
     }
 }

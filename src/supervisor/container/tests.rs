@@ -160,9 +160,10 @@ pub fn cluster(dir: &Path, plan: Plan) -> (ClusterDir, Arc<Mutex<Fake>>) {
     let answer = move |method: Method, uri: Uri, body: Bytes| async move {
         let mut engine = state.lock();
         let is_refused = engine.is_full && uri.path().ends_with("/start");
-        let said = match is_refused {
-            true => Some(json!({ "message": "no space left on device" })),
-            false => engine.answer(method.as_str(), &uri, &body),
+        let said = if is_refused {
+            Some(json!({ "message": "no space left on device" }))
+        } else {
+            engine.answer(method.as_str(), &uri, &body)
         };
         let status = match said {
             _ if is_refused => StatusCode::INTERNAL_SERVER_ERROR,

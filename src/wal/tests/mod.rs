@@ -43,9 +43,10 @@ fn apply(data: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
 
 /// The name that a segment has once it is made.
 fn made(path: &Path) -> PathBuf {
-    match path.extension().is_some_and(|e| e == "new") {
-        true => path.with_extension(""),
-        false => path.into(),
+    if path.extension().is_some_and(|e| e == "new") {
+        path.with_extension("")
+    } else {
+        path.into()
     }
 }
 
@@ -87,9 +88,10 @@ impl Disk for Seen {
     }
 
     fn allocate(&self, file: &File, path: &Path, len: u64) -> io::Result<()> {
-        match self.full.load(Ordering::SeqCst) {
-            true => Err(io::ErrorKind::StorageFull.into()),
-            false => Os.allocate(file, path, len),
+        if self.full.load(Ordering::SeqCst) {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Os.allocate(file, path, len)
         }
     }
 

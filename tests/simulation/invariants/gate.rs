@@ -110,9 +110,10 @@ impl Gate {
         let from = match before {
             Some((index, term)) => {
                 let there = log.last_of_terms(index..index + 1);
-                match there.first().is_some_and(|id| id.term == term) {
-                    true => index + 1,
-                    false => index.min(last.index).saturating_sub(BACK),
+                if there.first().is_some_and(|id| id.term == term) {
+                    index + 1
+                } else {
+                    index.min(last.index).saturating_sub(BACK)
                 }
             }
             None => last.index.saturating_sub(BACK),

@@ -90,9 +90,12 @@ impl Selector {
     /// A channel's name is matched; a pattern that is subscribed to must be allowed literally.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.all_channels
-            || self.channels.iter().any(|c| match is_pattern {
-                true => c == name,
-                false => glob::matches(c, name),
+            || self.channels.iter().any(|c| {
+                if is_pattern {
+                    c == name
+                } else {
+                    glob::matches(c, name)
+                }
             })
     }
 

@@ -195,9 +195,10 @@ impl User {
         if self.no_password {
             flags.push("nopass");
         }
-        flags.push(match self.skip_sanitize {
-            true => "skip-sanitize-payload",
-            false => "sanitize-payload",
+        flags.push(if self.skip_sanitize {
+            "skip-sanitize-payload"
+        } else {
+            "sanitize-payload"
         });
         flags
     }

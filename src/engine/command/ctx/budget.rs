@@ -41,9 +41,10 @@ impl Ctx<'_> {
             return Ok(());
         };
         let (held, cost) = (self.turn.bytes(), self.cost_of(m));
-        match held.saturating_add(cost) > check_at {
-            true => self.ask_budget(m, held, cost),
-            false => Ok(()),
+        if held.saturating_add(cost) > check_at {
+            self.ask_budget(m, held, cost)
+        } else {
+            Ok(())
         }
     }
 

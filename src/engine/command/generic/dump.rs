@@ -89,11 +89,10 @@ pub fn used(
     ctx: &mut Ctx<'_>,
 ) {
     let (now, settings) = (ctx.now, &ctx.settings.eviction);
-    let access = match settings.policy.is_lfu() {
-        true => freq.map(|freq| evict::fresh(now, settings) & !0xff | u32::from(freq)),
-        false => {
-            idle_seconds.map(|idle| evict::lru_clock(now.saturating_sub(idle.saturating_mul(1000))))
-        }
+    let access = if settings.policy.is_lfu() {
+        freq.map(|freq| evict::fresh(now, settings) & !0xff | u32::from(freq))
+    } else {
+        idle_seconds.map(|idle| evict::lru_clock(now.saturating_sub(idle.saturating_mul(1000))))
     };
     if let (Some(access), Some(entry)) = (access, ctx.ks.entry_mut(db, key)) {
         entry.access = access;

@@ -132,13 +132,15 @@ fn run(
     if options.unsorted && is_set && (options.store.is_some() || ctx.script) {
         (options.unsorted, options.alpha, options.by) = (false, true, None);
     }
-    let sorted = match options.unsorted {
-        true => elements,
-        false => ordered(ctx, &elements, &options)?,
+    let sorted = if options.unsorted {
+        elements
+    } else {
+        ordered(ctx, &elements, &options)?
     };
-    let chosen = match options.unsorted && !is_set {
-        true => &sorted[..],
-        false => &sorted[options.range(sorted.len())],
+    let chosen = if options.unsorted && !is_set {
+        &sorted[..]
+    } else {
+        &sorted[options.range(sorted.len())]
     };
     let Some(to) = options.store else {
         let count = chosen.len().saturating_mul(options.gets.len().max(1));
@@ -149,9 +151,10 @@ fn run(
         out.array(count);
         return each(ctx, chosen, &options.gets, |value| {
             out.bulk_or_null(value);
-            match out.take_overflown() {
-                true => Err(CommandError::new(REPLY_TOO_LONG)),
-                false => Ok(()),
+            if out.take_overflown() {
+                Err(CommandError::new(REPLY_TOO_LONG))
+            } else {
+                Ok(())
             }
         });
     };
@@ -203,13 +206,15 @@ fn elements(
     let back = options.unsorted && options.descending;
     // The first to be taken, and how many.
     let part = |len: usize| {
-        let range = match options.unsorted {
-            true => options.range(len),
-            false => 0..len,
+        let range = if options.unsorted {
+            options.range(len)
+        } else {
+            0..len
         };
-        let first = match back {
-            true => len.saturating_sub(range.start + 1),
-            false => range.start,
+        let first = if back {
+            len.saturating_sub(range.start + 1)
+        } else {
+            range.start
         };
         (first, range.len())
     };
@@ -217,14 +222,14 @@ fn elements(
         None => (Vec::new(), false),
         Some(Value::List(c)) => {
             let (first, count) = part(c.data.len());
-            let elements = match back {
-                true => c
-                    .data
+            let elements = if back {
+                c.data
                     .iter_back_from(first)
                     .take(count)
                     .map(Box::from)
-                    .collect(),
-                false => c.data.iter_from(first).take(count).map(Box::from).collect(),
+                    .collect()
+            } else {
+                c.data.iter_from(first).take(count).map(Box::from).collect()
             };
             (elements, false)
         }
