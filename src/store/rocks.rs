@@ -23,6 +23,9 @@ use rocksdb::{
     UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
 };
 
+// A prebuilt RocksDB (cluster/build-env) refers to Zstandard, which this crate supplies.
+use zstd as _;
+
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
 
