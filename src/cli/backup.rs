@@ -811,6 +811,6 @@ mod tests {
         drop(end);
         let folder =
             supervisor::ClusterDir::open(&to, &supervisor::SpecOverrides::default()).unwrap();
-        assert_eq!(folder.lost("node 1")(), Some("its disk is gone"));
+        assert_eq!(folder.lost("node 1")(), Some("its data is missing"));
     }
 }

@@ -292,7 +292,7 @@ fn kill_9_leaves_exactly_the_position() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
-                "store::tests::child_that_writes_until_killed",
+                "tests::child_that_writes_until_killed",
                 "--nocapture",
             ])
             .env("PONTOON_TEST_STORE_DIR", temp.path())

@@ -101,6 +101,7 @@ fn describe(arg: &Arg) -> String {
     let values = values.iter().filter(|value| !value.is_hide_set());
     note("values", values.map(|v| v.get_name().into()).collect());
     let defaults = arg.get_default_values().iter();
+    let defaults = defaults.filter(|value| !value.is_empty());
     note(
         "default",
         defaults.map(|v| v.display().to_string()).collect(),

@@ -37,7 +37,7 @@ fn what_finds_no_room_is_written_when_there_is_some() {
         .args(["-m", "--propagation", "private", "sh", "-c", child])
         .arg(disk.path())
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "store::tests::full::child_on_a_small_disk"])
+        .args(["--exact", "tests::full::child_on_a_small_disk"])
         .args(["--nocapture"])
         .env(DISK, disk.path())
         .output();
