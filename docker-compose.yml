@@ -1,18 +1,28 @@
-# A console, which makes a Premium service whose nodes are containers beside it, and replaces those that are lost. With
-# it come the gateway at the service's stable address and a name server.
+# A console with gateways and a DNS server. It creates a Premium service whose nodes are containers
+# on this host, and replaces nodes that are lost.
 #
-#   docker compose up -d --build        (or docker-compose, 1.29 and later)
-#   docker compose logs first           how to connect to the service, and how to sign in
+#   docker compose up -d --build        (or docker-compose 1.29 and later)
+#   docker compose logs first           shows how to connect and how to sign in
 #
-# Always: services, archive, master key and passwords are in the volume `console`; the containers and volumes of services are
-# the engine's, labelled pontoon.service, and go on without the console: delete the services before `down -v`. Gateways are
-# processes of the console's container, at ports of this host from 7100 on. Who may use the engine's socket is root on this
-# host: so is the console. cluster/nodes/ is a cluster without a console, and without that socket.
+# The volume `console` holds the services' directories, backups, master key and passwords. The
+# nodes' containers and volumes are labelled pontoon.service and outlive the console, so delete the
+# services before `down -v`. Gateways run in the console's container, on host ports from 7100 up.
 #
-# Overlays for the first service's plan: docker compose -f docker-compose.yml -f cluster/business.yml up -d
-# Variables: PONTOON_BIND, the host's address for pages, gateways and names; PONTOON_HOST, the host's name for clients of other
-# machines, which is in URIs; PONTOON_CONSOLE_PORT; PONTOON_DNS_PORT; PONTOON_SOCKET, the engine's socket; PONTOON_TAG, the image's tag;
-# PONTOON_BASE and PONTOON_RUST, the base images; PONTOON_OPEN_FILES; PONTOON_SCRATCH_MEMORY.
+# Access to the Docker socket makes the console root on this host. cluster/nodes/ has a cluster
+# without a console, which does not need the socket.
+#
+# An overlay selects the first service's plan:
+#   docker compose -f docker-compose.yml -f cluster/business.yml up -d
+#
+# Variables:
+#   PONTOON_BIND                the address of the web console, gateways and DNS server
+#   PONTOON_HOST                this host's name in URIs, for clients on other machines
+#   PONTOON_CONSOLE_PORT, PONTOON_DNS_PORT
+#   PONTOON_SOCKET              the Docker socket
+#   PONTOON_TAG                 the image's tag
+#   PONTOON_BASE, PONTOON_RUST  the base images
+#   PONTOON_OPEN_FILES          the limit on open files
+#   PONTOON_SCRATCH_MEMORY      memory for verifying backups
 
 x-pontoon: &pontoon
   image: "pontoon:${PONTOON_TAG:-local}"
@@ -41,11 +51,11 @@ services:
       IMAGE: "pontoon:${PONTOON_TAG:-local}"
       PONTOON_GATEWAY_ADDRESS: "${PONTOON_BIND:-127.0.0.1}"
       PONTOON_SERVICE_HOST: "${PONTOON_HOST:-localhost}"
-    # So that the host in URIs leads to the gateways from here, too.
+    # Makes the host name in URIs resolve to the gateways inside this container too.
     hostname: "${PONTOON_HOST:-console}"
     volumes: ["console:/srv/pontoon", "${PONTOON_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock"]
     restart: unless-stopped
-    # Bases are unpacked there while they are proven: three times as long as they are in the archive.
+    # Full backups are unpacked here for verification, to about three times their stored size.
     shm_size: "${PONTOON_SCRATCH_MEMORY:-1g}"
     extra_hosts: ["engine.host:host-gateway"]
     cap_add: [NET_BIND_SERVICE]
@@ -54,7 +64,7 @@ services:
     stop_grace_period: 30s
     ports:
       - "${PONTOON_BIND:-127.0.0.1}:${PONTOON_CONSOLE_PORT:-8443}:8443"
-      # Not 5353, which many a desktop has taken for its own names (mDNS).
+      # Many desktops use port 5353 for mDNS.
       - "${PONTOON_BIND:-127.0.0.1}:${PONTOON_DNS_PORT:-5053}:53/udp"
       - "${PONTOON_BIND:-127.0.0.1}:${PONTOON_DNS_PORT:-5053}:53/tcp"
       - "${PONTOON_BIND:-127.0.0.1}:7100-7109:7100-7109"
@@ -65,7 +75,7 @@ services:
       start_period: 60s
       retries: 5
 
-  # Creates the first service once, gives it another plan where an overlay asks for one anew, and says how to connect.
+  # Creates the first service, changes its plan if the overlay changed, and prints how to connect.
   first:
     <<: *pontoon
     entrypoint: [sh, -euc]
@@ -79,7 +89,7 @@ services:
         fi
         [ "$$plan" = "$$PLAN" ] || pontoon service plan $$at "$$id" --to "$$PLAN" --wait
         echo "$$id $$PLAN" > $$made
-        # 3: it does not serve yet, as after a start of the host.
+        # Exit code 3: the service is not available yet, for example after a reboot.
         shown=$$(pontoon service show $$at "$$id") || [ $$? = 3 ]
         echo "$$shown"
         echo "its CA: docker compose exec -T console cat /srv/pontoon/console/services/$$id/ca.pem > ca.pem"

@@ -1,4 +1,4 @@
-# What someone should know of, for Prometheus. Each says what to look at. The names are those of a node's and of the console's /metrics.
+# Prometheus alerting rules for the metrics of nodes and of the console.
 groups:
   - name: pontoon-nodes
     rules:
@@ -7,63 +7,63 @@ groups:
         for: 15s
         labels: { severity: page }
         annotations:
-          summary: "No node of {{ $labels.cluster }} is primary"
-          description: "Writes wait. `pontoon admin status` says which nodes answer; two of three must."
+          summary: "Cluster {{ $labels.cluster }} has no primary"
+          description: "Writes are blocked until a majority is reachable. Check `pontoon admin status`."
       - alert: PontoonNodeDown
         expr: up{job="pontoon"} == 0
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "The others go on. Where its disk is gone the console replaces it; else its log says why."
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Check the node's log. If its disk is lost, the console replaces it."
       - alert: PontoonStandbyDown
         expr: pontoon_standby_up == 0
         for: 1m
         labels: { severity: warn }
         annotations:
-          summary: "Standby {{ $labels.standby }} does not answer the primary"
+          summary: "Standby {{ $labels.standby }} is unreachable from the primary"
           description: "The next failure may stop writes."
       - alert: PontoonStandbyLags
         expr: pontoon_standby_lag_entries > 50000
         for: 1m
         labels: { severity: warn }
         annotations:
-          summary: "Standby {{ $labels.standby }} lacks {{ $value }} entries"
-          description: "Its disk or network is slower than the writes."
+          summary: "Standby {{ $labels.standby }} lags by {{ $value }} entries"
+          description: "The standby's disk or network cannot keep up with the writes."
       - alert: PontoonMemoryNearlyFull
         expr: pontoon_memory_used_bytes / (pontoon_memory_max_bytes > 0) > 0.9
         for: 5m
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
-          description: "With noeviction writes are refused at 100 %. A larger plan, or another maxmemory-policy."
+          description: "With noeviction, writes are refused at 100%. Choose a larger plan or another maxmemory-policy."
       - alert: PontoonDiskNearlyFull
         expr: pontoon_disk_free_bytes < 1073741824
         for: 1m
         labels: { severity: page }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
-          description: "Writes are refused before the disk is full; reads and deletions go on."
+          description: "Writes are refused before the disk is full; reads and deletions keep working."
       - alert: PontoonCertificateEnds
         expr: (pontoon_certificate_ends_seconds - time()) and pontoon_certificate_overdue == 1
         for: 1h
         labels: { severity: page }
         annotations:
-          summary: "the certificate of {{ $labels.instance }} for {{ $labels.of }} ends in {{ $value | humanizeDuration }}"
-          description: "Put the renewed files in place of the old ones: they are taken within seconds, and nobody is disconnected."
+          summary: "The certificate of {{ $labels.instance }} for {{ $labels.of }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the certificate files. They are reloaded within seconds, and no client is disconnected."
       - alert: PontoonSlowSync
         expr: histogram_quantile(0.99, rate(pontoon_log_sync_seconds_bucket[5m])) > 0.05
         for: 5m
         labels: { severity: warn }
         annotations:
-          summary: "One in a hundred syncs of {{ $labels.instance }}'s log takes {{ $value | humanizeDuration }}"
-          description: "Every write waits for a sync at a majority: the disk is slow, or shared with something."
+          summary: "The p99 log sync time of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Every write waits for a sync on a majority of nodes. The disk is slow or shared."
       - alert: PontoonConnectionsRejected
         expr: rate(pontoon_connections_rejected_total[1m]) > 0
         labels: { severity: warn }
         annotations:
           summary: "{{ $labels.instance }} refuses connections: maxclients is reached"
-          description: "CLIENT LIST says who is connected."
+          description: "CLIENT LIST shows the connected clients."
       - alert: PontoonLogLinesDropped
         expr: increase(pontoon_logging_dropped_lines_total[10m]) > 0
         labels: { severity: warn }
@@ -77,22 +77,22 @@ groups:
         for: 30s
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.name }} does not serve"
-          description: "The events of {{ $labels.service }} say why."
+          summary: "{{ $labels.name }} is unavailable"
+          description: "See the events of {{ $labels.service }}."
       - alert: PontoonServiceDegraded
         expr: pontoon_service_health{health="degraded"} == 1
         for: 5m
         labels: { severity: warn }
         annotations:
           summary: "A node of {{ $labels.name }} is missing or behind"
-          description: "It serves. The events of {{ $labels.service }} say what is done about it."
+          description: "The service is available. The events of {{ $labels.service }} show the repair."
       - alert: PontoonArchiveLate
         expr: time() - pontoon_service_archived_timestamp_seconds > 900
         for: 1m
         labels: { severity: warn }
         annotations:
           summary: "The log of {{ $labels.service }} was not archived for {{ $value | humanizeDuration }}"
-          description: "What is written since then would be lost with all disks."
+          description: "If all disks fail, the writes since then are lost."
       - alert: PontoonProofFailed
         # The second half catches a problem that happened before the first scrape.
         expr: >-
@@ -101,5 +101,5 @@ groups:
               unless last_over_time(pontoon_events_total{kind="problem"}[1h] offset 10m))
         labels: { severity: warn }
         annotations:
-          summary: "The console noted a problem"
-          description: "Its events say which: a backup or a proof that failed, or a node that nobody can replace."
+          summary: "The console reported a problem"
+          description: "A backup or verification failed, or a node cannot be replaced. See the events."

@@ -1,6 +1,8 @@
-# The first service is of the plan Business: a primary, a standby, and a witness, which votes and keeps the log but no data.
+# Gives the first service the Business plan: a primary, a standby and a witness, which votes but
+# holds no data.
 #   docker compose -f docker-compose.yml -f cluster/business.yml up -d
-# Its memory, processors and history are those of the catalog. A first service that is there gets this plan while it serves.
+# The catalog sets its memory, CPU limit and backup retention. An existing service changes its plan
+# without downtime.
 
 services:
   first: { environment: { PLAN: business } }

@@ -1,6 +1,7 @@
-# The first service is of the plan Hobbyist: one small node.
+# Gives the first service the Hobbyist plan: one small node.
 #   docker compose -f docker-compose.yml -f cluster/hobbyist.yml up -d
-# Its memory, processors and history are those of the catalog. A first service that is there gets this plan while it serves.
+# The catalog sets its memory, CPU limit and backup retention. An existing service changes its plan
+# without downtime.
 
 services:
   first: { environment: { PLAN: hobbyist } }

@@ -1,6 +1,7 @@
-# The first service is of the plan Premium: a primary and two standbys. So it is without an overlay.
+# Gives the first service the Premium plan: a primary and two standbys. This is the default.
 #   docker compose -f docker-compose.yml -f cluster/premium.yml up -d
-# Its memory, processors and history are those of the catalog. A first service that is there gets this plan while it serves.
+# The catalog sets its memory, CPU limit and backup retention. An existing service changes its plan
+# without downtime.
 
 services:
   first: { environment: { PLAN: premium } }

@@ -7,7 +7,8 @@ scrape_configs:
     static_configs:
       - targets: ["node1:9121", "node2:9121", "node3:9121"]
         labels: { cluster: compose }
-  # A console, too, by its CA and a viewer's token (the page Members): alerts of services, of late archives and of proofs are its own.
+  # The alerts about services and backups need the console's metrics. Create a token with the viewer
+  # role on the Members page.
   # - job_name: pontoon-console
   #   scheme: https
   #   authorization: { credentials_file: /etc/prometheus/pontoon-token }

@@ -1,6 +1,7 @@
-# The first service is of the plan Startup: one node, with a day of history.
+# Gives the first service the Startup plan: one node, with a day of backups.
 #   docker compose -f docker-compose.yml -f cluster/startup.yml up -d
-# Its memory, processors and history are those of the catalog. A first service that is there gets this plan while it serves.
+# The catalog sets its memory, CPU limit and backup retention. An existing service changes its plan
+# without downtime.
 
 services:
   first: { environment: { PLAN: startup } }

@@ -1,8 +1,8 @@
-# Business: a primary, a standby and a witness (node 3), which votes and keeps the log but no data: the primary's loss is
-# healed by election, and what primary and witness alone had is handed to the standby by the witness.
+# Business: a primary, a standby and a witness (node 3), which votes and keeps the log but holds no
+# data. If the primary fails, the witness passes the entries that the standby lacks to it. In
+# production, run the witness on a third host.
 #   docker compose -f docker-compose.yml -f business.yml up -d
-# PONTOON_MEMORY_MIB is the plan's memory of one data node; the engine enforces it, and the cores. In production the
-# witness runs on a machine of its own, away from both data nodes.
+# PONTOON_MEMORY_MIB is the memory of each data node. Docker enforces it and the CPU limit.
 
 x-members: &members >-
   [{ id = 1, peer_addr = "node1:7379", client_addr = "node1:6379" },
@@ -21,7 +21,7 @@ services:
     environment: { PONTOON_ROLE: witness, PONTOON_MEMBERS: *members }
     mem_limit: 512m
     cpus: 1
-    # It listens for no client: healthy is a peer port that is open.
+    # A witness has no client port, so the check connects to its peer port.
     healthcheck:
       test: ["CMD-SHELL", "bash -c '</dev/tcp/127.0.0.1/7379'"]
       interval: 2s

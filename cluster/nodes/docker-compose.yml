@@ -1,18 +1,22 @@
-# A cluster without a console, for an engine whose socket no container is to have: three nodes and the gateway, each in its
-# own container, on a network of their own. Nobody replaces a node that lost its volume; `pontoon admin` does, by hand.
+# Three nodes and a gateway, each in a container, without a console or access to the Docker socket.
+# A node that loses its volume must be replaced by hand, with `pontoon admin replace`.
 #
 #   cd cluster/nodes
-#   docker compose up -d --build        (or docker-compose, 1.29 and later)
+#   docker compose up -d --build        (or docker-compose 1.29 and later)
 #   docker compose exec -T gateway cat /etc/pontoon/ca.pem > ca.pem
 #   redis-cli --cacert ca.pem -u "$(docker compose exec -T gateway cat /etc/pontoon/uri)"
 #
-# Always: `setup` runs first, and makes the CA, certificates and password in the volume `config`; what is there
-# already it leaves alone. Only the gateway is reachable from the host, with TLS. A crashed process is started again by
-# the engine (restart: unless-stopped).
+# `setup` runs first and creates the CA, certificates and password in the volume `config`, unless
+# they exist. Only the gateway is reachable from the host. Docker restarts a process that crashes.
 #
-# Overlays for the plans: docker compose -f docker-compose.yml -f hobbyist.yml up -d
-# Variables: PONTOON_PORT and PONTOON_BIND, where the host listens; PONTOON_HOST, the host's name for clients;
-# PONTOON_TAG, the image's tag; PONTOON_BASE and PONTOON_RUST, the base images; PONTOON_OPEN_FILES.
+# An overlay selects a plan: docker compose -f docker-compose.yml -f hobbyist.yml up -d
+#
+# Variables:
+#   PONTOON_BIND, PONTOON_PORT  where the host listens
+#   PONTOON_HOST                this host's name in the URI
+#   PONTOON_TAG                 the image's tag
+#   PONTOON_BASE, PONTOON_RUST  the base images
+#   PONTOON_OPEN_FILES          the limit on open files
 
 x-pontoon: &pontoon
   image: "pontoon:${PONTOON_TAG:-local}"
@@ -28,8 +32,8 @@ x-pontoon: &pontoon
 x-running: &running
   <<: *pontoon
   restart: unless-stopped
-  # Open files: two for each client at the gateway, and those of the log and the store. An engine that may not raise
-  # its own limit that far needs PONTOON_OPEN_FILES at or below it; a node says at its start when it is too low.
+  # A gateway needs two open files per client. If Docker's own limit is lower than this, set
+  # PONTOON_OPEN_FILES to at most that limit. A node reports at startup if it is too low.
   ulimits:
     nofile: { soft: "${PONTOON_OPEN_FILES:-65536}", hard: "${PONTOON_OPEN_FILES:-65536}" }
   stop_grace_period: 30s
@@ -64,7 +68,7 @@ services:
 
   node1:
     <<: *running
-    # Node 1 makes the cluster, once: never again after it was seen to serve (see the gateway), even with a lost disk.
+    # Node 1 bootstraps the cluster, but never after the gateway's health check has passed.
     entrypoint: [sh, -euc]
     command: ["test -e /etc/pontoon/formed || export PONTOON_BOOTSTRAP=true; exec pontoon node"]
     environment:
@@ -97,7 +101,7 @@ services:
       PONTOON_PEER_KEY: /etc/pontoon/node-3.key
     volumes: ["config:/etc/pontoon:ro", "data3:/var/lib/pontoon"]
 
-  # The stable address: hands each connection, still encrypted, to the primary of the moment.
+  # The service endpoint. It forwards each connection to the primary without decrypting it.
   gateway:
     <<: *running
     command: [gateway, --listen, "0.0.0.0:6379"]
@@ -107,7 +111,7 @@ services:
       PONTOON_ADMIN_CERT: /etc/pontoon/admin.pem
       PONTOON_ADMIN_KEY: /etc/pontoon/admin.key
       PONTOON_GATEWAY_NODES: 1=node1:6379,node1:7379 2=node2:6379,node2:7379 3=node3:6379,node3:7379
-    # Healthy: a primary serves through it. With that the cluster is formed.
+    # Passes once a primary is available, and records that the cluster has formed.
     healthcheck:
       test: ["CMD-SHELL", "pontoon health --password-file /etc/pontoon/password && touch /etc/pontoon/formed"]
       interval: 2s

@@ -1,6 +1,6 @@
-# Hobbyist: one small node. A crashed process is started again; there is no standby.
+# Hobbyist: one small node without a standby. Docker restarts it after a crash.
 #   docker compose -f docker-compose.yml -f hobbyist.yml up -d
-# PONTOON_MEMORY_MIB is the plan's memory; the engine enforces it, and the cores.
+# PONTOON_MEMORY_MIB is the memory of each data node. Docker enforces it and the CPU limit.
 
 services:
   node1:
@@ -9,7 +9,7 @@ services:
       PONTOON_MEMBERS: '[{ id = 1, peer_addr = "node1:7379", client_addr = "node1:6379" }]'
     mem_limit: 1024m
     cpus: 1
-  # One node is the whole cluster: these two start only when they are named.
+  # This plan has one node, so these two start only if they are named.
   node2: { profiles: [unused] }
   node3: { profiles: [unused] }
   gateway:

@@ -1,6 +1,6 @@
-# Premium: a primary and two standbys. The primary's loss is healed by election.
+# Premium: a primary and two standbys, one of which is promoted if the primary fails.
 #   docker compose -f docker-compose.yml -f premium.yml up -d
-# PONTOON_MEMORY_MIB is the plan's memory of one data node; the engine enforces it, and the cores.
+# PONTOON_MEMORY_MIB is the memory of each data node. Docker enforces it and the CPU limit.
 
 x-size: &size
   environment: { PONTOON_MEMORY_MIB: "4096" }
