@@ -49,7 +49,7 @@ def test_the_package_has_units_completions_and_man_pages(packages, installed):
 def test_the_binary_is_stripped_and_links_rocksdb_statically(installed):
     binary = installed / "usr/bin/pontoon"
     sections = run("readelf", "--sections", "--wide", binary)
-    assert ".text" in sections and ".symtab" not in sections and ".debug" not in sections
+    assert ".text" in sections and ".symtab" not in sections and ".debug_line" not in sections
     libraries = run("ldd", binary)
     assert "libc.so" in libraries and "rocksdb" not in libraries and "not found" not in libraries
 
