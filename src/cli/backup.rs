@@ -279,6 +279,8 @@ pub fn parse_store(text: &str) -> Result<String, String> {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often it is noted how far a restore has come.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A running primary logs the time twice a second, so a longer gap means that the log is missing.
+const RESTORE_GAP_MAX_MS: u64 = 2000;
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
@@ -464,6 +466,15 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 _ => bail!("pass --to DIR and --port PORT, or --in-place DIR"),
             };
             let at = stamp(done.time_ms);
+            if let (Target::Time(wanted), _) = target
+                && wanted.saturating_sub(done.time_ms) > RESTORE_GAP_MAX_MS
+            {
+                eprintln!(
+                    "warning: the archive has nothing between {at} and the requested time {}, so \
+                     any writes in between were not restored",
+                    stamp(wanted)
+                );
+            }
             let report = Report::of(&installed);
             print(
                 place.output,
@@ -474,6 +485,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                     format!(
                         "restored to log index {} ({at}) from the full backup at index \
                          {}{shifted}; start the cluster with: pontoon cluster start --dir {}\n\
+                         the cluster has one node and a new cluster id; take a new full backup\n\
                          {}",
                         done.index,
                         done.base,

@@ -350,4 +350,5 @@ def test_a_time_in_the_future_is_refused(new_console, tmp_path):
     done = by_hand(in_seconds(120))
     assert done.returncode == 1 and "is in the future" in done.stderr
     assert not (tmp_path / "new").exists()
-    assert by_hand(in_seconds(45)).returncode == 0
+    done = by_hand(in_seconds(45))
+    assert done.returncode == 0 and "warning: the archive has nothing between" in done.stderr
