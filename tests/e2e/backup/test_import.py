@@ -43,8 +43,14 @@ class Import:
 
     def __init__(self, source, service, *flags):
         args = ["import", source, "--dir", service.dir, "--follow", "--output", "json", *flags]
+        # In a session of its own: tests stop it, and the kernel sends SIGHUP to a process group
+        # with a stopped member when the shell that started the group exits.
         self.process = subprocess.Popen(
-            [BIN, *map(str, args)], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            [BIN, *map(str, args)],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
         )
 
     def cut_over(self):
