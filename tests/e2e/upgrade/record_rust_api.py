@@ -15,16 +15,37 @@ from pathlib import Path
 
 
 def rustdoc_json(checkout):
+    """The documentation of every library of the workspace."""
     # JSON output is unstable. Only rustdoc gets RUSTC_BOOTSTRAP: build scripts would rerun for it.
     with tempfile.TemporaryDirectory() as scratch:
         wrapper = Path(scratch, "rustdoc")
         flags = "-Z unstable-options --output-format json --document-hidden-items"
         wrapper.write_text(f'#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" {flags}\n')
         wrapper.chmod(0o755)
-        cargo = ["cargo", "rustdoc", "--release", "--locked", "--lib"]
+        cargo = ["cargo", "doc", "--workspace", "--no-deps", "--locked", "--lib"]
         subprocess.run(cargo, cwd=checkout, env={**os.environ, "RUSTDOC": wrapper}, check=True)
     target = Path(os.environ.get("CARGO_TARGET_DIR", Path(checkout, "target")))
-    return json.loads((target / "doc/pontoon.json").read_text())
+    return [json.loads(file.read_text()) for file in target.glob("doc/pontoon*.json")]
+
+
+def definitions(crates):
+    """Every item with the crate that defines it, by its path there and its kind."""
+    return {
+        (*summary["path"], summary["kind"]): (crate, crate["index"][id])
+        for crate in crates
+        for id, summary in crate["paths"].items()
+        if summary["crate_id"] == 0 and id in crate["index"]
+    }
+
+
+def resolve(defined, crate, id):
+    """The crate and the item that a `use` names; the item is None for a third-party one."""
+    if item := crate["index"].get(str(id)):
+        return crate, item
+    summary = crate["paths"][str(id)]
+    if not summary["path"][0].startswith("pontoon"):
+        return crate, None
+    return defined[(*summary["path"], summary["kind"])]
 
 
 def is_generic(inner):
@@ -55,23 +76,23 @@ def members(index, path, inner):
     return ["// " + line.removeprefix("// ") for line in lines] if is_generic(inner) else lines
 
 
-def walk(index, path, item):
+def walk(defined, path, crate, item):
     [(kind, inner)] = item["inner"].items()
     if kind == "module":
-        for child in (index[str(id)] for id in inner["items"]):
+        for child in (crate["index"][str(id)] for id in inner["items"]):
             use = child["inner"].get("use")
-            target = index.get(str(use["id"])) if use else child
+            owner, target = resolve(defined, crate, use["id"]) if use else (crate, child)
             if use and use["is_glob"]:
-                yield from walk(index, path, target)
+                yield from walk(defined, path, owner, target)
             elif name := use["name"] if use else child["name"]:
                 yield f"use {path}::{name} as _;"
                 if target:
-                    yield from walk(index, f"{path}::{name}", target)
+                    yield from walk(defined, f"{path}::{name}", owner, target)
     elif kind in ("struct", "enum"):
-        yield from members(index, path, inner)
+        yield from members(crate["index"], path, inner)
 
 
 if __name__ == "__main__":
-    crate = rustdoc_json(sys.argv[1])
-    code = set(walk(crate["index"], "pontoon", crate["index"][str(crate["root"])]))
+    defined = definitions(rustdoc_json(sys.argv[1]))
+    code = set(walk(defined, "pontoon", *defined["pontoon", "module"]))
     print("{", *sorted(code), "}", sep="\n")
