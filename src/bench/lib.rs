@@ -99,7 +99,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         };
         tokio::select! {
             done = measured => done,
-            // What was begun is stopped as its values are dropped.
+            // Dropping the benchmark stops the processes that it started.
             told = shutdown_signal() => { told?; bail!("interrupted") }
         }
     })

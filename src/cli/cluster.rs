@@ -16,7 +16,7 @@ use pontoon_supervisor::{
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime};
 use serde_json::json;
 
-/// How long an operation may run before the user is told that it is waiting.
+/// How long an operation may run before a notice says that it is waiting.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Run and manage a cluster without a console

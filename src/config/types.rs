@@ -74,7 +74,7 @@ pub struct Member {
     pub peer_addr: String,
     /// `host:port` of its TLS listener for clients, as the gateway reaches it.
     pub client_addr: String,
-    /// `host:port` that clients are told in `-MOVED`; the same as `client_addr` when missing.
+    /// The `host:port` in `-MOVED` replies. Defaults to `client_addr`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub announced: String,
     /// False for a witness, which keeps the log and no data.

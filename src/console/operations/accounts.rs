@@ -23,7 +23,7 @@ impl Operations {
         Ok(all)
     }
 
-    /// Makes an organization and its first administrator, whose password is the answer: it is told once.
+    /// Creates an organization and its first admin. Only this call returns the password.
     ///
     /// # Errors
     /// Where they may not, or a name is not valid or taken.
@@ -58,7 +58,7 @@ impl Operations {
         Ok(self.console.store.members(&self.who.org)?)
     }
 
-    /// Takes a member, whose first password is the answer: it is told once.
+    /// Adds a member. Only this call returns the initial password.
     ///
     /// # Errors
     /// Where they may not, or the name is not valid or taken.
