@@ -1,0 +1,40 @@
+# Prometheus alerting rules for the operator's metrics. They expect the label
+# job="pontoon-operator", and that the scrape keeps the `namespace` label of each cache.
+groups:
+  - name: pontoon-operator
+    rules:
+      - alert: PontoonOperatorDown
+        expr: absent(pontoon_operator_leader{job="pontoon-operator"} == 1)
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "No replica of the Pontoon operator is the leader"
+          description: "Caches serve and fail over, but are neither repaired nor backed up."
+      - alert: PontoonOperatorErrors
+        expr: sum by (namespace) (rate(pontoon_operator_reconcile_errors_total[5m])) > 0
+        for: 15m
+        labels: { severity: warn }
+        annotations:
+          summary: "The operator in {{ $labels.namespace }} keeps failing to reconcile"
+          description: "See its log, and `kubectl get caches --all-namespaces -o wide`."
+      - alert: PontoonCacheNotReady
+        expr: max by (namespace, cache) (pontoon_cache_ready) == 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "The cache {{ $labels.namespace }}/{{ $labels.cache }} is unavailable"
+          description: "See `kubectl -n {{ $labels.namespace }} describe cache {{ $labels.cache }}`."
+      - alert: PontoonCacheDegraded
+        expr: max by (namespace, cache) (pontoon_cache_degraded) == 1
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "The cache {{ $labels.namespace }}/{{ $labels.cache }} is degraded"
+          description: "The message of its Degraded condition names the cause."
+      - alert: PontoonCacheNotArchiving
+        expr: max by (namespace, cache) (pontoon_cache_archiving) == 0
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "The log of {{ $labels.namespace }}/{{ $labels.cache }} is not being archived"
+          description: "If all volumes fail, recent writes are lost. See its Archiving condition."

@@ -1,0 +1,107 @@
+# Prometheus alerting rules for the metrics of nodes and of the console.
+# cluster/alerts.yml links to this file, because a chart can read only its own files. The rules for
+# nodes expect the label job="pontoon", and a label `cluster` that the nodes of one service share.
+groups:
+  - name: pontoon-nodes
+    rules:
+      - alert: PontoonNoPrimary
+        expr: sum by (cluster) (pontoon_role{role="primary"}) < 1
+        for: 15s
+        labels: { severity: page }
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} has no primary"
+          description: "Writes are blocked until a majority is reachable. Check `pontoon admin status`."
+      - alert: PontoonNodeDown
+        expr: up{job="pontoon"} == 0
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "Check the node's log. If its disk is lost, the console or the operator replaces it."
+      - alert: PontoonStandbyDown
+        expr: pontoon_standby_up == 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "Standby {{ $labels.standby }} is unreachable from the primary"
+          description: "The next failure may stop writes."
+      - alert: PontoonStandbyLags
+        expr: pontoon_standby_lag_entries > 50000
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "Standby {{ $labels.standby }} lags by {{ $value }} entries"
+          description: "The standby's disk or network cannot keep up with the writes."
+      - alert: PontoonMemoryNearlyFull
+        expr: pontoon_memory_used_bytes / (pontoon_memory_max_bytes > 0) > 0.9
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory"
+          description: "With noeviction, writes are refused at 100%. Choose a larger plan or another maxmemory-policy."
+      - alert: PontoonDiskNearlyFull
+        expr: pontoon_disk_free_bytes < 1073741824
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
+          description: "Writes are refused before the disk is full; reads and deletions keep working."
+      - alert: PontoonCertificateEnds
+        expr: (pontoon_certificate_ends_seconds - time()) and pontoon_certificate_overdue == 1
+        for: 1h
+        labels: { severity: page }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} for {{ $labels.of }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the certificate files. They are reloaded within seconds, and no client is disconnected."
+      - alert: PontoonSlowSync
+        expr: histogram_quantile(0.99, rate(pontoon_log_sync_seconds_bucket[5m])) > 0.05
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "The p99 log sync time of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "Every write waits for a sync on a majority of nodes. The disk is slow or shared."
+      - alert: PontoonConnectionsRejected
+        expr: rate(pontoon_connections_rejected_total[1m]) > 0
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} refuses connections: maxclients is reached"
+          description: "CLIENT LIST shows the connected clients."
+      - alert: PontoonLogLinesDropped
+        expr: increase(pontoon_logging_dropped_lines_total[10m]) > 0
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its log file"
+          description: "Log lines are being lost. The node's standard error names the file and the cause."
+  - name: pontoon-console
+    rules:
+      - alert: PontoonServiceDown
+        expr: pontoon_service_health{health="down"} == 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.name }} is unavailable"
+          description: "See the events of {{ $labels.service }}."
+      - alert: PontoonServiceDegraded
+        expr: pontoon_service_health{health="degraded"} == 1
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "A node of {{ $labels.name }} is missing or behind"
+          description: "The service is available. The events of {{ $labels.service }} show the repair."
+      - alert: PontoonArchiveLate
+        expr: time() - pontoon_service_archived_timestamp_seconds > 900
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "The log of {{ $labels.service }} was not archived for {{ $value | humanizeDuration }}"
+          description: "If all disks fail, the writes since then are lost."
+      - alert: PontoonProofFailed
+        # The second half catches a problem that happened before the first scrape.
+        expr: >-
+          increase(pontoon_events_total{kind="problem"}[10m]) > 0
+          or (pontoon_events_total{kind="problem"} > 0
+              unless last_over_time(pontoon_events_total{kind="problem"}[1h] offset 10m))
+        labels: { severity: warn }
+        annotations:
+          summary: "The console reported a problem"
+          description: "A backup or verification failed, or a node cannot be replaced. See the events."
