@@ -1,11 +1,12 @@
-# The image for nodes, the gateway and the tools: one binary, run by an unprivileged user.
+# The image for nodes, the gateway, the operator and the tools: one binary, run by an unprivileged
+# user.
 #
 #   docker build -t pontoon:local .                        compiles Pontoon, without `pontoon bench`
 #   docker build -t pontoon:local -f Dockerfile \
 #       --target runtime-prebuilt DIR                      packs DIR/pontoon, which was built before
 #
 # Always: the binary never runs as root, and writes only under /etc/pontoon (certificates and
-# password) and /var/lib/pontoon (data).
+# password), /var/lib/pontoon (data) and, in a pod, /tmp.
 #
 # BASE is any Debian 12 image. Without a registry, cluster/base-image builds one from packages.
 ARG BASE=debian:bookworm-slim
@@ -13,8 +14,9 @@ ARG BASE=debian:bookworm-slim
 ARG RUST=rust:1-bookworm
 
 FROM ${BASE} AS base
-# Object stores, ACME servers and webhooks are verified against the system's root certificates.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates \
+# Object stores, ACME servers and webhooks are verified against the system's root certificates. The
+# chart's first-write example connects with openssl.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates openssl \
     && rm -rf /var/lib/apt/lists/*
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/pontoon --shell /usr/sbin/nologin pontoon \
     && install -d -o pontoon -g pontoon -m 0700 /etc/pontoon /var/lib/pontoon

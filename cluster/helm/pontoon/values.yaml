@@ -49,6 +49,48 @@ operator:
   # Replaces the default constraint, which prefers different machines.
   topologySpreadConstraints: []
 
+# The web console and REST API, which create Caches in this cluster. Caches do not need it.
+console:
+  enabled: false
+  # The one region of the generated catalog.
+  region:
+    # Where the console creates Caches. It can read every Secret there, so use a namespace of its
+    # own, which must exist. The default is watchNamespace, or else the release's namespace.
+    namespace: ""
+    storageClass: ""
+    serviceType: ClusterIP
+    # Such as s3://BUCKET/PATH. Without it, the console's services have no backups.
+    backupStore: ""
+    # Secrets in that namespace, as in a Cache's spec.backup.
+    backupCredentialsSecret: ""
+    backupMasterKeySecret: ""
+  # The text of a catalog.toml, which replaces the generated catalog. The console's rights in this
+  # cluster still cover only region.namespace.
+  catalog: ""
+  # A Secret whose key `config` is mounted as /etc/pontoon/kube/config, for the `kubeconfig` of
+  # regions in other clusters.
+  kubeconfigSecret: ""
+  # Further names for the console's certificate, at which browsers reach it.
+  hosts: []
+  service:
+    type: ClusterIP
+    annotations: {}
+  # Holds the database, the users and the console's CA. `helm uninstall` keeps it.
+  volume:
+    size: 2Gi
+    storageClassName: ""
+  resources:
+    requests: { cpu: 50m, memory: 128Mi }
+    limits: { memory: 512Mi }
+  # Further environment variables, such as PONTOON_WEBHOOK.
+  env: []
+  podAnnotations: {}
+  podLabels: {}
+  nodeSelector: {}
+  affinity: {}
+  priorityClassName: ""
+  tolerations: []
+
 # These two need the Prometheus Operator. Set `labels` to those that your Prometheus selects.
 podMonitor:
   enabled: false
