@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 
 use pontoon_admin_client::{Address, Watcher};
 use pontoon_common::telemetry;
@@ -19,7 +19,8 @@ use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 /// Run a service endpoint that routes connections to the primary
 ///
 /// The gateway finds the primary by querying the nodes over mutual TLS, with a gateway certificate
-/// that permits nothing else. It forwards client traffic without decrypting it.
+/// that permits nothing else. It forwards client traffic without decrypting it. Any number of
+/// gateways can serve one cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -30,6 +31,10 @@ pub struct Args {
     /// Address on which to listen for clients
     #[arg(long, value_name = "ADDR:PORT", env = "PONTOON_GATEWAY_LISTEN")]
     listen: SocketAddr,
+    /// Second address, whose clients are routed to a standby that is caught up, or to the primary
+    /// if there is none [default: no second address]
+    #[arg(long, value_name = "ADDR:PORT", env = "PONTOON_GATEWAY_REPLICA_LISTEN")]
+    replica_listen: Option<SocketAddr>,
     /// A node's id, client address and peer address; repeat for each node
     #[arg(long = "node", value_name = "ID=CLIENT,PEER", required = true, value_parser = parse_node,
           env = "PONTOON_GATEWAY_NODES", value_delimiter = ' ')]
@@ -91,8 +96,21 @@ fn parse_node(text: &str) -> Result<(u64, Address), String> {
     ))
 }
 
+/// Whether two listeners would compete for the same clients.
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    let same_host = a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified();
+    same_host && a.port() == b.port() && a.port() != 0
+}
+
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
+    // With --shared both would bind, and the kernel would mix their clients.
+    ensure!(
+        args.replica_listen
+            .is_none_or(|replica| !overlap(args.listen, replica)),
+        "--listen and --replica-listen both use port {}; give each its own port",
+        args.listen.port()
+    );
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
     let files = |cert, key| Files {
@@ -112,16 +130,17 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         proxy_key: args.proxy_key.as_deref().map(Key::read).transpose()?,
         cluster: Some(args.cluster_id),
     };
-    let (listen, connections_max) = (options.listen, options.connections_max);
+    let connections_max = options.connections_max;
     // The bytes move on the gateway's own threads; this one accepts and watches.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         let watch = Watcher::for_gateway(credentials, operator, nodes);
-        let gateway = Gateway::start(options, watch.view())
-            .with_context(|| format!("the gateway cannot listen on {listen}"))?;
-        tracing::info!(addr = %gateway.addr(), connections_max, "gateway listening");
+        let gateway = Gateway::start_with_replica(options, args.replica_listen, watch.view())
+            .context("cannot start the gateway")?;
+        let replica_addr = gateway.replica_addr().map(tracing::field::display);
+        tracing::info!(addr = %gateway.addr(), replica_addr, connections_max, "gateway listening");
         shutdown_signal().await
     })?;
     Ok(ExitStatus::Yes)
@@ -130,6 +149,16 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_two_listeners_may_share_a_port_only_on_different_addresses() {
+        let overlaps = |a: &str, b: &str| overlap(a.parse().unwrap(), b.parse().unwrap());
+        assert!(overlaps("127.0.0.1:6379", "127.0.0.1:6379"));
+        assert!(overlaps("0.0.0.0:6379", "127.0.0.1:6379"));
+        assert!(!overlaps("127.0.0.2:6379", "127.0.0.1:6379"));
+        assert!(!overlaps("0.0.0.0:6379", "0.0.0.0:16379"));
+        assert!(!overlaps("127.0.0.1:0", "127.0.0.1:0"));
+    }
 
     #[test]
     fn a_node_is_an_id_and_two_addresses() {

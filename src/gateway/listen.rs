@@ -1,8 +1,9 @@
-//! The gateway's listener, its worker threads and the life cycle of a connection.
+//! The gateway's listeners, its worker threads and the life cycle of a connection.
 //!
 //! One thread accepts connections and distributes them to one worker per core. Each worker has its
 //! own single-threaded runtime, so a connection's data never moves between threads. A table lists
 //! every connection by its node, so that all connections to a lost node can be closed at once.
+//! Both listeners share the workers, the table and the connection limit.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use pontoon_admin_client::topology::{GRACE, SILENCE, Topology};
 use pontoon_net::socket::tune;
@@ -23,6 +25,7 @@ use pontoon_net::tls::proxy::Key;
 
 use super::handoff::{Ended, Hands};
 use super::proxy;
+use super::routing::{self, CutOff, Endpoint};
 use crate::limits;
 
 /// How a gateway behaves.
@@ -61,16 +64,21 @@ impl Default for Options {
 /// A listener that runs. Dropping it ends it and all its connections.
 pub struct Gateway {
     addr: SocketAddr,
+    replica_addr: Option<SocketAddr>,
     state: Arc<State>,
-    accept: tokio::task::JoinHandle<()>,
-    cut: tokio::task::JoinHandle<()>,
+    tasks: JoinSet<()>,
 }
+
+/// A connection on its way to a worker.
+type Accepted = (std::net::TcpStream, Endpoint);
 
 struct State {
     view: watch::Receiver<Topology>,
     options: Options,
     /// Connections that exist, waiting ones included.
     count: AtomicUsize,
+    /// Counts replica connections, to spread them over the standbys.
+    turn: AtomicUsize,
     table: Mutex<Table>,
     hands: Option<Hands>,
     /// The gateway ends, and with it no connection that was handed to a node.
@@ -81,7 +89,7 @@ struct State {
 #[derive(Default)]
 struct Table {
     next: u64,
-    by_node: HashMap<u64, HashMap<u64, AbortHandle>>,
+    by_node: HashMap<(u64, Endpoint), HashMap<u64, AbortHandle>>,
 }
 
 impl Gateway {
@@ -90,8 +98,26 @@ impl Gateway {
     /// # Errors
     /// When the address cannot be listened on.
     pub fn start(options: Options, view: watch::Receiver<Topology>) -> io::Result<Gateway> {
-        let listener = bind(&options)?;
+        Gateway::start_with_replica(options, None, view)
+    }
+
+    /// Like [`Gateway::start`], with a second listener at `replica` that leads to the standbys.
+    ///
+    /// # Errors
+    /// When an address cannot be listened on; the error names it.
+    pub fn start_with_replica(
+        options: Options,
+        replica: Option<SocketAddr>,
+        view: watch::Receiver<Topology>,
+    ) -> io::Result<Gateway> {
+        let listen = |addr: SocketAddr| {
+            bind(addr, options.shared).map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot listen on {addr}: {error}"))
+            })
+        };
+        let (listener, replica) = (listen(options.listen)?, replica.map(listen).transpose()?);
         let addr = listener.local_addr()?;
+        let replica_addr = replica.as_ref().map(|l| l.local_addr()).transpose()?;
         let threads = match options.threads {
             0 => std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
             n => n,
@@ -101,20 +127,36 @@ impl Gateway {
             hands: options.cluster.clone().map(Hands::new),
             options,
             count: AtomicUsize::new(0),
+            turn: AtomicUsize::new(0),
             table: Mutex::default(),
             ending: AtomicBool::new(false),
         });
         let workers = (0..threads)
             .map(|n| worker(n, state.clone()))
             .collect::<io::Result<Vec<_>>>()?;
-        let accept = tokio::spawn(accept(listener, workers, state.clone()));
-        let cut = tokio::spawn(cut(state.clone()));
+        let mut tasks = JoinSet::new();
+        if let Some(replica) = replica {
+            tasks.spawn(accept(
+                replica,
+                Endpoint::Replica,
+                workers.clone(),
+                state.clone(),
+            ));
+        }
+        tasks.spawn(accept(listener, Endpoint::Primary, workers, state.clone()));
+        tasks.spawn(cut(state.clone()));
         Ok(Gateway {
             addr,
+            replica_addr,
             state,
-            accept,
-            cut,
+            tasks,
         })
+    }
+
+    /// The address of the replica endpoint, if there is one, with its port resolved.
+    #[must_use]
+    pub fn replica_addr(&self) -> Option<SocketAddr> {
+        self.replica_addr
     }
 
     /// The address that is listened on, with its port resolved.
@@ -133,9 +175,8 @@ impl Gateway {
 impl Drop for Gateway {
     fn drop(&mut self) {
         self.state.ending.store(true, Ordering::Relaxed);
-        // The workers end when the accepting task has dropped their channels.
-        self.accept.abort();
-        self.cut.abort();
+        // The workers end when the accepting tasks have dropped their channels.
+        self.tasks.abort_all();
         let mut table = self.state.table.lock();
         table
             .by_node
@@ -146,26 +187,23 @@ impl Drop for Gateway {
     }
 }
 
-fn bind(options: &Options) -> io::Result<tokio::net::TcpListener> {
+fn bind(addr: SocketAddr, shared: bool) -> io::Result<tokio::net::TcpListener> {
     use socket2::{Domain, Protocol, Socket, Type};
-    let socket = Socket::new(
-        Domain::for_address(options.listen),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
-    if options.shared {
+    if shared {
         socket.set_reuse_port(true)?;
     }
     socket.set_nonblocking(true)?;
-    socket.bind(&options.listen.into())?;
+    socket.bind(&addr.into())?;
     socket.listen(limits::ACCEPT_BACKLOG)?;
     tokio::net::TcpListener::from_std(socket.into())
 }
 
 async fn accept(
     listener: tokio::net::TcpListener,
-    workers: Vec<mpsc::Sender<std::net::TcpStream>>,
+    endpoint: Endpoint,
+    workers: Vec<mpsc::Sender<Accepted>>,
     state: Arc<State>,
 ) {
     let mut next = 0;
@@ -191,15 +229,15 @@ async fn accept(
         };
         state.count.fetch_add(1, Ordering::Relaxed);
         next = (next + 1) % workers.len();
-        if workers[next].send(stream).await.is_err() {
+        if workers[next].send((stream, endpoint)).await.is_err() {
             return;
         }
     }
 }
 
 /// Starts one thread that moves bytes; it ends when the sender is dropped.
-fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<std::net::TcpStream>> {
-    let (sender, mut inbox) = mpsc::channel::<std::net::TcpStream>(limits::GATEWAY_HANDOVER);
+fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<Accepted>> {
+    let (sender, mut inbox) = mpsc::channel::<Accepted>(limits::GATEWAY_HANDOVER);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -207,12 +245,12 @@ fn worker(number: usize, state: Arc<State>) -> io::Result<mpsc::Sender<std::net:
         .name(format!("gateway-{number}"))
         .spawn(move || {
             runtime.block_on(async move {
-                while let Some(stream) = inbox.recv().await {
+                while let Some((stream, endpoint)) = inbox.recv().await {
                     let state = state.clone();
                     tokio::spawn(async move {
                         // Counted down also when the task is aborted.
                         let _counted = Counted(state.clone());
-                        if let Err(reason) = serve(stream, &state).await {
+                        if let Err(reason) = serve(stream, endpoint, &state).await {
                             tracing::debug!(%reason, "connection closed");
                         }
                     });
@@ -239,10 +277,14 @@ enum Route {
 }
 
 /// One connection, from its acceptance to its end.
-async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()> {
+async fn serve(
+    client: std::net::TcpStream,
+    endpoint: Endpoint,
+    state: &Arc<State>,
+) -> io::Result<()> {
     let mut client = TcpStream::from_std(client)?;
     tune(&client, limits::PEER_SILENCE_SECONDS)?;
-    let waited = tokio::time::timeout(state.options.wait, reach(state, &client));
+    let waited = tokio::time::timeout(state.options.wait, reach(state, endpoint, &client));
     let (node, way) = tokio::select! {
         reached = waited => reached.map_err(|_| {
             io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for a primary")
@@ -251,7 +293,7 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
         () = gone(&client) => return Err(io::ErrorKind::ConnectionAborted.into()),
     };
     let (handle, registration) = AbortHandle::new_pair();
-    let _entry = Entry::new(state, node, handle);
+    let _entry = Entry::new(state, (node, endpoint), handle);
     // The view may have changed while the connection was made.
     let is_lost = {
         let view = state.view.borrow();
@@ -291,15 +333,16 @@ async fn serve(client: std::net::TcpStream, state: &Arc<State>) -> io::Result<()
     }
 }
 
-/// Brings a client to the primary, waiting for one and trying again for as long as the caller lets it.
-async fn reach(state: &State, client: &TcpStream) -> (u64, Route) {
+/// Connects a client to a node of its endpoint. Waits and retries until the caller gives up.
+async fn reach(state: &State, endpoint: Endpoint, client: &TcpStream) -> (u64, Route) {
     let mut view = state.view.clone();
+    let turn = match endpoint {
+        Endpoint::Primary => 0,
+        Endpoint::Replica => state.turn.fetch_add(1, Ordering::Relaxed),
+    };
     loop {
-        let target = view
-            .borrow_and_update()
-            .target()
-            .map(|(id, addr)| (id, addr.to_string()));
-        if let Some((id, addr)) = target {
+        let targets = routing::targets(&view.borrow_and_update(), endpoint, turn, Instant::now());
+        for (id, addr) in targets {
             if let Some(hands) = &state.hands
                 && let Some(ended) = hands.hand(id, client).await
             {
@@ -309,10 +352,10 @@ async fn reach(state: &State, client: &TcpStream) -> (u64, Route) {
             {
                 Ok(Ok(stream)) => return (id, Route::Through(stream)),
                 Ok(Err(error)) => {
-                    tracing::debug!(node = id, addr, %error, "cannot connect to the primary")
+                    tracing::debug!(node = id, addr, %error, "cannot connect to the node")
                 }
                 Err(_) => {
-                    tracing::debug!(node = id, addr, "connection to the primary timed out")
+                    tracing::debug!(node = id, addr, "connection to the node timed out")
                 }
             }
         }
@@ -339,62 +382,67 @@ async fn gone(client: &TcpStream) {
 /// A connection's place in the table.
 struct Entry<'a> {
     state: &'a State,
-    node: u64,
+    key: (u64, Endpoint),
     number: u64,
 }
 
 impl<'a> Entry<'a> {
-    fn new(state: &'a State, node: u64, handle: AbortHandle) -> Entry<'a> {
+    fn new(state: &'a State, key: (u64, Endpoint), handle: AbortHandle) -> Entry<'a> {
         let mut table = state.table.lock();
         table.next += 1;
         let number = table.next;
-        table
-            .by_node
-            .entry(node)
-            .or_default()
-            .insert(number, handle);
-        Entry {
-            state,
-            node,
-            number,
-        }
+        table.by_node.entry(key).or_default().insert(number, handle);
+        Entry { state, key, number }
     }
 }
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
         let mut table = self.state.table.lock();
-        if let Some(of_node) = table.by_node.get_mut(&self.node) {
+        if let Some(of_node) = table.by_node.get_mut(&self.key) {
             of_node.remove(&self.number);
             if of_node.is_empty() {
-                table.by_node.remove(&self.node);
+                table.by_node.remove(&self.key);
             }
         }
     }
 }
 
-/// Ends the connections of lost nodes, whenever the view changes and when a grace has passed.
+/// Closes the connections to lost nodes, and the replica connections to nodes that are cut off from
+/// the primary. Runs whenever the view changes, and when a grace period may have passed.
 async fn cut(state: Arc<State>) {
     let mut view = state.view.clone();
+    let mut cut_off = CutOff::default();
     loop {
         let now = Instant::now();
         let look_again = {
             let view = view.borrow_and_update();
             let mut table = state.table.lock();
-            let lost = view.lost(table.by_node.keys().copied(), now);
-            for node in &lost {
-                if let Some(of_node) = table.by_node.remove(node) {
+            let lost = view.lost(table.by_node.keys().map(|(id, _)| *id), now);
+            let replicas = table
+                .by_node
+                .keys()
+                .filter(|(_, at)| *at == Endpoint::Replica);
+            let stale = cut_off.update(&view, replicas.map(|(id, _)| *id), now);
+            table.by_node.retain(|&(node, endpoint), of_node| {
+                let connections = of_node.len();
+                if lost.contains(&node) {
+                    tracing::warn!(node, connections, "closing connections to a lost node");
+                } else if endpoint == Endpoint::Replica && stale.contains(&node) {
                     tracing::warn!(
                         node,
-                        connections = of_node.len(),
-                        "closing connections to a lost node"
+                        connections,
+                        "closing connections to a cut-off standby"
                     );
-                    of_node.values().for_each(AbortHandle::abort);
+                } else {
+                    return true;
                 }
-            }
+                of_node.values().for_each(AbortHandle::abort);
+                false
+            });
             // Anyone connected elsewhere than to the primary may yet turn out to be lost.
             let primary = view.primary.map(|(id, _)| id);
-            table.by_node.keys().any(|id| Some(*id) != primary)
+            table.by_node.keys().any(|(id, _)| Some(*id) != primary)
         };
         let pause = if look_again { GRACE / 4 } else { SILENCE };
         if let Ok(Err(_)) = tokio::time::timeout(pause, view.changed()).await {

@@ -35,12 +35,12 @@ async fn loading(progress: &Path) -> String {
     format!("-LOADING this service is being restored from a backup{far}: try again in a moment\r\n")
 }
 
-/// A listener that runs.
-pub struct LoadingResponder(tokio::task::JoinHandle<()>);
+/// One or more listeners that run.
+pub struct LoadingResponder(Vec<tokio::task::JoinHandle<()>>);
 
 impl Drop for LoadingResponder {
     fn drop(&mut self) {
-        self.0.abort();
+        self.0.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }
 
@@ -67,7 +67,7 @@ impl LoadingResponder {
         let progress: Arc<Path> = progress.into();
         let tls = TlsAcceptor::from(Certificate::open(pair)?.server_config()?);
         let listener = TcpListener::bind(addr).await?;
-        Ok(LoadingResponder(tokio::spawn(async move {
+        Ok(LoadingResponder(vec![tokio::spawn(async move {
             let mut all = JoinSet::new();
             loop {
                 tokio::select! {
@@ -79,7 +79,12 @@ impl LoadingResponder {
                     },
                 }
             }
-        })))
+        })]))
+    }
+
+    /// Takes over the listeners of `other`, so that all are dropped together.
+    pub fn merge(&mut self, mut other: LoadingResponder) {
+        self.0.append(&mut other.0);
     }
 }
 

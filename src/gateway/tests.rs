@@ -10,7 +10,7 @@ use pontoon_admin_client::topology::{Address, GRACE, ObservedNode, SILENCE, Topo
 use pontoon_common::clock::Clock;
 use pontoon_net::fd_passing;
 use pontoon_net::tls::proxy::Key;
-use pontoon_proto::StatusReply;
+use pontoon_proto::{Member, StatusReply};
 
 use super::{Gateway, Options, proxy};
 
@@ -59,6 +59,30 @@ fn view(nodes: impl IntoIterator<Item = (u64, ObservedNode)>) -> Topology {
     };
     view.settle(Instant::now());
     view
+}
+
+/// Node 1 is the primary, and the others are standbys that are caught up.
+pub(crate) fn replicating<const N: usize>(addrs: [&str; N]) -> Topology {
+    const INDEX: u64 = 50_000;
+    let member = |id| Member {
+        id,
+        matched: INDEX,
+        reachable: true,
+        ..Member::default()
+    };
+    view((1..).zip(addrs).map(|(id, addr)| {
+        let role = if id == 1 { "primary" } else { "standby" };
+        let mut node = node(addr, role, 1);
+        node.status = Some(StatusReply {
+            state: "running".into(),
+            leader: 1,
+            committed: INDEX,
+            applied: INDEX,
+            members: (1..=N as u64).map(member).collect(),
+            ..status(role, 1)
+        });
+        (id, node)
+    }))
 }
 
 fn start(view: Topology, options: Options) -> (Gateway, watch::Sender<Topology>) {
@@ -465,4 +489,63 @@ async fn a_node_that_takes_no_connections_gets_what_clients_say() {
     let (mut client, name) = connect(&gateway).await;
     assert_eq!(name, b'a');
     echo(&mut client, b"forwarded").await.unwrap();
+}
+
+fn start_with_replica(view: Topology) -> (Gateway, watch::Sender<Topology>) {
+    let (sender, receiver) = watch::channel(view);
+    let options = Options::default();
+    let replica = Some(options.listen);
+    let gateway = Gateway::start_with_replica(options, replica, receiver).unwrap();
+    (gateway, sender)
+}
+
+async fn connect_replica(gateway: &Gateway) -> (TcpStream, u8) {
+    let addr = gateway.replica_addr().unwrap();
+    let mut stream = TcpStream::connect(addr).await.unwrap();
+    let name = stream.read_u8().await.unwrap();
+    (stream, name)
+}
+
+#[tokio::test]
+async fn the_replica_endpoint_follows_the_standbys_and_then_the_primary() {
+    let (a, b, c) = (
+        upstream(b'a').await,
+        upstream(b'b').await,
+        upstream(b'c').await,
+    );
+    let (gateway, sender) = start_with_replica(replicating([&a, &b, &c]));
+    let (mut first, one) = connect_replica(&gateway).await;
+    let (mut writer, primary) = connect(&gateway).await;
+    let (mut second, two) = connect_replica(&gateway).await;
+    assert_eq!([primary, one, two], *b"abc");
+
+    sender.send(replicating([&a, &b])).unwrap();
+    ends(&mut second).await;
+    echo(&mut first, b"its standby is still a member")
+        .await
+        .unwrap();
+    assert_eq!(connect_replica(&gateway).await.1, b'b');
+
+    sender.send(replicating([&a])).unwrap();
+    ends(&mut first).await;
+    assert_eq!(connect_replica(&gateway).await.1, b'a');
+    echo(&mut writer, b"unaffected").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_standby_that_refuses_connections_is_skipped() {
+    let a = upstream(b'a').await;
+    let (gateway, _sender) = start_with_replica(replicating([&a, "127.0.0.1:1"]));
+    assert_eq!(connect_replica(&gateway).await.1, b'a');
+}
+
+#[tokio::test]
+async fn a_replica_address_that_is_in_use_is_named() {
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let taken = other.local_addr().unwrap();
+    let view = watch::channel(Topology::default()).1;
+    let started = Gateway::start_with_replica(Options::default(), Some(taken), view);
+    let error = started.err().unwrap();
+    assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse);
+    assert!(error.to_string().contains(&taken.to_string()), "{error}");
 }
