@@ -6,7 +6,8 @@
 #
 # The volume `console` holds the services' directories, backups, master key and passwords. The
 # nodes' containers and volumes are labelled pontoon.service and outlive the console, so delete the
-# services before `down -v`. Gateways run in the console's container, on host ports from 7100 up.
+# services before `down -v`. Gateways run in the console's container, on host ports from 7100 up,
+# and from 17100 up for replica URIs.
 #
 # Access to the Docker socket makes the console root on this host. cluster/nodes/ has a cluster
 # without a console, which does not need the socket.
@@ -68,6 +69,7 @@ services:
       - "${PONTOON_BIND:-127.0.0.1}:${PONTOON_DNS_PORT:-5053}:53/udp"
       - "${PONTOON_BIND:-127.0.0.1}:${PONTOON_DNS_PORT:-5053}:53/tcp"
       - "${PONTOON_BIND:-127.0.0.1}:7100-7109:7100-7109"
+      - "${PONTOON_BIND:-127.0.0.1}:17100-17109:17100-17109"
     healthcheck:
       test: ["CMD-SHELL", "pontoon service list --dir /srv/pontoon/console --output json"]
       interval: 2s

@@ -70,6 +70,10 @@ pub(super) struct Start {
     /// Port of the service endpoint [default: the saved value, or 6379]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
+    /// Port of the replica endpoint, which leads to the standbys [default: the saved value, or
+    /// --port plus 10000 if that is free]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    replica_port: Option<u16>,
     /// Memory per node, in MiB [default: the saved value, or 1024]
     #[arg(long, value_name = "MB")]
     memory: Option<u64>,
@@ -299,6 +303,7 @@ impl Start {
             check: Some(pontoon_node::check),
             plan: self.plan,
             port: self.port,
+            replica_port: self.replica_port,
             memory_mib: self.memory,
             cpu_percent: self.cpu_percent,
             disk_mib: self.disk,
@@ -468,6 +473,7 @@ mod tests {
             check: None,
             plan: Some(Plan::Business),
             port: Some(6400),
+            replica_port: Some(6401),
             memory_mib: Some(2048),
             bind: Some("::1".parse().unwrap()),
             unrestricted: true,

@@ -25,7 +25,7 @@ use super::process::Identity;
 use super::run::read_processes;
 use super::spec::{self, Node, Spec, SpecOverrides, change, edit, read_spec, replace};
 use super::status_file::{node_dir, node_name};
-use crate::{Error, certs, limits};
+use crate::{Error, certs, limits, replica_port};
 
 /// What the gateway proves its clients' addresses with.
 pub const PROXY_KEY: &str = "proxy.key";
@@ -68,10 +68,11 @@ impl ClusterDir {
         let lock = try_lock(&dir)?.ok_or_else(running)?.with_pid()?;
         let found = read_spec(&dir)?;
         let is_new = found.is_none();
-        let spec = match found {
+        let mut spec = match found {
             Some(found) => spec::resume(found, wanted, &dir)?,
             None => spec::create(wanted, &dir)?,
         };
+        spec.replica_port = replica_port::choose(&spec, wanted.replica_port, &dir)?;
         let mut settings = wanted.settings.clone();
         if wanted.unrestricted {
             settings.push(("unrestricted".into(), "true".into()));
@@ -176,7 +177,14 @@ impl ClusterDir {
     }
 
     /// Makes what `cluster.json` asks for now. Where that fails it is tried again.
-    fn take(&mut self, spec: Spec) -> anyhow::Result<()> {
+    fn take(&mut self, mut spec: Spec) -> anyhow::Result<()> {
+        if spec.replica_port != self.spec.replica_port {
+            // A command of an earlier release drops the field when it edits the file.
+            spec = edit(&self.dir, |spec| {
+                spec.replica_port = self.spec.replica_port;
+                Ok(spec.clone())
+            })?;
+        }
         let before = std::mem::replace(&mut self.spec, spec);
         self.prepare().inspect_err(|_| self.spec = before)
     }
@@ -813,7 +821,9 @@ mod tests {
     fn a_cluster_that_is_stopped_keeps_its_ports() {
         let top = tempfile::tempdir().unwrap();
         let folder = ClusterDir::open(&top.path().join("one"), &wanted()).unwrap();
-        let kept: Vec<u16> = folder.spec.nodes.iter().flat_map(Node::ports).collect();
+        let spec = &folder.spec;
+        let mut kept = vec![spec.port, spec.replica_port, spec.console_port];
+        kept.extend(spec.nodes.iter().flat_map(Node::ports));
         drop(folder);
         assert_eq!(ports_beside(&top.path().join("two")), kept);
     }

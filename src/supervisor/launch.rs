@@ -131,6 +131,7 @@ impl SpecOverrides {
             check: _,
             plan,
             port,
+            replica_port,
             memory_mib,
             bind,
             unrestricted,
@@ -147,6 +148,7 @@ impl SpecOverrides {
         let mut flags = Flags::default();
         flags.add("plan", plan.map(crate::Plan::name));
         flags.display("port", *port);
+        flags.display("replica-port", *replica_port);
         flags.display("memory", *memory_mib);
         flags.display("bind", *bind);
         flags.display("console", *console);

@@ -25,8 +25,8 @@ use super::process::{Identity, ProcessSpec, Running};
 use super::spec::{Node, Spec, replace};
 use super::status_file::{self, StatusFile, gateway_name, node_name};
 use super::supervise::{Control, Event, STOP_TIMEOUT, Shared, supervise};
-use crate::limits;
 use crate::self_exec::Report;
+use crate::{limits, liveness};
 
 pub(crate) const PROCESSES: &str = "processes.json";
 /// What is logged while `processes.json` cannot be written.
@@ -54,10 +54,11 @@ pub async fn run(folder: ClusterDir, announce: impl Fn(u64, &StatusFile)) -> any
     let gateways = gateway_count(&folder.spec)?;
     let credentials = Credentials::open(&folder.spec.cluster_id, folder.credentials())?;
     let password = status_file::password(&folder)?;
+    let after_crash = liveness::ended_uncleanly(&folder.dir);
     let plans = plans(&folder, gateways);
     let mut found = take_over(&folder.dir, &plans).await?;
     if !found.keys().any(|name| name.starts_with("gateway")) {
-        check_port(&folder)?;
+        check_ports(&folder.spec)?;
     }
     // From the first: a file that names one alone would lose the others if this is killed now.
     let known = |(name, r): (&String, &Running)| (name.clone(), r.identity.clone());
@@ -96,6 +97,7 @@ pub async fn run(folder: ClusterDir, announce: impl Fn(u64, &StatusFile)) -> any
         pids,
         written: None,
         announced: false,
+        after_crash,
         troubles: BTreeMap::new(),
     };
     let ended = tokio::select! {
@@ -242,6 +244,10 @@ fn plans(folder: &ClusterDir, count: usize) -> Vec<ProcessSpec> {
                 "--listen={}",
                 SocketAddr::new(folder.spec.bind, folder.spec.port)
             ),
+            format!(
+                "--replica-listen={}",
+                SocketAddr::new(folder.spec.bind, folder.spec.replica_port)
+            ),
             format!("--cluster-id={}", folder.spec.cluster_id),
             format!("--ca={}", path("ca.pem")),
             format!("--cert={}", path("gateway.pem")),
@@ -311,13 +317,14 @@ fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-fn check_port(folder: &ClusterDir) -> anyhow::Result<()> {
-    let addr = SocketAddr::new(folder.spec.bind, folder.spec.port);
-    TcpListener::bind(addr).with_context(|| {
-        format!(
-            "cannot listen on the cluster's fixed address {addr}; stop the process that uses it"
-        )
-    })?;
+fn check_ports(spec: &Spec) -> anyhow::Result<()> {
+    for (what, port) in [("fixed", spec.port), ("replica", spec.replica_port)] {
+        let addr = SocketAddr::new(spec.bind, port);
+        let fix = "stop the process that uses it";
+        TcpListener::bind(addr).with_context(|| {
+            format!("cannot listen on the cluster's {what} address {addr}; {fix}")
+        })?;
+    }
     Ok(())
 }
 
@@ -360,6 +367,7 @@ struct Supervisor {
     pids: BTreeMap<String, Identity>,
     written: Option<StatusFile>,
     announced: bool,
+    after_crash: bool,
     /// What could not be done at the last try, and why.
     troubles: BTreeMap<&'static str, String>,
 }
@@ -492,7 +500,11 @@ impl Supervisor {
         let mut engines = self.engines.borrow().clone();
         // No node is to move to one that would refuse it.
         engines.retain(|e| !container::has_refused(&self.folder.dir, &e.name));
-        StatusFile { engines, ..service }
+        StatusFile {
+            engines,
+            after_crash: self.after_crash,
+            ..service
+        }
     }
 
     /// Replaces `service.json` where anything changed.

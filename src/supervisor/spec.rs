@@ -8,6 +8,7 @@
 //!   while its node is down.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,10 +21,10 @@ use pontoon_control::plan::Plan;
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::Pair;
 
-use super::Error;
 use super::cluster_dir::is_lost;
 use super::container::{Placement, willing};
 use super::docker_host::{DockerHosts, NodePlacement};
+use super::{Error, replica_port};
 
 /// Checks a node's configuration before it is written.
 pub type ConfigCheck = fn(&pontoon_config::Node) -> anyhow::Result<()>;
@@ -35,6 +36,7 @@ pub struct SpecOverrides {
     pub check: Option<ConfigCheck>,
     pub plan: Option<Plan>,
     pub port: Option<u16>,
+    pub replica_port: Option<u16>,
     pub memory_mib: Option<u64>,
     pub bind: Option<IpAddr>,
     pub unrestricted: bool,
@@ -104,6 +106,10 @@ pub struct Spec {
     pub bind: IpAddr,
     /// The port of the stable address.
     pub port: u16,
+    /// The port of the replica endpoint. It is 0 in a file that an earlier release wrote, until the
+    /// next start.
+    #[serde(default)]
+    pub replica_port: u16,
     /// The memory of a node's plan, MiB.
     pub memory_mib: u64,
     /// Whether a primary has served: from then on no node makes the cluster anew.
@@ -272,7 +278,7 @@ impl Spec {
             None => None,
         };
         let mut taken = ports_beside(dir);
-        taken.extend(self.nodes.iter().flat_map(Node::ports));
+        taken.extend(self.ports());
         let named = match &home {
             Some(home) if !self.name.is_empty() && !witness => {
                 named_port(home, self.port, self.bind, stay().filter(|_| !alone))
@@ -286,6 +292,13 @@ impl Spec {
             witness: Some(witness),
             ..node
         })
+    }
+
+    /// Every port that the cluster listens on, and perhaps 0.
+    pub(super) fn ports(&self) -> Vec<u16> {
+        let own = [self.port, self.replica_port, self.console_port];
+        let nodes = self.nodes.iter().flat_map(Node::ports);
+        own.into_iter().chain(nodes).collect()
     }
 
     /// The server's certificate names these hosts besides this machine.
@@ -571,8 +584,7 @@ pub(super) fn ports_beside(dir: &Path) -> Vec<u16> {
     let beside = dir.parent().and_then(|all| std::fs::read_dir(all).ok());
     let folders = beside.into_iter().flatten().flatten();
     let specs = folders.filter_map(|folder| read_spec(&folder.path()).ok()?);
-    let nodes = specs.flat_map(|spec| spec.nodes);
-    nodes.flat_map(|node| node.ports()).collect()
+    specs.flat_map(|spec| spec.ports()).collect()
 }
 
 /// The new cluster of `dir`.
@@ -595,6 +607,7 @@ pub(super) fn create(wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec>
     check_console(console_port)?;
     let mut taken = ports_beside(dir);
     taken.extend([port, console_port]);
+    taken.extend(wanted.replica_port.or(replica_port::preferred(port)));
     let program = text_of(wanted.program.as_deref(), wanted.engines.is_some())?;
     let engines = wanted
         .engines
@@ -631,6 +644,7 @@ pub(super) fn create(wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec>
         plan,
         bind,
         port,
+        replica_port: 0,
         memory_mib: wanted.memory_mib.unwrap_or(1024),
         cpu_percent: wanted.cpu_percent.unwrap_or(0),
         disk_mib: wanted.disk_mib.unwrap_or(0),
@@ -689,19 +703,24 @@ pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     Ok(taken)
 }
 
-/// A port that nobody listens on now, at an address of this machine or of another, and that the kernel gives to no outgoing
-/// connection later.
-pub(super) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> anyhow::Result<u16> {
+/// The ports that the kernel gives to outgoing connections.
+pub(super) fn ephemeral_ports() -> RangeInclusive<u16> {
     let range =
         std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut ends = range
         .split_whitespace()
         .filter_map(|n| n.parse::<u16>().ok());
-    let (low, high) = (ends.next().unwrap_or(32_768), ends.next().unwrap_or(60_999));
+    ends.next().unwrap_or(32_768)..=ends.next().unwrap_or(60_999)
+}
+
+/// A port that nobody listens on now, at an address of this machine or of another, and that the kernel gives to no outgoing
+/// connection later.
+pub(super) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> anyhow::Result<u16> {
+    let ephemeral = ephemeral_ports();
     let mut rng = rand::rng();
     for _ in 0..10_000 {
         let port = rng.random_range(10_000..65_000);
-        if (low..=high).contains(&port) || taken.contains(&port) {
+        if ephemeral.contains(&port) || replica_port::is_reserved(port) || taken.contains(&port) {
             continue;
         }
         let free = |ip: IpAddr| {
@@ -717,6 +736,7 @@ pub(super) fn free_port(bind: IpAddr, is_local: bool, taken: &mut Vec<u16>) -> a
             return Ok(port);
         }
     }
+    let (low, high) = ephemeral.into_inner();
     bail!("no free port outside net.ipv4.ip_local_port_range ({low} to {high}); narrow that range")
 }
 

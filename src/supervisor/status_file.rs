@@ -32,6 +32,12 @@ pub struct StatusFile {
     pub port: u16,
     pub user: String,
     pub password: String,
+    /// The URI of the replica endpoint. Left out by the supervisor of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_uri: Option<String>,
+    /// Its port, likewise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_port: Option<u16>,
     /// The file of the CA's certificate.
     pub ca: PathBuf,
     pub plan: String,
@@ -47,6 +53,9 @@ pub struct StatusFile {
     pub nodes: Vec<Node>,
     /// Whether the cluster is being run.
     pub running: bool,
+    /// The previous supervisor did not stop in order. Left out if it did.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub after_crash: bool,
     pub cluster_id: String,
     /// The gateway's processes.
     pub gateways: Vec<Gateway>,
@@ -167,8 +176,11 @@ impl StatusFile {
             _ => "unknown",
         };
         let (host, port) = (spec.host(), spec.port);
+        let uri = |port: u16| format!("rediss://default:{password}@{host}:{port}");
         StatusFile {
-            uri: format!("rediss://default:{password}@{host}:{port}"),
+            uri: uri(port),
+            replica_uri: Some(uri(spec.replica_port)),
+            replica_port: Some(spec.replica_port),
             host,
             port,
             user: "default".into(),
@@ -211,6 +223,7 @@ impl StatusFile {
                 })
                 .collect(),
             running,
+            after_crash: false,
             cluster_id: spec.cluster_id.clone(),
             gateways: (1..=gateways)
                 .map(|n| Gateway {
@@ -260,8 +273,10 @@ impl StatusFile {
                 c.ca.display()
             )
         });
+        let replicas = self.replica_uri.as_ref();
+        let replicas = replicas.map_or(String::new(), |uri| format!("\n  replicas    {uri}"));
         let text = format!(
-            "  plan        {} ({} {})\n  URI         {}\n  CA          {}\n  redis-cli   redis-cli --cacert {} -u {}",
+            "  plan        {} ({} {})\n  URI         {}{replicas}\n  CA          {}\n  redis-cli   redis-cli --cacert {} -u {}",
             self.plan,
             self.nodes.len(),
             if self.nodes.len() == 1 {
@@ -364,6 +379,10 @@ mod tests {
             (&doc["plan"], doc["nodes"].as_array().unwrap().len()),
             (&json!("premium"), 3)
         );
+        let replica = format!("rediss://default:pw@localhost:{}", folder.spec.replica_port);
+        assert_eq!(doc["replica_uri"], replica);
+        assert_eq!(doc["replica_port"], folder.spec.replica_port);
+        assert!(service.text().contains(&replica), "{}", service.text());
         let ca = doc["ca"].as_str().unwrap();
         assert!(Path::new(ca).is_absolute() && Path::new(ca).exists());
         let first = doc["nodes"][0].as_object().unwrap();

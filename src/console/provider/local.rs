@@ -23,14 +23,14 @@ use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
 use pontoon_supervisor::self_exec::{asked, ours};
 use pontoon_supervisor::status_file::{self, StatusFile};
-use pontoon_supervisor::{Cluster, Endpoint, Error, Plan, PlanChange, SpecOverrides, credentials};
+use pontoon_supervisor::{
+    Cluster, Endpoint, Error, Plan, PlanChange, SERVICE_PORTS, SpecOverrides, credentials,
+};
 
 use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider, RestorePoint};
 use crate::ProviderConfig;
 use crate::limits::LOG_SHOWN_LEN;
 
-/// The first port that a service's stable address may have, and how many follow it.
-const PORTS: std::ops::Range<u16> = 7_100..9_900;
 /// How the name of a folder begins that is not a service yet.
 const HALF: &str = ".half-";
 /// The file in a service's folder that has what people call it.
@@ -350,11 +350,23 @@ impl Provider for Local {
                     key: dir.join("server.key"),
                 },
             };
-            let at = SocketAddr::new(spec.bind, spec.port);
             let saved = SavedRules::read_of(&dir.join(rules::FILE), &spec.cluster_id)?;
             let list = saved.map_or_else(String::new, |saved| saved.rules.allow_list());
             let allow = Allow::parse(&list).map_err(anyhow::Error::msg)?;
-            LoadingResponder::start_for(allow, at, pair, dir.join(PROGRESS)).await
+            let listen = |port: u16| {
+                let at = SocketAddr::new(spec.bind, port);
+                LoadingResponder::start_for(allow.clone(), at, pair.clone(), dir.join(PROGRESS))
+            };
+            let mut responder = listen(spec.port).await?;
+            if spec.replica_port != 0 {
+                match listen(spec.replica_port).await {
+                    Ok(replica) => responder.merge(replica),
+                    Err(error) => {
+                        tracing::warn!(%error, id, "cannot reply LOADING at the replica endpoint");
+                    }
+                }
+            }
+            Ok(responder)
         })
     }
 
@@ -468,7 +480,7 @@ impl Provider for Local {
             user: file.user,
             password: file.password,
             ca,
-            replica_uri: None,
+            replica_uri: file.replica_uri,
             name_uri: None,
             replica_name_uri: None,
         });
@@ -534,10 +546,11 @@ impl Provider for Local {
     }
 
     fn port(&self, taken: &[u16]) -> anyhow::Result<u16> {
-        let mut free =
-            PORTS.filter(|p| !taken.contains(p) && TcpListener::bind((self.bind, *p)).is_ok());
-        free.next()
-            .with_context(|| format!("no free port between {} and {}", PORTS.start, PORTS.end - 1))
+        let is_free = |p: &u16| !taken.contains(p) && TcpListener::bind((self.bind, *p)).is_ok();
+        let (first, last) = (SERVICE_PORTS.start, SERVICE_PORTS.end - 1);
+        (first..=last)
+            .find(is_free)
+            .with_context(|| format!("no free port between {first} and {last}"))
     }
 }
 

@@ -16,7 +16,9 @@ pub fn connection_of(told: Connection, nodes: &[Node], name: &str) -> Connection
     };
     let standby = nodes.iter().find(|n| n.role == "standby" && n.answers);
     let by_name = |host: String| (!name.is_empty()).then(|| uri(&host, &told.port.to_string()));
-    let replica_uri = standby.and_then(|n| {
+    // The supervisor of an earlier release has no replica endpoint until the service is powered off
+    // and on. Its clients get one standby's own address, as they did from that release.
+    let standby_uri = standby.and_then(|n| {
         let (host, port) = n.client_addr.rsplit_once(':')?;
         // A certificate has the addresses of engines; of a node's own on this machine it has none, but the name.
         match (n.host.is_empty(), port == told.port.to_string()) {
@@ -26,7 +28,7 @@ pub fn connection_of(told: Connection, nodes: &[Node], name: &str) -> Connection
         }
     });
     Connection {
-        replica_uri,
+        replica_uri: told.replica_uri.clone().or(standby_uri),
         name_uri: by_name(name.to_string()),
         replica_name_uri: by_name(format!("replica.{name}")),
         ..told
@@ -99,6 +101,15 @@ mod tests {
             ..here()
         };
         assert_eq!(replica(silent, ""), None);
+
+        let stable = Connection {
+            replica_uri: uri("cache.test:17100"),
+            ..told.clone()
+        };
+        for nodes in [vec![], vec![primary.clone(), here()]] {
+            let shown = connection_of(stable.clone(), &nodes, "s-1.test");
+            assert_eq!(shown.replica_uri, stable.replica_uri);
+        }
     }
 
     #[test]

@@ -1,0 +1,130 @@
+//! Whether a cluster's supervisor and gateways are running, as seen from another process.
+//!
+//! Invariant: a supervisor that stops in order records that in `service.json` before it releases
+//! the lock, so a free lock beside a file that says "running" means a crash. This also holds for
+//! the supervisors of earlier releases.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use crate::cluster_dir::{held, lock_holder};
+use crate::process::Identity;
+use crate::run::read_processes;
+use crate::status_file::{self, StatusFile, gateway_name};
+use crate::{Error, spec};
+
+/// The state of a cluster's supervisor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SupervisorState {
+    /// It runs. `after_crash` is set if its predecessor did not stop in order.
+    Running {
+        process: Identity,
+        after_crash: bool,
+    },
+    /// It was never started, or stopped the cluster in order.
+    Stopped,
+    /// It was killed, or its machine failed.
+    Crashed,
+    /// It is starting or stopping, or an offline operation holds the directory.
+    Changing,
+}
+
+/// The processes that stand between clients and the nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Liveness {
+    pub supervisor: SupervisorState,
+    /// One entry per gateway; `None` if it is not running.
+    pub gateways: Vec<Option<Identity>>,
+    /// Where this machine reaches the service endpoint.
+    pub endpoint: SocketAddr,
+}
+
+impl Liveness {
+    /// Reads the state of the cluster in `dir`.
+    ///
+    /// # Errors
+    /// [`Error::NoCluster`], or `cluster.json` is unreadable.
+    pub fn of(dir: &Path) -> Result<Liveness, Error> {
+        let spec = spec::require(dir)?;
+        let was_held = held(dir);
+        let file = StatusFile::read(dir).unwrap_or_default();
+        let processes = read_processes(dir);
+        let gateway = |number| {
+            processes
+                .get(&gateway_name(number))
+                .filter(|p| p.runs())
+                .cloned()
+        };
+        let gateways = (1..=file.gateways.len()).map(gateway).collect();
+        let supervisor = if was_held {
+            let holder = lock_holder(dir)
+                .and_then(Identity::of)
+                .filter(|_| file.running);
+            holder.map_or(SupervisorState::Changing, |process| {
+                SupervisorState::Running {
+                    process,
+                    after_crash: file.after_crash,
+                }
+            })
+        } else if !ended_uncleanly(dir) {
+            SupervisorState::Stopped
+        } else if held(dir) {
+            // A new supervisor wrote the file just now.
+            SupervisorState::Changing
+        } else {
+            SupervisorState::Crashed
+        };
+        Ok(Liveness {
+            supervisor,
+            gateways,
+            endpoint: SocketAddr::new(spec.local(), spec.port),
+        })
+    }
+}
+
+/// Whether the last supervisor of `dir`, which no longer runs, did not stop in order.
+pub(crate) fn ended_uncleanly(dir: &Path) -> bool {
+    // The file is not synced, so a power failure may leave it truncated.
+    StatusFile::read(dir).map_or_else(
+        |_| dir.join(status_file::FILE).exists(),
+        |file| file.running,
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClusterDir, Plan, SpecOverrides, free_ports};
+
+    #[test]
+    fn a_crash_differs_from_a_stop() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = top.path();
+        let state = || Liveness::of(dir).unwrap().supervisor;
+        let write = |running| {
+            let file = StatusFile {
+                running,
+                ..StatusFile::default()
+            };
+            file.write(dir).unwrap();
+        };
+        let overrides = SpecOverrides {
+            plan: Some(Plan::Startup),
+            port: free_ports(1).unwrap().pop(),
+            ..SpecOverrides::default()
+        };
+        drop(ClusterDir::open(dir, &overrides).unwrap());
+        assert_eq!(state(), SupervisorState::Stopped, "never started");
+
+        let lock = ClusterDir::open(dir, &overrides).unwrap();
+        assert_eq!(state(), SupervisorState::Changing);
+        write(true);
+        assert!(matches!(state(), SupervisorState::Running { .. }));
+        drop(lock);
+        assert_eq!(state(), SupervisorState::Crashed);
+        write(false);
+        assert_eq!(state(), SupervisorState::Stopped);
+        std::fs::write(dir.join(status_file::FILE), "").unwrap();
+        assert_eq!(state(), SupervisorState::Crashed, "a power failure");
+    }
+}
