@@ -71,3 +71,44 @@ pub enum Error {
     #[error("{0}: {1}")]
     Io(String, #[source] std::io::Error),
 }
+
+impl Error {
+    /// The message without the body of the store's response, of which only the error code is kept.
+    /// A store may quote credentials there, and a wrong endpoint may return anything.
+    pub fn redacted(&self) -> String {
+        redact(&self.to_string())
+    }
+}
+
+/// The longest error code of a store, bytes.
+const CODE_LEN_MAX: usize = 64;
+
+fn redact(text: &str) -> String {
+    let Some((request, response)) = text.split_once("Server returned ") else {
+        return text.into();
+    };
+    let status = response.strip_prefix("non-2xx status code: ");
+    let status = status.and_then(|rest| rest.split(':').next());
+    let code = response.split_once("<Code>");
+    let code = code.and_then(|(_, rest)| rest.split('<').next());
+    let is_code = |c: &&str| c.len() <= CODE_LEN_MAX && c.bytes().all(|b| b.is_ascii_alphabetic());
+    let code = code.filter(is_code).map(|code| format!(" ({code})"));
+    let (status, code) = (status.unwrap_or("an error"), code.unwrap_or_default());
+    format!("{request}the store returned {status}{code}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_status_and_code_of_a_response_are_kept() {
+        let text = "GET key - Server returned non-2xx status code: 400 Bad Request: \
+                    <Error><Code>InvalidToken</Code><Token-0>hunter2</Token-0></Error>";
+        let expected = "GET key - the store returned 400 Bad Request (InvalidToken)";
+        assert_eq!(redact(text), expected);
+        let other = redact("Server returned error response: hunter2");
+        assert_eq!(other, "the store returned an error");
+        assert_eq!(redact("timed out"), "timed out");
+    }
+}

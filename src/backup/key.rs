@@ -8,6 +8,7 @@ use aes_gcm::{Aes256Gcm, KeyInit};
 use sha2::{Digest, Sha256};
 
 use super::Error;
+use super::credentials::trimmed;
 
 /// Bytes of a key.
 const KEY_LEN: usize = 32;
@@ -21,8 +22,13 @@ impl MasterKey {
     /// Reads the text of a key file: 64 hexadecimal digits, white space around them.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let mut key = [0; KEY_LEN];
-        hex::decode_to_slice(text.trim(), &mut key).map_err(|_| Error::KeyText)?;
+        hex::decode_to_slice(trimmed(text), &mut key).map_err(|_| Error::KeyText)?;
         Ok(Self(key))
+    }
+
+    /// The text of a new key file.
+    pub fn generate() -> String {
+        hex::encode(rand::random::<[u8; KEY_LEN]>())
     }
 
     /// The data key, encrypted: what is stored beside the backups of `service`.

@@ -3,12 +3,13 @@
 //!
 //! `key` and `object` encrypt, `manifest` chains the backup files, `format` defines their content,
 //! `repository` keeps them in an object store, and `create` fills an archive from a node. `scratch`
-//! provides the space in which a backup is verified.
+//! provides the space in which a backup is verified, and `schedule` decides when one is due.
 //!
 //! Nothing in an archive is readable without the master key. Nothing is trusted until it has been
 //! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
 mod create;
+mod credentials;
 mod error;
 pub mod format;
 pub mod key;
@@ -16,11 +17,13 @@ pub mod manifest;
 pub mod object;
 mod repository;
 pub mod rules;
+pub mod schedule;
 pub mod scratch;
 mod stores;
 mod upload;
 
 pub use create::{Client, archive, base};
+pub use credentials::{MASTER_KEY, StoreCredentials};
 pub use error::Error;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;

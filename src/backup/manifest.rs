@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use pontoon_common::time::stamp;
+
 use super::key::DataKey;
 use super::{Error, object};
 
@@ -187,6 +189,56 @@ pub fn checked(
             what: "the chain has no full backup",
         }),
         _ => Ok(chain),
+    }
+}
+
+/// The range of points that a chain can restore: from its oldest full backup to its last entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coverage {
+    /// The log index of the oldest full backup.
+    pub from_index: u64,
+    /// Its cluster time, Unix milliseconds.
+    pub from_ms: u64,
+    /// The last log index.
+    pub to_index: u64,
+    /// Its cluster time, Unix milliseconds.
+    pub to_ms: u64,
+}
+
+impl Coverage {
+    /// `None` if the chain has no full backup.
+    pub fn of(chain: &[Manifest]) -> Option<Coverage> {
+        let parts = || chain.iter().map(|m| &m.part);
+        let bases = parts().filter(|part| part.kind == Kind::Base);
+        let from = bases.min_by_key(|part| part.last)?;
+        let to = parts().max_by_key(|part| (part.last.index, part.last_time_ms))?;
+        Some(Coverage {
+            from_index: from.last.index,
+            from_ms: from.last_time_ms,
+            to_index: to.last.index,
+            to_ms: to.last_time_ms,
+        })
+    }
+
+    /// Whether the log index is in the range.
+    pub fn has_index(&self, index: u64) -> bool {
+        (self.from_index..=self.to_index).contains(&index)
+    }
+
+    /// Whether the range reaches back to that time. A time after its end restores its last entry.
+    pub fn has_time(&self, ms: u64) -> bool {
+        self.from_ms <= ms
+    }
+}
+
+impl std::fmt::Display for Coverage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (from, to) = (stamp(self.from_ms), stamp(self.to_ms));
+        let (first, last) = (self.from_index, self.to_index);
+        write!(
+            f,
+            "log index {first} ({from}) up to log index {last} ({to})"
+        )
     }
 }
 

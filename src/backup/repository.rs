@@ -21,12 +21,12 @@ use pontoon_common::fs::sync_dir;
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::limits;
 
-use super::Error;
 use super::key::{DataKey, MasterKey};
 use super::manifest::{self, Link, Manifest, Part};
 use super::scratch::check_room;
-use super::stores::{folder_of, store_of};
+use super::stores::{Location, folder_of, store_of, store_with};
 use super::upload::Upload;
+use super::{Error, StoreCredentials};
 
 /// How often a reader starts over because the archive was pruned under it. Beyond: it fails.
 const READ_ATTEMPTS_MAX: u32 = 5;
@@ -106,7 +106,30 @@ impl Repository {
         service: &str,
         make: bool,
     ) -> Result<Repository, Error> {
-        let (store, base) = store_of(url)?;
+        Repository::open_in(store_of(url)?, url, master, service, make).await
+    }
+
+    /// Opens an archive in a remote store with `credentials` instead of the environment variables.
+    ///
+    /// # Errors
+    /// When the credentials are incomplete for that store, or as [`Repository::open`] does.
+    pub async fn open_with(
+        url: &str,
+        credentials: &StoreCredentials,
+        master: &MasterKey,
+        service: &str,
+        make: bool,
+    ) -> Result<Repository, Error> {
+        Repository::open_in(store_with(url, credentials)?, url, master, service, make).await
+    }
+
+    async fn open_in(
+        (store, base): Location,
+        url: &str,
+        master: &MasterKey,
+        service: &str,
+        make: bool,
+    ) -> Result<Repository, Error> {
         let root = base.join(service);
         let at = root.clone().join("key");
         let key = match store.get(&at).await {
@@ -145,7 +168,8 @@ impl Repository {
         Repository { known, ..self }
     }
 
-    /// The same for the one console that keeps this archive; `run` is another number each time that it is begun.
+    /// Marks new backup files as those of the one console or operator that maintains this archive.
+    /// `run` must differ after each restart; see [`Repository::remove_unfinished`].
     #[must_use]
     pub fn of_console(self, run: u32) -> Repository {
         let mark = format!("{OF_CONSOLE}{run:08x}");
@@ -174,7 +198,30 @@ impl Repository {
         old: &MasterKey,
         new: &MasterKey,
     ) -> Result<bool, Error> {
-        let (store, base) = store_of(url)?;
+        Repository::rewrap_in(store_of(url)?, service, old, new).await
+    }
+
+    /// Changes the master key of an archive in a remote store with `credentials` instead of the
+    /// environment variables.
+    ///
+    /// # Errors
+    /// When the credentials are incomplete for that store, or as [`Repository::rewrap`] does.
+    pub async fn rewrap_with(
+        url: &str,
+        credentials: &StoreCredentials,
+        service: &str,
+        old: &MasterKey,
+        new: &MasterKey,
+    ) -> Result<bool, Error> {
+        Repository::rewrap_in(store_with(url, credentials)?, service, old, new).await
+    }
+
+    async fn rewrap_in(
+        (store, base): Location,
+        service: &str,
+        old: &MasterKey,
+        new: &MasterKey,
+    ) -> Result<bool, Error> {
         let at = base.join(service).join("key");
         let wrapped = match store.get(&at).await {
             Ok(found) => found.bytes().await?,
@@ -552,7 +599,23 @@ impl Repository {
     /// # Errors
     /// When the store fails; then it can be done again.
     pub async fn remove(url: &str, service: &str) -> Result<(), Error> {
-        let (store, base) = store_of(url)?;
+        Repository::remove_in(store_of(url)?, url, service).await
+    }
+
+    /// Removes an archive from a remote store with `credentials` instead of the environment
+    /// variables.
+    ///
+    /// # Errors
+    /// When the credentials are incomplete for that store, or as [`Repository::remove`] does.
+    pub async fn remove_with(
+        url: &str,
+        credentials: &StoreCredentials,
+        service: &str,
+    ) -> Result<(), Error> {
+        Repository::remove_in(store_with(url, credentials)?, url, service).await
+    }
+
+    async fn remove_in((store, base): Location, url: &str, service: &str) -> Result<(), Error> {
         let root = base.join(service);
         match store.delete(&root.clone().join("key")).await {
             Err(error) if !matches!(error, object_store::Error::NotFound { .. }) => {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::fs;
 pub use pontoon_keyspace::rules::{Entries, Installed, Replacement, Rules};
+use pontoon_resp::Value;
 use pontoon_wal as wal;
 
 /// The file's name.
@@ -85,7 +86,26 @@ impl SavedRules {
         Ok(SavedRules::read(path)?.filter(|saved| saved.cluster == cluster))
     }
 
-    fn parse(text: &[u8]) -> anyhow::Result<SavedRules> {
+    /// Reads a primary's reply to `DEBUG RULES`; `None` for any other reply.
+    pub fn from_reply(reply: &Value) -> Option<SavedRules> {
+        let [cluster, term, index, users, settings] = reply.as_slice()? else {
+            return None;
+        };
+        Some(SavedRules {
+            cluster: String::from_utf8_lossy(cluster.as_bytes()?).into(),
+            term: term.as_int()?.try_into().ok()?,
+            index: index.as_int()?.try_into().ok()?,
+            rules: Rules {
+                users: entries_in(users)?,
+                settings: entries_in(settings)?,
+                partial: false,
+            },
+            report: None,
+        })
+    }
+
+    /// Reads the content of the file.
+    pub fn parse(text: &[u8]) -> anyhow::Result<SavedRules> {
         // The parser's own message may quote the content.
         let stored: Stored = serde_json::from_slice(text).map_err(|e| {
             anyhow!(
@@ -118,11 +138,17 @@ impl SavedRules {
 
     /// Replaces the file atomically and durably. Blocks.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+        let context = || format!("cannot write {}", path.display());
+        fs::replace(path, &self.to_json()?, 0o600).with_context(context)
+    }
+
+    /// The content of the file.
+    pub fn to_json(&self) -> serde_json::Result<Vec<u8>> {
         let encode = |entries: &Entries| {
             let pair = |(name, value)| (hex::encode(name), hex::encode(value));
             entries.iter().map(pair).collect()
         };
-        let text = serde_json::to_vec(&Stored {
+        serde_json::to_vec(&Stored {
             version: VERSION,
             cluster: self.cluster.clone(),
             term: self.term,
@@ -131,9 +157,7 @@ impl SavedRules {
             settings: encode(&self.rules.settings),
             partial: self.rules.partial,
             report: self.report.clone(),
-        })?;
-        let context = || format!("cannot write {}", path.display());
-        fs::replace(path, &text, 0o600).with_context(context)
+        })
     }
 
     /// Orders the copies of one cluster.
@@ -185,6 +209,12 @@ impl Report {
         };
         [&[summary], &self.notes[..]].concat().join("; ")
     }
+}
+
+/// Reads a reply that alternates between names and values.
+pub fn entries_in(reply: &Value) -> Option<Entries> {
+    let pair = |two: &[Value]| Some((two[0].as_bytes()?.to_vec(), two[1].as_bytes()?.to_vec()));
+    reply.as_slice()?.chunks_exact(2).map(pair).collect()
 }
 
 fn listed(names: &[String], if_empty: &str) -> String {

@@ -1,6 +1,7 @@
 //! Opens the object store that a URL names.
 //!
-//! Always: a store is configured only by the environment variables of its own provider.
+//! Always: a store is configured only by the environment variables of its own provider, or only by
+//! the credentials that it is given.
 
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreScheme};
 
-use super::Error;
+use super::{Error, StoreCredentials};
 
 /// Azure sets this variable, without its usual prefix, where a managed identity is available.
 const AZURE_IDENTITY_ENDPOINT: &str = "IDENTITY_ENDPOINT";
@@ -18,21 +19,40 @@ pub(super) fn folder_of(url: &str) -> Option<&std::path::Path> {
     (!url.contains("://")).then(|| std::path::Path::new(url))
 }
 
-/// The store, and the path within it.
-pub(super) fn store_of(url: &str) -> Result<(Arc<dyn ObjectStore>, Path), Error> {
+/// A store, and the path within it.
+pub(super) type Location = (Arc<dyn ObjectStore>, Path);
+
+/// The store at `url`, configured by the environment.
+pub(super) fn store_of(url: &str) -> Result<Location, Error> {
     if let Some(folder) = folder_of(url) {
         let failed = |e| Error::Io(url.to_string(), e);
         std::fs::create_dir_all(folder).map_err(failed)?;
         let store = object_store::local::LocalFileSystem::new_with_prefix(folder)?.with_fsync(true);
         return Ok((Arc::new(store), Path::default()));
     }
+    let parsed = parse(url)?;
+    let (scheme, _) = ObjectStoreScheme::parse(&parsed).map_err(object_store::Error::from)?;
+    remote(&parsed, provider_options(&scheme, std::env::vars_os()))
+}
+
+/// The remote store at `url`, configured by `credentials` alone.
+pub(super) fn store_with(url: &str, credentials: &StoreCredentials) -> Result<Location, Error> {
+    let options = credentials.options(url)?;
+    remote(&parse(url)?, options)
+}
+
+fn parse(url: &str) -> Result<url::Url, Error> {
+    url::Url::parse(url).map_err(|e| Error::Reach(format!("{url}: {e}")))
+}
+
+fn remote(
+    url: &url::Url,
+    options: Vec<(impl AsRef<str>, impl Into<String>)>,
+) -> Result<Location, Error> {
     // The HTTP client uses the process's default provider, which may be installed already.
     let _ =
         rustls::crypto::CryptoProvider::install_default((*pontoon_net::tls::provider()).clone());
-    let parsed = url::Url::parse(url).map_err(|e| Error::Reach(format!("{url}: {e}")))?;
-    let (scheme, _) = ObjectStoreScheme::parse(&parsed).map_err(object_store::Error::from)?;
-    let options = provider_options(&scheme, std::env::vars_os());
-    let (store, path) = object_store::parse_url_opts(&parsed, options)?;
+    let (store, path) = object_store::parse_url_opts(url, options)?;
     Ok((store.into(), path))
 }
 

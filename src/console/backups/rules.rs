@@ -12,7 +12,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 
 use pontoon_admin_client::resp_client::AdminSession;
-use pontoon_backup::rules::{Entries, Report, Rules, SavedRules};
+use pontoon_backup::rules::{Report, Rules, SavedRules, entries_in};
 use pontoon_resp::Value;
 
 use super::schedule::Troubles;
@@ -60,7 +60,10 @@ impl Session {
                 Err(Error::Invalid(text)) if text.contains("unknown subcommand") => {
                     self.is_legacy = true;
                 }
-                reply => return Ok(parse(&reply?).context("invalid reply to DEBUG RULES")?),
+                reply => {
+                    let rules = SavedRules::from_reply(&reply?);
+                    return Ok(rules.context("invalid reply to DEBUG RULES")?);
+                }
             }
         }
         // The position comes first, so that the rules are at least as new.
@@ -72,23 +75,6 @@ impl Session {
         parse_legacy(&info, &users, &settings)
             .ok_or_else(|| Error::Conflict("the node is no longer the primary".into()))
     }
-}
-
-fn parse(reply: &Value) -> Option<SavedRules> {
-    let [cluster, term, index, users, settings] = reply.as_slice()? else {
-        return None;
-    };
-    Some(SavedRules {
-        cluster: String::from_utf8_lossy(cluster.as_bytes()?).into(),
-        term: term.as_int()?.try_into().ok()?,
-        index: index.as_int()?.try_into().ok()?,
-        rules: Rules {
-            users: pairs(users)?,
-            settings: pairs(settings)?,
-            partial: false,
-        },
-        report: None,
-    })
 }
 
 fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRules> {
@@ -108,16 +94,11 @@ fn parse_legacy(info: &Value, users: &Value, settings: &Value) -> Option<SavedRu
         index: fields.get("log_last_index")?.parse().ok()?,
         rules: Rules {
             users: users.as_slice()?.iter().map(user).collect::<Option<_>>()?,
-            settings: pairs(settings)?,
+            settings: entries_in(settings)?,
             partial: true,
         },
         report: None,
     })
-}
-
-fn pairs(reply: &Value) -> Option<Entries> {
-    let pair = |two: &[Value]| Some((two[0].as_bytes()?.to_vec(), two[1].as_bytes()?.to_vec()));
-    reply.as_slice()?.chunks_exact(2).map(pair).collect()
 }
 
 impl Console {

@@ -1,0 +1,329 @@
+//! Static credentials for an object store, as the owner of a Kubernetes Secret wrote them.
+//!
+//! The process that uses them may have more privileges than their author. Always: only the listed
+//! keys are accepted, and none of them names a file, a token endpoint or a proxy; a store is opened
+//! only with complete credentials, so that its client never falls back on a metadata service or on
+//! the identity of the process; and an error names a key, never a value.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use url::{Host, Url};
+
+use super::Error;
+
+/// The name of the master key in a Secret. The same Secret may hold the credentials.
+pub const MASTER_KEY: &str = "master.key";
+
+const AWS_KEY_ID: &str = "AWS_ACCESS_KEY_ID";
+const AWS_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const AZURE_ACCOUNT: &str = "AZURE_STORAGE_ACCOUNT_NAME";
+const AZURE_KEY: &str = "AZURE_STORAGE_ACCOUNT_KEY";
+const AZURE_SAS: &str = "AZURE_STORAGE_SAS_TOKEN";
+const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
+
+/// What a value must look like. The store's client panics on some values that are not valid in a
+/// header or a URL, and quotes others in its errors.
+#[derive(Clone, Copy)]
+enum Format {
+    Token,
+    /// Becomes part of a host name.
+    Label,
+    Switch,
+    Endpoint,
+    ServiceAccount,
+}
+
+/// The accepted keys.
+const KEYS: [(&str, Format); 14] = [
+    (AWS_KEY_ID, Format::Token),
+    (AWS_KEY, Format::Token),
+    ("AWS_SESSION_TOKEN", Format::Token),
+    ("AWS_REGION", Format::Label),
+    ("AWS_ENDPOINT_URL", Format::Endpoint),
+    ("AWS_ALLOW_HTTP", Format::Switch),
+    (AZURE_ACCOUNT, Format::Label),
+    (AZURE_KEY, Format::Token),
+    (AZURE_SAS, Format::Token),
+    ("AZURE_STORAGE_ENDPOINT", Format::Endpoint),
+    ("AZURE_ALLOW_HTTP", Format::Switch),
+    (GOOGLE_KEY, Format::ServiceAccount),
+    ("GOOGLE_BASE_URL", Format::Endpoint),
+    ("GOOGLE_ALLOW_HTTP", Format::Switch),
+];
+
+/// Other common names of those keys.
+const ALIASES: [(&str, &str); 8] = [
+    ("AWS_DEFAULT_REGION", "AWS_REGION"),
+    ("AWS_ENDPOINT", "AWS_ENDPOINT_URL"),
+    ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"),
+    ("AZURE_STORAGE_ACCOUNT", AZURE_ACCOUNT),
+    ("AZURE_STORAGE_ACCESS_KEY", AZURE_KEY),
+    ("AZURE_STORAGE_KEY", AZURE_KEY),
+    ("AZURE_STORAGE_SAS_KEY", AZURE_SAS),
+    ("AZURE_ENDPOINT", "AZURE_STORAGE_ENDPOINT"),
+];
+
+/// Credentials that have been validated, by the names in `KEYS`.
+#[derive(Clone)]
+pub struct StoreCredentials(BTreeMap<&'static str, String>);
+
+fn invalid(problem: String) -> Error {
+    Error::Content(format!("invalid store credentials: {problem}"))
+}
+
+/// Removes what an editor or `echo` adds around a value: a byte order mark and white space.
+pub(super) fn trimmed(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+}
+
+impl StoreCredentials {
+    /// Validates the keys and values of a Secret. Keys may be in any letter case, and an empty
+    /// value counts as absent.
+    ///
+    /// # Errors
+    /// When a key is not accepted, is set twice with different values, or has an invalid value.
+    pub fn from_pairs(pairs: impl Iterator<Item = (String, String)>) -> Result<Self, Error> {
+        let mut values = BTreeMap::new();
+        for (written, value) in pairs.filter(|(key, _)| key != MASTER_KEY) {
+            let upper = trimmed(&written).to_ascii_uppercase();
+            let alias = ALIASES.iter().find(|(alias, _)| *alias == upper);
+            let name = alias.map_or(upper.as_str(), |(_, key)| key);
+            let Some((key, format)) = KEYS.into_iter().find(|(key, _)| *key == name) else {
+                let accepted = KEYS.map(|(key, _)| key).join(", ");
+                return Err(invalid(format!(
+                    "the key {written} is not supported; remove it (the supported keys are \
+                     {accepted})"
+                )));
+            };
+            let value = trimmed(&value);
+            if value.is_empty() {
+                continue;
+            }
+            let value = normalized(format, value)
+                .map_err(|expected| invalid(format!("{written} must be {expected}")))?;
+            if *values.entry(key).or_insert_with(|| value.clone()) != value {
+                return Err(invalid(format!(
+                    "{key} is set twice, under two names and with different values; remove one"
+                )));
+            }
+        }
+        Ok(StoreCredentials(values))
+    }
+
+    /// Reads a mounted Secret, which has one file for each key. Blocks.
+    ///
+    /// # Errors
+    /// When a file cannot be read, or as [`StoreCredentials::from_pairs`] does.
+    pub fn from_dir(dir: &Path) -> Result<Self, Error> {
+        let failed = |path: &Path, error| Error::Io(path.display().to_string(), error);
+        let mut pairs = Vec::new();
+        for entry in dir.read_dir().map_err(|e| failed(dir, e))? {
+            let entry = entry.map_err(|e| failed(dir, e))?;
+            let key = entry.file_name().to_string_lossy().into_owned();
+            // The kubelet keeps the versions of the Secret in entries such as `..data`.
+            if !key.starts_with("..") {
+                let value = std::fs::read(entry.path()).map_err(|e| failed(&entry.path(), e))?;
+                pairs.push((key, String::from_utf8_lossy(&value).into_owned()));
+            }
+        }
+        StoreCredentials::from_pairs(pairs.into_iter())
+    }
+
+    /// The options of the client for `url`.
+    pub(super) fn options(&self, url: &str) -> Result<Vec<(&str, &str)>, Error> {
+        let (prefix, required): (_, &[&[&str]]) = match url.split_once("://") {
+            Some(("s3", _)) => ("AWS_", &[&[AWS_KEY_ID], &[AWS_KEY]]),
+            Some(("az", _)) => ("AZURE_", &[&[AZURE_ACCOUNT], &[AZURE_KEY, AZURE_SAS]]),
+            Some(("gs", _)) => ("GOOGLE_", &[&[GOOGLE_KEY]]),
+            _ => {
+                return Err(Error::Content(format!(
+                    "invalid store {url}: use s3://BUCKET/PATH, gs://BUCKET/PATH or \
+                     az://CONTAINER/PATH"
+                )));
+            }
+        };
+        let is_missing = |keys: &&&[&str]| keys.iter().all(|key| !self.0.contains_key(key));
+        if let Some(keys) = required.iter().find(is_missing) {
+            return Err(invalid(format!(
+                "{url} needs the key {}; only static credentials are supported",
+                keys.join(" or ")
+            )));
+        }
+        let switch = format!("{prefix}ALLOW_HTTP");
+        let allows_http = self.0.get(switch.as_str()).is_some_and(|on| on == "true");
+        let mut options = Vec::new();
+        for (key, format) in KEYS.into_iter().filter(|(key, _)| key.starts_with(prefix)) {
+            let Some(value) = self.0.get(key) else {
+                continue;
+            };
+            if matches!(format, Format::Endpoint) && value.starts_with("http:") && !allows_http {
+                return Err(invalid(format!(
+                    "{key} is an http:// URL; use https://, or set the key {switch} to true"
+                )));
+            }
+            options.push((key, value.as_str()));
+        }
+        Ok(options)
+    }
+}
+
+/// The value as the store's client reads it, or what was expected instead.
+fn normalized(format: Format, value: &str) -> Result<String, &'static str> {
+    let made_of = |allowed: fn(u8) -> bool| value.bytes().all(allowed).then(|| value.to_string());
+    match format {
+        Format::Token => made_of(|b| b == b' ' || b.is_ascii_graphic())
+            .ok_or("a single line of printable ASCII characters"),
+        Format::Label => made_of(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+            .ok_or("a name of letters, digits and hyphens"),
+        Format::Switch => match value.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" | "1" => Ok("true".into()),
+            "false" | "no" | "off" | "0" => Ok("false".into()),
+            _ => Err("true or false"),
+        },
+        Format::Endpoint => endpoint(value),
+        Format::ServiceAccount => {
+            service_account(value).ok_or("the content of a service account's JSON key file")
+        }
+    }
+}
+
+fn endpoint(value: &str) -> Result<String, &'static str> {
+    const EXPECTED: &str = "an https:// or http:// URL without a user, a query or a fragment";
+    let url = Url::parse(value).map_err(|_| EXPECTED)?;
+    let is_plain = matches!(url.scheme(), "http" | "https")
+        && url.username().is_empty()
+        && url.password().is_none()
+        && url.query().is_none()
+        && url.fragment().is_none()
+        && url.as_str().parse::<tonic::transport::Uri>().is_ok();
+    // Clouds serve the credentials of a machine at such an address.
+    let is_link_local = match url.host() {
+        Some(Host::Ipv4(ip)) => ip.is_link_local(),
+        Some(Host::Ipv6(ip)) => {
+            ip.is_unicast_link_local() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_link_local())
+        }
+        _ => false,
+    };
+    match (is_plain, is_link_local) {
+        (false, _) => Err(EXPECTED),
+        (true, true) => Err("the URL of an object store, not a link-local address"),
+        (true, false) => Ok(url.as_str().trim_end_matches('/').into()),
+    }
+}
+
+/// Keeps the three fields that sign a request. Others could name an endpoint.
+fn service_account(value: &str) -> Option<String> {
+    let file: serde_json::Value = serde_json::from_str(value).ok()?;
+    let field = |name| Some((name, file.get(name)?.as_str()?));
+    let fields = ["private_key", "private_key_id", "client_email"].map(field);
+    let fields: BTreeMap<&str, &str> = fields.into_iter().collect::<Option<_>>()?;
+    serde_json::to_string(&fields).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const S3: [(&str, &str); 2] = [(AWS_KEY_ID, "id"), (AWS_KEY, "hunter2")];
+
+    /// The options as `KEY=VALUE` lines, or the error.
+    fn options(url: &str, pairs: &[(&str, &str)]) -> Result<Vec<String>, String> {
+        let pairs = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string()));
+        let credentials = StoreCredentials::from_pairs(pairs).map_err(|e| e.to_string())?;
+        let options = credentials.options(url).map_err(|e| e.to_string())?;
+        Ok(options.iter().map(|(k, v)| format!("{k}={v}")).collect())
+    }
+
+    #[test]
+    fn values_are_trimmed_and_only_the_stores_own_are_used() {
+        let pairs = [
+            ("aws_access_key_id", "\u{feff}id\r\n"),
+            ("Aws_Secret_Access_Key", "hunter2\n"),
+            ("AWS_ENDPOINT", "HTTP://127.0.0.1:9000/\n"),
+            ("AWS_ALLOW_HTTP", "True"),
+            ("AWS_SESSION_TOKEN", "\n"),
+            (AZURE_KEY, "other"),
+            (MASTER_KEY, "ab"),
+        ];
+        let expected = [
+            "AWS_ACCESS_KEY_ID=id",
+            "AWS_SECRET_ACCESS_KEY=hunter2",
+            "AWS_ENDPOINT_URL=http://127.0.0.1:9000",
+            "AWS_ALLOW_HTTP=true",
+        ];
+        assert_eq!(options("s3://bucket/path", &pairs).unwrap(), expected);
+    }
+
+    #[test]
+    fn an_error_names_the_key_and_not_the_value() {
+        for (key, value) in [
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", "/hunter2"),
+            ("AWS_PROXY_URL", "http://127.0.0.1/hunter2"),
+            ("GOOGLE_SERVICE_ACCOUNT", "/hunter2"),
+            ("AZURE_AUTHORITY_HOST", "hunter2"),
+            ("AWS_SESSION_TOKEN", "hunter2\nmore"),
+            ("AWS_REGION", "hunter2/"),
+            ("AWS_ALLOW_HTTP", "hunter2"),
+            ("AWS_ENDPOINT_URL", "hunter2:9000"),
+            ("AWS_ENDPOINT_URL", "https://user:hunter2@127.0.0.1"),
+            ("AWS_ENDPOINT_URL", "https://127.0.0.1/hunter2?"),
+            ("AWS_ENDPOINT_URL", "http://127.0.0.1/hunter2"),
+            ("AWS_ENDPOINT_URL", "https://169.254.0.1/hunter2"),
+            (AWS_KEY, "hunter22"),
+            (GOOGLE_KEY, "\"hunter2\""),
+        ] {
+            let error = options("s3://b", &[S3[0], S3[1], (key, value)]).unwrap_err();
+            assert!(error.contains(key) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_store_needs_static_credentials() {
+        for (url, pairs, expected) in [
+            ("s3://b", &S3[..1], AWS_KEY),
+            ("s3://b", &[(AWS_KEY_ID, " "), S3[1]], AWS_KEY_ID),
+            ("az://c", &[(AZURE_ACCOUNT, "name")], AZURE_SAS),
+            ("gs://b", &S3, GOOGLE_KEY),
+            ("/var/backups", &S3, "invalid store"),
+            ("file:///var/backups", &S3, "invalid store"),
+        ] {
+            let error = options(url, pairs).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_client_knows_every_key() {
+        use object_store::{aws::AmazonS3ConfigKey, azure::AzureConfigKey, gcp::GoogleConfigKey};
+        for key in KEYS.map(|(key, _)| key.to_ascii_lowercase()) {
+            let is_known = match key.split('_').next() {
+                Some("aws") => key.parse::<AmazonS3ConfigKey>().is_ok(),
+                Some("azure") => key.parse::<AzureConfigKey>().is_ok(),
+                _ => key.parse::<GoogleConfigKey>().is_ok(),
+            };
+            assert!(is_known, "{key}");
+        }
+    }
+
+    #[test]
+    fn a_service_account_key_cannot_name_an_endpoint() {
+        let kept = r#""client_email":"e","private_key":"k","private_key_id":"i""#;
+        let file = format!(r#"{{{kept},"gcs_base_url":"http://127.0.0.1","disable_oauth":true}}"#);
+        let options = options("gs://b", &[(GOOGLE_KEY, &file)]).unwrap();
+        assert_eq!(options, [format!("{GOOGLE_KEY}={{{kept}}}")]);
+    }
+
+    #[test]
+    fn a_mounted_secret_is_read_through_its_links() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("..data")).unwrap();
+        for (key, value) in S3 {
+            let file = Path::new("..data").join(key);
+            std::fs::write(dir.path().join(&file), value).unwrap();
+            std::os::unix::fs::symlink(file, dir.path().join(key)).unwrap();
+        }
+        let credentials = StoreCredentials::from_dir(dir.path()).unwrap();
+        assert_eq!(credentials.options("s3://b").unwrap(), S3);
+    }
+}
