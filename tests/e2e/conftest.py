@@ -11,7 +11,7 @@ from leftovers import no_leftovers
 
 pytest_plugins = ["lanes"]
 
-AREAS = {"backup", "console", "docker", "node", "upgrade"}
+AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
 
 
 def pytest_addoption(parser):

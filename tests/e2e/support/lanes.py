@@ -5,6 +5,7 @@ Every test belongs to a lane. One worker runs a lane's tests in order, and lanes
 - A test marked `alone` never overlaps with another test.
 - Tests marked `downloads` or `heavy` share the lane that stays in the host's network. The heavy
   ones come last, when most other tests are done.
+- The Kubernetes tests share a lane and a cluster, which has network namespaces of its own.
 - The other tests mostly wait, and have a lane per area. Each of these lanes runs in a private
   network namespace, because a stopped node expects its ports to be free when it starts again.
   Without root, which a namespace needs, they do not overlap at all.
@@ -29,6 +30,8 @@ def lane_of(item):
     markers = [marker.name for marker in item.iter_markers()]
     if "alone" in markers:
         return "alone"
+    if "kubernetes" in markers:
+        return "kubernetes"
     if "heavy" in markers or "downloads" in markers:
         return "host"
     # The small areas join the node lane, so that the three take about the same time.
@@ -62,7 +65,7 @@ class Worker:
 
     def enter(self, lane):
         self.lane = lane
-        overlaps = lane == "host" or (lane != "alone" and self.isolate())
+        overlaps = lane in ("host", "kubernetes") or (lane != "alone" and self.isolate())
         fcntl.flock(self.lock, fcntl.LOCK_SH if overlaps else fcntl.LOCK_EX)
 
     def isolate(self):

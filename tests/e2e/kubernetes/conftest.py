@@ -1,0 +1,67 @@
+"""One cluster and one operator for all tests in this directory, and a namespace for each test."""
+
+import contextlib
+
+import pytest
+
+from harness import BIN
+from kube import programs
+from kube.caches import Namespace, pod_logs
+from kube.cluster import reused, started
+from kube.operator import Operator
+
+# Includes the start of the cluster, and on first use the installation of its programs.
+TIMEOUT = 900
+
+
+def pytest_itemcollected(item):
+    item.add_marker(pytest.mark.step(name="kubernetes"))
+    item.add_marker(pytest.mark.timeout(TIMEOUT))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    """Adds the state of the test's namespaces to a failure, before they are deleted."""
+    report = yield
+    if report.failed and call.when == "call":
+        for namespace in item.funcargs.values():
+            if isinstance(namespace, Namespace):
+                report.sections.append((f"namespace {namespace.name}", namespace.dump()))
+        if operator := item.funcargs.get("operator"):
+            report.sections.append(("operator", pod_logs(operator.api)))
+    return report
+
+
+@pytest.fixture
+def helm():
+    """The path of Helm, for tests that need no cluster."""
+    try:
+        return programs.helm()
+    except programs.Unavailable as reason:
+        pytest.skip(str(reason))
+
+
+@pytest.fixture(scope="package")
+def kube():
+    """The cluster. The tests, and the processes that they start, run in its network namespace."""
+    with contextlib.ExitStack() as stack:
+        try:
+            cluster = reused() or stack.enter_context(started(BIN))
+        except programs.Unavailable as reason:
+            pytest.skip(str(reason))
+        yield stack.enter_context(cluster.network())
+
+
+@pytest.fixture
+def operator(kube):
+    operator = Operator(kube)
+    if not operator.is_installed():
+        operator.install()
+    return operator
+
+
+@pytest.fixture
+def namespace(kube, operator):
+    namespace = Namespace(kube)
+    yield namespace
+    namespace.remove()
