@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
 use pontoon_common::telemetry;
-use pontoon_common::{limits, memory};
 use pontoon_config as config;
 use pontoon_node as node;
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
@@ -122,31 +121,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     }
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
-    let clients = config.maxclients();
-    let files = clients + limits::CLIENTS_RESERVED + limits::FILES_RESERVED;
-    pontoon_common::rlimit::ensure_open_files(
-        files,
-        &format!("{clients} clients and the node's own files"),
-    )
-    .map_err(|e| anyhow!(e))
-    .context("the open file limit is too low for this node's plan")?;
-    // It starts all the same: they seldom all come to one standby.
-    let purpose =
-        format!("{clients} clients on a standby, which uses two files per forwarded client");
-    if let Err(why) = pontoon_common::rlimit::ensure_open_files(files + clients, &purpose) {
-        tracing::warn!("{why}");
-    }
-    if let Some(addr) = config.insecure_plaintext {
-        tracing::warn!(%addr, "PLAINTEXT listener enabled: connections to it are not encrypted; use it only for \
-             development");
-    }
-    tracing::info!(
-        id = config.node_id,
-        cluster = config.cluster_id,
-        version = super::VERSION,
-        "node starting"
-    );
-    memory::set_plan(config.memory_mib);
+    node::process::prepare(&config)?;
     let id = config.node_id;
     let ended = pontoon_term::runtime(config.raft_threads())?.block_on(node::run(config, async {
         if let Err(error) = shutdown_signal().await {

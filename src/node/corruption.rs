@@ -23,7 +23,7 @@ use pontoon_wal::{self as wal, Log};
 const COPY: &str = "scrub";
 
 /// What is wrong, where an error says that a disk lost something.
-fn damage_in(error: &anyhow::Error) -> Option<String> {
+pub fn damage_in(error: &anyhow::Error) -> Option<String> {
     let found = error.chain().any(|cause| {
         matches!(
             cause.downcast_ref::<wal::Error>(),

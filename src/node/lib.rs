@@ -5,6 +5,7 @@ mod clock_anchor;
 pub mod corruption;
 pub mod env;
 pub mod limits;
+pub mod process;
 pub mod restore;
 pub mod verify;
 

@@ -552,7 +552,7 @@ impl Group {
 
     /// Whether Raft refuses all entries of a leader that needs others, as it does for as long as no majority answers, be that hours.
     /// The lease does not tell: a hand-over that came to nothing has revoked it for the rest of the term.
-    fn is_refused(&self) -> bool {
+    pub(super) fn is_refused(&self) -> bool {
         !self.is_heard(self.options.election_timeout_max)
     }
 

@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::anyhow;
 use futures_util::future::join_all;
 use openraft::ServerState;
 use openraft::rt::WatchReceiver as _;
@@ -45,6 +44,21 @@ const PEER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LISTEN_ELECTION_TIMEOUTS: u32 = 6;
 /// Rounds with the same answers before an operator is told to empty folders: a node that was begun just now knows of no member yet.
 const FAILED_ROUNDS_TO_WARN: u32 = 100;
+
+/// The error of a node whose log is empty although it has been a member.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "node {own} has an empty log, but node {by} knows it as a member of this cluster. If the disk \
+     is not mounted, mount it. If the disk was lost, so were writes that this node acknowledged, \
+     and its id must not be reused: start a node with a new id and an empty directory, then run \
+     pontoon admin replace --old {own} --id NEW --peer-addr HOST:PORT --client-addr HOST:PORT"
+)]
+pub struct LogLost {
+    /// This node.
+    pub own: NodeId,
+    /// The node that remembers it.
+    pub by: NodeId,
+}
 
 /// Whether a cluster was begun and came to nothing: all others answer, some of them voted, and none holds anything.
 fn came_to_nothing(replies: &[Option<ExtentReply>]) -> bool {
@@ -137,14 +151,7 @@ impl Group {
 
     /// Why this node ends: node `by` knows that its log was not empty.
     fn lost(&self, by: NodeId) -> anyhow::Error {
-        anyhow!(
-            "node {own} has an empty log, but node {by} knows it as a member of this cluster. If \
-             the disk is not mounted, mount it. If the disk was lost, so were writes that this \
-             node acknowledged, and its id must not be reused: start a node with a new id and an \
-             empty directory, then run pontoon admin replace --old {own} --id NEW --peer-addr \
-             HOST:PORT --client-addr HOST:PORT",
-            own = self.id
-        )
+        LogLost { own: self.id, by }.into()
     }
 
     /// Writes the vote that Raft begins with, then takes part. Called by [`Group::enter`] alone: Raft writes nothing meanwhile.

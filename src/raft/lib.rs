@@ -31,6 +31,7 @@ pub mod network;
 pub mod peer_service;
 pub mod peers;
 pub mod read_index;
+pub mod readiness;
 pub mod reload;
 pub mod snapshot_stream;
 mod snapshots;
@@ -39,3 +40,5 @@ mod throttle;
 pub mod types;
 pub mod wire;
 pub mod witness;
+
+pub use join_guard::LogLost;

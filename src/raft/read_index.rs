@@ -68,7 +68,9 @@ impl Group {
         let applied = wait.applied_index_at_least(Some(index), "a read").await;
         applied.map_err(|e| e.to_string())?;
         // To Raft a snapshot is applied once it is on disk (`state_machine.rs`).
-        self.engine.loaded().await;
+        if !self.is_witness() {
+            self.engine.loaded().await;
+        }
         Ok(())
     }
 
