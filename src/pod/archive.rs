@@ -1,0 +1,45 @@
+//! Opens the archive that a pod restores or verifies, with the Secrets that are mounted for it.
+//!
+//! Always: errors of the object store are redacted, because they may quote credentials.
+
+use std::path::Path;
+
+use anyhow::{Context as _, anyhow, bail};
+
+use pontoon_backup::key::MasterKey;
+use pontoon_backup::{Error, MASTER_KEY, Repository, StoreCredentials};
+use pontoon_kube::launch::{ArchiveSource, Verified, path};
+
+use crate::{pod, termination};
+
+pub async fn open(source: &ArchiveSource) -> Result<Repository, Error> {
+    let credentials = StoreCredentials::from_dir(Path::new(path::STORE_CREDENTIALS))?;
+    let file = Path::new(path::MASTER_KEY).join(MASTER_KEY);
+    let key = std::fs::read_to_string(&file);
+    let key = MasterKey::parse(&key.map_err(|e| Error::Io(file.display().to_string(), e))?)?;
+    Repository::open_with(&source.store, &credentials, &key, &source.timeline, false).await
+}
+
+/// Verifies the newest full backup of the archive that the environment names, and reports the
+/// result in the termination message.
+pub fn verify() -> anyhow::Result<()> {
+    let source: ArchiveSource = pod::launch()?;
+    let verification = async {
+        let repository = open(&source).await?;
+        let scratch = Path::new(path::SCRATCH).join("verify");
+        pontoon_node::verify::verify(&repository, source.seen, None, &scratch).await
+    };
+    let runtime = pontoon_term::runtime(1)?;
+    let verified = runtime.block_on(async {
+        tokio::select! {
+            verified = verification => verified.map_err(|error| anyhow!(error.redacted())),
+            _ = pontoon_term::shutdown_signal() => bail!("the verification was interrupted"),
+        }
+    });
+    runtime.shutdown_background();
+    let (backup, keys) = verified?;
+    let index = backup.part.last.index;
+    tracing::info!(index, keys, "full backup verified");
+    let message = serde_json::to_string(&Verified { index, keys })?;
+    termination::report(&message).context("cannot write the termination message")
+}

@@ -1,0 +1,61 @@
+//! Moves clients away from a pod before its node stops.
+//!
+//! The node keeps forwarding until the Services no longer route to it, so no client is refused.
+//! Invariant: a drain ends in bounded time, also without the API server or a majority.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use pontoon_raft::group::Group;
+
+use crate::Shared;
+
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that kube-proxy gets to act on a changed EndpointSlice.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after a switchover, so that writes proceed if another one follows.
+const SWITCHOVER_PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub async fn drain(shared: &Shared, group: &Arc<Group>) {
+    let members = group.members();
+    let has_other_data_node = members.iter().any(|m| m.id != group.id && m.has_data);
+    if group.is_witness() || !has_other_data_node {
+        return;
+    }
+    let start = Instant::now();
+    // The fallback Service lists every ready pod until its deletion, which has only just happened.
+    let mut listed_at = start;
+    while start.elapsed() < DRAIN_TIMEOUT {
+        // Checked throughout, because this node can be elected again.
+        if group.leads() {
+            let Some(to) = successor(shared, group) else {
+                return;
+            };
+            match group.hand_over(to, SWITCHOVER_TIMEOUT).await {
+                Ok(to) => tracing::info!(to, "switched over before shutdown"),
+                Err(error) => tracing::warn!(to, error, "switchover before shutdown failed"),
+            }
+            listed_at = Instant::now();
+            sleep(SWITCHOVER_PAUSE).await;
+        } else if shared.slices.list_this_pod() {
+            listed_at = Instant::now();
+        } else if listed_at.elapsed() >= PROPAGATION_DELAY {
+            return;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    tracing::warn!("stopping although a Service may still route clients to this pod");
+}
+
+/// Prefers a ready standby: Raft does not know which pods are terminating or still loading.
+fn successor(shared: &Shared, group: &Group) -> Option<u64> {
+    let mut ready = shared.slices.replicas();
+    ready.retain(|id| *id != group.id);
+    let furthest = group.successor();
+    let preferred = furthest.filter(|id| ready.contains(id));
+    preferred.or(ready.first().copied()).or(furthest)
+}

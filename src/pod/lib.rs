@@ -1,0 +1,34 @@
+//! The processes in the pods that the operator creates: a node, or the verification of a backup.
+//!
+//! - `node` starts and stops everything else, and `pod` derives the node's configuration.
+//! - `volume` decides what the volume needs, and `restore` carries out a restore or a recovery.
+//! - `monitor` follows the node's role, for `probes` and for `slices`, which route the Services.
+//! - `addresses` finds the other pods, and `drain` moves clients away before a stop.
+//!
+//! Invariant: a node that has its data starts, votes and serves without the API server.
+
+mod addresses;
+mod archive;
+mod drain;
+mod monitor;
+mod node;
+mod pod;
+mod probes;
+mod restore;
+mod slices;
+mod termination;
+mod volume;
+
+use std::sync::Arc;
+
+pub use archive::verify;
+pub use node::run as run_node;
+pub use termination::{exit_code, report};
+
+/// The state that the tasks of a node's pod share.
+struct Shared {
+    pod: Arc<pod::Pod>,
+    health: Arc<probes::Health>,
+    slices: slices::Slices,
+    addresses: addresses::AddressBook,
+}

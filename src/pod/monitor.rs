@@ -1,0 +1,185 @@
+//! Follows a running node, and turns its state into probe results and claims on the EndpointSlices.
+//!
+//! Invariant: the pod claims the slices only while its node is the primary and hears from a
+//! majority.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use pontoon_kube::launch::Restored;
+use pontoon_kube::names::PROBE_PORT;
+use pontoon_raft::group::Group;
+
+use crate::probes::{self, Ready};
+use crate::slices::Backend;
+use crate::{Shared, volume};
+
+/// The interval of all periodic checks. A promotion does not wait for it.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a standby that does not answer its probes stays in the replica Service.
+const STANDBY_SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// Runs for as long as the node does.
+pub async fn run(shared: &Shared, group: &Arc<Group>, restored: Option<Restored>) {
+    let keep_connections = async {
+        loop {
+            group.connect_to_members().await;
+            sleep(CONNECT_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = follow_role(shared, group, restored) => {}
+        () = check_readiness(shared, group) => {}
+        () = keep_connections => {}
+    }
+}
+
+async fn check_readiness(shared: &Shared, group: &Arc<Group>) {
+    loop {
+        let is_voter = group
+            .members()
+            .iter()
+            .any(|m| m.id == group.id && m.is_voter);
+        // A primary is ready even while a long script keeps it from applying entries.
+        if is_voter && (group.serving_term().is_some() || group.read_index().await.is_ok()) {
+            shared.health.note_caught_up();
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn follow_role(shared: &Shared, group: &Group, restored: Option<Restored>) {
+    let mut role = group.engine.follow_role();
+    let mut next_check = async || drop(timeout(CHECK_INTERVAL, role.changed()).await);
+    let mut is_marked = false;
+    loop {
+        // This precedes the first claim, and so the first write through the Service.
+        if !is_marked && (group.log.last().is_some() || group.log.vote().is_some()) {
+            is_marked = true;
+            if let Err(error) = volume::mark_as_run(&shared.pod) {
+                tracing::warn!(%error, "cannot record in the scratch directory that the node ran");
+            }
+        }
+        let Some(term) = group.serving_term() else {
+            next_check().await;
+            continue;
+        };
+        let own = Backend::of(&shared.pod);
+        shared.slices.claim_primary(term, own, restored);
+        shared.health.note_caught_up();
+        let deposed = async {
+            while group.serving_term() == Some(term) {
+                next_check().await;
+            }
+        };
+        tokio::select! {
+            () = deposed => {}
+            () = publish_standbys(shared, group, term) => {}
+        }
+        shared.slices.release();
+    }
+}
+
+/// The standbys that belong in the replica Service, and when each last reported that it is ready.
+#[derive(Default)]
+struct Standbys(BTreeMap<u64, (Backend, Instant)>);
+
+/// The result of probing one standby.
+enum Probed {
+    Ready(Backend),
+    NotReady,
+    NoAnswer,
+}
+
+impl Standbys {
+    /// Takes the results for all current standbys. One lost probe does not remove a standby.
+    fn update(&mut self, results: Vec<(u64, Probed)>, now: Instant) {
+        let mut before = std::mem::take(&mut self.0);
+        let is_recent = |(_, at): &(Backend, Instant)| now - *at < STANDBY_SILENCE_MAX;
+        for (id, probed) in results {
+            let entry = match probed {
+                Probed::Ready(backend) => Some((backend, now)),
+                Probed::NotReady => None,
+                Probed::NoAnswer => before.remove(&id).filter(is_recent),
+            };
+            self.0.extend(entry.map(|entry| (id, entry)));
+        }
+    }
+
+    fn backends(&self, primary: Backend) -> Vec<Backend> {
+        if self.0.is_empty() {
+            return vec![primary];
+        }
+        self.0
+            .values()
+            .map(|(standby, _)| standby.clone())
+            .collect()
+    }
+}
+
+async fn publish_standbys(shared: &Shared, group: &Group, term: u64) {
+    let mut standbys = Standbys::default();
+    loop {
+        let members = group.members().into_iter();
+        let ids = members.filter(|m| m.id != group.id && m.is_voter && m.has_data);
+        let results = join_all(ids.map(|m| async move { (m.id, probe(shared, m.id).await) }));
+        standbys.update(results.await, Instant::now());
+        let backends = standbys.backends(Backend::of(&shared.pod));
+        shared.slices.claim_replicas(term, backends);
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn probe(shared: &Shared, id: u64) -> Probed {
+    let Some(ip) = shared.addresses.verified(id) else {
+        return Probed::NoAnswer;
+    };
+    // The address may have passed to another pod.
+    let is_expected = |ready: &Ready| ready.id == id && ready.cluster == shared.pod.launch.cluster;
+    let probe = probes::probe(SocketAddr::new(ip, PROBE_PORT));
+    match timeout(PROBE_TIMEOUT, probe).await {
+        Ok(Ok(Some(ready))) if is_expected(&ready) => {
+            let machine = ready.machine;
+            Probed::Ready(Backend { id, ip, machine })
+        }
+        Ok(_) => Probed::NotReady,
+        Err(_) => Probed::NoAnswer,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn backend(id: u8) -> Backend {
+        Backend {
+            id: id.into(),
+            ip: [10, 0, 0, id].into(),
+            machine: format!("m{id}"),
+        }
+    }
+
+    #[test]
+    fn the_replica_service_has_the_ready_standbys_or_else_the_primary() {
+        use Probed::{NoAnswer, NotReady};
+        let (mut standbys, start) = (Standbys::default(), Instant::now());
+        let mut after = |seconds, results| -> Vec<u64> {
+            standbys.update(results, start + Duration::from_secs(seconds));
+            let backends = standbys.backends(backend(1));
+            backends.iter().map(|backend| backend.id).collect()
+        };
+        let ready = |id: u8| (u64::from(id), Probed::Ready(backend(id)));
+        assert_eq!(after(0, vec![(2, NoAnswer), (3, NotReady)]), [1]);
+        assert_eq!(after(1, vec![ready(2), ready(3)]), [2, 3]);
+        assert_eq!(after(2, vec![(2, NoAnswer), (3, NotReady)]), [2]);
+        assert_eq!(after(3, vec![(2, NoAnswer), ready(3)]), [3]);
+        assert_eq!(after(4, vec![]), [1], "node 3 is no longer a voter");
+    }
+}

@@ -1,0 +1,223 @@
+//! `pontoon pod node`: starts the probes, prepares the volume, runs the node and stops it.
+//!
+//! Invariant: the probes and the Kubernetes client have a thread of their own, so a busy node does
+//! not delay them, and they do not delay Raft.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use tokio::net::TcpListener;
+use tokio::sync::{SetOnce, oneshot};
+use tokio::time::{sleep, timeout};
+
+use pontoon_common::background::SimulatedLatency;
+use pontoon_common::clock::Clock;
+use pontoon_config as config;
+use pontoon_kube::launch::Origin;
+use pontoon_kube::names::PROBE_PORT;
+use pontoon_net::transport::{BoxFuture, Dial, Listen};
+use pontoon_node::env::{Env, SystemEnv};
+use pontoon_raft::group::Group;
+use pontoon_server::Server;
+use pontoon_server::listener::Pool;
+
+use crate::addresses::{AddressBook, WithBook};
+use crate::pod::Pod;
+use crate::probes::{self, Health};
+use crate::slices::Slices;
+use crate::termination::Failure;
+use crate::volume::{self, Preparation};
+use crate::{Shared, drain, monitor, restore};
+
+const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
+/// How long the node may take to close its log and store. Its data is safe without that.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs the node that the environment describes until the pod is terminated.
+pub fn run() -> anyhow::Result<()> {
+    let pod = Arc::new(Pod::from_env()?);
+    let origin = &pod.launch.origin;
+    if pod.launch.witness && matches!(origin, Origin::Restore(_) | Origin::Recover { .. }) {
+        let reason = format!(
+            "node {} is a witness and holds no data, so it cannot continue the cluster; recover \
+             from a data node or restore a backup",
+            pod.launch.id
+        );
+        return Err(Failure::RestoreFailed(reason).into());
+    }
+    let config = pod.config(*origin == Origin::Bootstrap && !volume::has_run(&pod))?;
+    let shared = Shared {
+        health: Arc::new(Health::new(&pod)),
+        slices: Slices::default(),
+        addresses: AddressBook::new(pod.ip),
+        pod,
+    };
+    let control = pontoon_term::runtime(1)?;
+    control.block_on(async {
+        let addr = shared.pod.listen_addr(PROBE_PORT);
+        let listener = TcpListener::bind(addr).await;
+        let listener = listener.with_context(|| format!("cannot listen for probes on {addr}"))?;
+        tokio::spawn(probes::serve(listener, shared.health.clone()));
+        if !shared.pod.launch.witness {
+            shared.slices.start(&shared.pod)?;
+        }
+        anyhow::Ok(())
+    })?;
+    let runtime = pontoon_term::runtime(config.raft_threads())?;
+    let ended = runtime.block_on(supervise(&shared, config));
+    // A restore or a DNS lookup may still block a thread.
+    runtime.shutdown_background();
+    control.shutdown_background();
+    ended
+}
+
+async fn supervise(shared: &Shared, config: config::Node) -> anyhow::Result<()> {
+    let signal = pontoon_term::shutdown_signal();
+    let env = PodEnv {
+        system: SystemEnv::default(),
+        addresses: shared.addresses.clone(),
+        group: Arc::default(),
+    };
+    tokio::spawn(check_liveness(shared.health.clone(), env.group.clone()));
+    let (stop, stopped) = oneshot::channel();
+    let mut node = pin!(prepare_and_serve(shared, &env, config, stopped));
+    let reason_to_stop = async {
+        let lost = async {
+            env.group.wait().await;
+            volume::wait_for_loss(&shared.pod).await
+        };
+        let reason = tokio::select! {
+            signal = signal => signal.context("cannot install signal handlers"),
+            failure = lost => Err(failure.into()),
+        };
+        shared.health.note_terminating();
+        if let (Ok(()), Some(group)) = (&reason, env.group.get()) {
+            drain::drain(shared, group).await;
+        }
+        reason
+    };
+    let reason = tokio::select! {
+        ended = &mut node => return ended,
+        reason = reason_to_stop => reason,
+    };
+    // Restoring and loading can be interrupted at any point.
+    if env.group.initialized() {
+        let _ = stop.send(());
+        let late = |_| anyhow!("the node did not stop within {} s", STOP_TIMEOUT.as_secs());
+        let stopped = timeout(STOP_TIMEOUT, node).await.map_err(late).flatten();
+        return reason.and(stopped);
+    }
+    reason
+}
+
+async fn prepare_and_serve(
+    shared: &Shared,
+    env: &PodEnv,
+    config: config::Node,
+    stopped: oneshot::Receiver<()>,
+) -> anyhow::Result<()> {
+    let (pod, slices) = (&*shared.pod, &shared.slices);
+    let preparation = volume::inspect(pod, slices.published_term()).await?;
+    if preparation == Preparation::Nothing {
+        slices.claim_own_address();
+    } else {
+        restore::prepare(pod, &config, slices, preparation).await?;
+        slices.claim_for_restore("loading the data".into());
+    }
+    let restored = volume::restored(pod)?;
+    let has_run = volume::has_run(pod);
+    // Without other members, the join guard has nobody to ask.
+    let is_alone = pod.launch.members.iter().all(|m| m.id == pod.launch.id);
+    let expects_log = has_run || (pod.launch.origin == Origin::Existing && is_alone);
+    pontoon_node::process::prepare(&config)?;
+    let monitor = async {
+        let group = env.group.wait().await;
+        if expects_log && group.gate.is_shut() {
+            let reason = "the log is empty, but this node has run before";
+            return Err(Failure::VolumeEmpty(reason.into()).into());
+        }
+        monitor::run(shared, group, restored).await;
+        Ok(())
+    };
+    let node = pontoon_node::run_on(env, config, async { drop(stopped.await) });
+    tokio::select! {
+        ended = node => ended.map_err(|error| volume::explain(pod, error)),
+        ended = monitor => ended,
+    }
+}
+
+/// The node is alive while its runtime runs tasks and its engine's lock is not stuck. A long script
+/// or a load may hold that lock for any time.
+async fn check_liveness(health: Arc<Health>, group: Arc<SetOnce<Arc<Group>>>) {
+    loop {
+        let is_alive = match group.get().map(|group| &group.engine) {
+            Some(engine) if !engine.long.active() && !engine.loading() => {
+                engine.locked_soon().await.is_some()
+            }
+            _ => true,
+        };
+        if is_alive {
+            health.note_alive();
+        }
+        sleep(LIVENESS_INTERVAL).await;
+    }
+}
+
+/// The real machine, except that peers are found through the address book.
+struct PodEnv {
+    system: SystemEnv,
+    addresses: AddressBook,
+    /// Set when the node starts to serve.
+    group: Arc<SetOnce<Arc<Group>>>,
+}
+
+impl Env for PodEnv {
+    fn clock(&self) -> Clock {
+        self.system.clock()
+    }
+
+    fn boot(&self) -> Option<String> {
+        self.system.boot()
+    }
+
+    fn disk(&self) -> Arc<dyn pontoon_wal::disk::Disk> {
+        self.system.disk()
+    }
+
+    fn base(&self) -> Arc<dyn pontoon_store::Backend> {
+        self.system.base()
+    }
+
+    fn pace(&self) -> Option<SimulatedLatency> {
+        self.system.pace()
+    }
+
+    fn dial(&self, config: &config::Node) -> anyhow::Result<Arc<dyn Dial>> {
+        let dial = self.system.dial(config)?;
+        Ok(Arc::new(WithBook(dial, self.addresses.clone())))
+    }
+
+    fn listen<'a>(
+        &'a self,
+        config: &'a config::Node,
+    ) -> BoxFuture<'a, anyhow::Result<Box<dyn Listen>>> {
+        Box::pin(async move {
+            let listener = self.system.listen(config).await?;
+            Ok(Box::new(WithBook(listener, self.addresses.clone())) as Box<dyn Listen>)
+        })
+    }
+
+    fn clients<'a>(
+        &'a self,
+        config: &'a config::Node,
+        server: &'a Arc<Server>,
+    ) -> BoxFuture<'a, anyhow::Result<Pool>> {
+        self.system.clients(config, server)
+    }
+
+    fn serving(&self, group: &Arc<Group>, _: &Arc<Server>) {
+        let _ = self.group.set(group.clone());
+    }
+}

@@ -1,0 +1,189 @@
+//! This pod's identity and instructions, and the node configuration that follows from them.
+//!
+//! Always: the node listens on the wildcard address, because `kubectl port-forward` connects to
+//! localhost inside the pod.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use pontoon_common::limits::{LOG_CAP, LOG_SPACE_LOW};
+use pontoon_config as config;
+use pontoon_kube::launch::{NodeLaunch, env, path};
+use pontoon_kube::names::{CLIENT_PORT, METRICS_PORT, Names, PEER_PORT};
+
+/// A node's pod.
+#[derive(Debug, Clone)]
+pub struct Pod {
+    pub launch: NodeLaunch,
+    pub ip: IpAddr,
+    pub machine: String,
+    /// The directory that the mount points are relative to: `/`, except in tests.
+    root: PathBuf,
+}
+
+fn variable(name: &str) -> anyhow::Result<String> {
+    std::env::var(name).with_context(|| {
+        format!("cannot read {name}; this command runs only in the pods that the operator creates")
+    })
+}
+
+/// Reads the operator's instructions.
+pub fn launch<T: DeserializeOwned>() -> anyhow::Result<T> {
+    let text = variable(env::LAUNCH)?;
+    serde_json::from_str(&text).with_context(|| format!("{} is invalid", env::LAUNCH))
+}
+
+impl Pod {
+    pub fn from_env() -> anyhow::Result<Pod> {
+        let launch = launch()?;
+        let ip = variable(env::IP)?;
+        let invalid = || format!("{}={ip:?} is not an IP address", env::IP);
+        Ok(Pod {
+            launch,
+            ip: ip.parse().with_context(invalid)?,
+            machine: variable(env::MACHINE)?,
+            root: "/".into(),
+        })
+    }
+
+    pub fn names(&self) -> Names<'_> {
+        Names {
+            cache: &self.launch.cache,
+            namespace: &self.launch.namespace,
+        }
+    }
+
+    /// The path of `file` in one of the mount points of [`path`].
+    pub fn file(&self, mount: &str, file: &str) -> PathBuf {
+        self.root.join(mount.trim_start_matches('/')).join(file)
+    }
+
+    /// The data directory. Its name includes the node's ID, which the data does not record, so a
+    /// node never adopts another node's log from a reused volume.
+    pub fn data_dir(&self) -> PathBuf {
+        self.file(path::VOLUME, &format!("node-{}", self.launch.id))
+    }
+
+    pub fn listen_addr(&self, port: u16) -> SocketAddr {
+        match self.ip {
+            IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, port).into(),
+            IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, port).into(),
+        }
+    }
+
+    /// The validated configuration of the node. Reads the password file.
+    pub fn config(&self, bootstrap: bool) -> anyhow::Result<config::Node> {
+        let (launch, names) = (&self.launch, self.names());
+        let members = launch.members.iter().map(|member| config::Member {
+            id: member.id,
+            peer_addr: names.peer_addr(member.id),
+            client_addr: names.client_addr(member.id),
+            announced: names.client_addr(member.id),
+            data: !member.witness,
+        });
+        let mut keys = json!({
+            "node_id": launch.id,
+            "cluster_id": launch.cluster,
+            "data_dir": self.data_dir(),
+            "client_addr": self.listen_addr(CLIENT_PORT),
+            "announced": names.client_addr(launch.id),
+            "peer_addr": self.listen_addr(PEER_PORT),
+            "peer_cert": self.file(path::PEER, "tls.crt"),
+            "peer_key": self.file(path::PEER, "tls.key"),
+            "peer_ca": self.file(path::PEER, "ca.crt"),
+            "metrics_addr": self.listen_addr(METRICS_PORT),
+            "members": members.collect::<Vec<_>>(),
+            "bootstrap": bootstrap,
+            "memory_mib": launch.memory_mib,
+            // The default would be half of the smallest volume.
+            "disk_low_mib": (launch.disk_mib / 8).min(LOG_SPACE_LOW >> 20),
+        });
+        if launch.witness {
+            // A witness keeps its log for as long as a standby lacks it, so it has no quota.
+            keys["role"] = json!(config::Role::Witness);
+        } else {
+            keys["tls_cert"] = json!(self.file(path::SERVER, "tls.crt"));
+            keys["tls_key"] = json!(self.file(path::SERVER, "tls.key"));
+            keys["password_file"] = json!(self.file(path::SERVER, "password"));
+            keys["disk_mib"] = json!(launch.disk_mib);
+            // The store needs room beside the log, and as much again during a compaction.
+            keys["log_disk_cap_bytes"] = json!((launch.disk_mib / 4).min(LOG_CAP >> 20) << 20);
+        }
+        Ok(config::Node::parse(&toml::to_string(&keys)?, &[], &[])?)
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use pontoon_kube::launch::{Member, Origin};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// Node 1 of a Business cache, with its mount points in a temporary directory.
+    pub fn example(origin: Origin) -> (Pod, TempDir) {
+        let root = tempfile::tempdir().unwrap();
+        let member = |id| Member {
+            id,
+            witness: id == 3,
+        };
+        let pod = Pod {
+            launch: NodeLaunch {
+                cache: "shop".into(),
+                namespace: "prod".into(),
+                cluster: "c-1".into(),
+                id: 1,
+                witness: false,
+                memory_mib: 256,
+                disk_mib: 1024,
+                members: (1..=3).map(member).collect(),
+                origin,
+            },
+            ip: [10, 0, 0, 1].into(),
+            machine: "m1".into(),
+            root: root.path().into(),
+        };
+        for mount in [path::VOLUME, path::SCRATCH, path::SERVER] {
+            std::fs::create_dir_all(pod.file(mount, "")).unwrap();
+        }
+        std::fs::write(pod.file(path::SERVER, "password"), "secret").unwrap();
+        (pod, root)
+    }
+
+    #[test]
+    fn every_volume_size_gives_a_valid_configuration() {
+        let (mut pod, _root) = example(Origin::Bootstrap);
+        let sizes = [1 << 10, 16 << 10, 1 << 30].map(|disk_mib| {
+            pod.launch.disk_mib = disk_mib;
+            let config = pod.config(true).unwrap();
+            (config.log_disk_cap_bytes >> 20, config.disk_low_mib)
+        });
+        assert_eq!(sizes, [(256, 128), (4096, 512), (8192, 512)]);
+    }
+
+    #[test]
+    fn a_node_listens_in_its_address_family_and_announces_its_name() {
+        let (mut pod, _root) = example(Origin::Join);
+        pod.ip = "fd00::1".parse().unwrap();
+        let config = pod.config(false).unwrap();
+        assert_eq!(config.client_addr.to_string(), "[::]:6379");
+        assert_eq!(config.metrics_addr, "[::]:9121");
+        assert_eq!(config.announced, "shop-1.shop-nodes.prod.svc:6379");
+        let witness = &config.members[2];
+        assert_eq!(witness.peer_addr, "shop-3.shop-nodes.prod.svc:7379");
+        assert!(!witness.data);
+    }
+
+    #[test]
+    fn a_witness_needs_no_server_secret() {
+        let (mut pod, _root) = example(Origin::Join);
+        std::fs::remove_dir_all(pod.file(path::SERVER, "")).unwrap();
+        pod.config(false).unwrap_err();
+        (pod.launch.id, pod.launch.witness) = (3, true);
+        assert_eq!(pod.config(false).unwrap().role, config::Role::Witness);
+    }
+}

@@ -1,0 +1,256 @@
+//! Creates a cluster's first node from a backup or from a surviving volume, and answers clients
+//! with `LOADING` in the meantime.
+//!
+//! Invariant: both can be interrupted at any point and repeated. A restore is built in another
+//! directory and renamed; a recovery is complete only when its record is on the volume.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
+
+use pontoon_backup::rules::{self, Installed, Replacement, Report, SavedRules};
+use pontoon_backup::{Error, Repository};
+use pontoon_common::{background, data_dir, fs, memory};
+use pontoon_config as config;
+use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
+use pontoon_kube::launch::{Restore, Restored, Target, path};
+use pontoon_net::allowlist::Allow;
+use pontoon_net::tls::files::Pair;
+use pontoon_node::restore::{self, restore_with};
+use pontoon_raft::force_recover::Survivor;
+use pontoon_raft::types::Member;
+
+use crate::pod::Pod;
+use crate::slices::Slices;
+use crate::termination::Failure;
+use crate::volume::{self, Preparation};
+
+/// The directory on the volume in which a restore is built.
+const STAGING: &str = "restoring";
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a restore is retried after the object store first failed.
+const STORE_RETRY_TIME: Duration = Duration::from_secs(120);
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The responder closes its port in another task. The node waits this many times for that.
+const PORT_CHECKS_MAX: u32 = 100;
+const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The progress of the work, as text.
+type Progress = Mutex<String>;
+
+/// Carries out a restore or a recovery, if the volume needs one.
+pub async fn prepare(
+    pod: &Pod,
+    config: &config::Node,
+    slices: &Slices,
+    preparation: Preparation<'_>,
+) -> anyhow::Result<()> {
+    let (what, old_cluster) = match preparation {
+        Preparation::Nothing => return Ok(()),
+        Preparation::Restore(restore) => ("restore", restore.source.timeline.as_str()),
+        Preparation::Recover { from } => ("recovery", from),
+    };
+    let failed = |error| Failure::RestoreFailed(format!("the {what} failed: {error:#}"));
+    let saved = SavedRules::read(&pod.file(path::RULES, rules::FILE)).map_err(failed)?;
+    let rules = saved.map_or_else(Replacement::default, |saved| saved.replacement(old_cluster));
+    let progress_file = pod.file(path::SCRATCH, PROGRESS);
+    let responder = respond(config, &rules, &progress_file).await?;
+
+    tracing::info!(from = old_cluster, "{what} started");
+    let progress = Progress::new(format!("starting the {what}"));
+    let work = async {
+        match preparation {
+            Preparation::Restore(restore) => from_backup(pod, restore, rules, &progress).await,
+            _ => {
+                let (config, from) = (config.clone(), old_cluster.to_string());
+                *progress.lock() = "reading the surviving volume".into();
+                background::blocking(move || recover(&config, &from, &rules)).await?
+            }
+        }
+    };
+    let publish = async {
+        loop {
+            let text = progress.lock().clone();
+            // Without the file, clients get the same error without the progress.
+            let _ = fs::replace_unsynced(&progress_file, text.as_bytes(), 0o644);
+            slices.claim_for_restore(text);
+            sleep(PROGRESS_INTERVAL).await;
+        }
+    };
+    let (restored, installed) = tokio::select! {
+        biased;
+        done = work => done.map_err(failed)?,
+        never = publish => never,
+    };
+    let rules = Report::of(&installed).text("the restored data");
+    tracing::info!(index = restored.index, rules, "{what} complete");
+    // The data was loaded once already, and the node is about to load it again.
+    let _ = memory::purge();
+
+    drop(responder);
+    for _ in 0..PORT_CHECKS_MAX {
+        if TcpListener::bind(config.client_addr).await.is_ok() {
+            break;
+        }
+        sleep(PORT_CHECK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn respond(
+    config: &config::Node,
+    rules: &Replacement,
+    progress: &Path,
+) -> anyhow::Result<LoadingResponder> {
+    let list = rules.current.as_ref().map(|rules| rules.allow_list());
+    let allow = Allow::parse(&list.unwrap_or_default()).map_err(anyhow::Error::msg)?;
+    let pair = Pair {
+        cert: config.tls_cert.clone(),
+        key: config.tls_key.clone(),
+    };
+    let started = LoadingResponder::start_for(allow, config.client_addr, pair, progress.into());
+    let context = || format!("cannot serve clients on {}", config.client_addr);
+    started.await.with_context(context)
+}
+
+/// Whether another attempt may succeed.
+fn is_transient(error: &Error) -> bool {
+    matches!(error, Error::Store(object_store::Error::Generic { .. }))
+}
+
+async fn from_backup(
+    pod: &Pod,
+    restore: &Restore,
+    mut rules: Replacement,
+    progress: &Progress,
+) -> anyhow::Result<(Restored, Installed)> {
+    rules.new_password = true;
+    let staging = pod.file(path::VOLUME, STAGING);
+    let mut give_up_at = None;
+    let (restored, installed) = loop {
+        let attempt = async {
+            let repository = crate::archive::open(&restore.source).await?;
+            let follow = async {
+                loop {
+                    sleep(PROGRESS_INTERVAL / 3).await;
+                    if let Some(text) = Some(repository.progress()).filter(|t| !t.is_empty()) {
+                        *progress.lock() = text;
+                    }
+                }
+            };
+            tokio::select! {
+                done = build(pod, &repository, restore, &rules, &staging) => done,
+                never = follow => never,
+            }
+        };
+        let error = match attempt.await {
+            Ok(done) => break done,
+            Err(error) => error,
+        };
+        let give_up_at = *give_up_at.get_or_insert(Instant::now() + STORE_RETRY_TIME);
+        if !is_transient(&error) || Instant::now() >= give_up_at {
+            return Err(anyhow!(error.redacted()));
+        }
+        tracing::warn!(error = error.redacted(), "restore failed; retrying");
+        *progress.lock() = "waiting for the backup store".into();
+        sleep(STORE_RETRY_DELAY).await;
+    };
+    volume::record(&staging, &pod.launch.cluster, restored)?;
+    let dir = pod.data_dir();
+    fs::put(&staging, &dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    Ok((restored, installed))
+}
+
+/// Restores the backup into `staging`, after deleting what an earlier attempt left there.
+async fn build(
+    pod: &Pod,
+    repository: &Repository,
+    restore: &Restore,
+    rules: &Replacement,
+    staging: &Path,
+) -> Result<(Restored, Installed), Error> {
+    match tokio::fs::remove_dir_all(staging).await {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(Error::Io(staging.display().to_string(), error));
+        }
+        _ => {}
+    }
+    repository.chain(restore.source.seen).await?;
+    let target = match restore.target {
+        Target::Newest => restore::Target::Newest,
+        Target::Index(index) => restore::Target::Index(index),
+        Target::Time(ms) => restore::Target::Time(ms),
+    };
+    let (id, names) = (pod.launch.id, pod.names());
+    let member = Member {
+        peer_addr: names.peer_addr(id),
+        client_addr: names.client_addr(id),
+        announced: names.client_addr(id),
+        data: true,
+    };
+    let (target, cluster) = ((target, restore.shift_expiry), &pod.launch.cluster);
+    let (done, installed) =
+        restore_with(repository, target, staging, (id, member), cluster, rules).await?;
+    let restored = Restored {
+        index: done.index,
+        time_ms: done.time_ms,
+    };
+    Ok((restored, installed))
+}
+
+/// Makes the node the only voter of its new cluster. Blocks.
+fn recover(
+    config: &config::Node,
+    from: &str,
+    rules: &Replacement,
+) -> anyhow::Result<(Restored, Installed)> {
+    let (dir, cluster) = (&config.data_dir, &config.cluster_id);
+    let owner = std::fs::read_to_string(dir.join(data_dir::CLUSTER))
+        .with_context(|| format!("the volume has no data of node {}", config.node_id))?;
+    let owner = owner.trim();
+    // An interrupted recovery has already marked the directory as the new cluster's.
+    ensure!(
+        owner == from || owner == cluster,
+        "the volume belongs to cluster {owner}, not to cluster {from}"
+    );
+    let survivor = Survivor::open(dir, config.node_id, config.log_segment_bytes.try_into()?)?;
+    let (_, installed) =
+        survivor.recover_with(dir, cluster, config.databases.try_into()?, rules)?;
+    let restored = Restored {
+        index: survivor.last.index,
+        time_ms: survivor.time_ms,
+    };
+    volume::record(dir, cluster, restored)?;
+    Ok((restored, installed))
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_kube::launch::Origin;
+
+    use super::*;
+    use crate::pod::tests::example;
+
+    #[test]
+    fn only_the_named_clusters_volume_is_recovered() {
+        let (pod, _root) = example(Origin::Join);
+        let config = pod.config(false).unwrap();
+        let error = || {
+            let recovered = recover(&config, "c-0", &Replacement::default());
+            recovered.err().unwrap().to_string()
+        };
+        assert_eq!(error(), "the volume has no data of node 1");
+        std::fs::create_dir(pod.data_dir()).unwrap();
+        data_dir::mark(&pod.data_dir(), "c-7").unwrap();
+        assert_eq!(
+            error(),
+            "the volume belongs to cluster c-7, not to cluster c-0"
+        );
+        data_dir::claim(&pod.data_dir(), "c-7").unwrap();
+    }
+}

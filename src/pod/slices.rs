@@ -1,0 +1,121 @@
+//! The EndpointSlices of the primary and replica Services, as the rest of the pod sees them.
+//!
+//! Invariant: setting a claim never waits for the API server. A background task per slice does the
+//! writing, and retries for as long as the claim stands.
+
+mod decision;
+mod writer;
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use kube::Api;
+use tokio::sync::watch;
+
+use pontoon_kube::launch::Restored;
+
+pub use self::decision::Backend;
+use self::decision::Claim;
+use self::writer::{Observed, Writer};
+use crate::pod::Pod;
+
+#[derive(Default)]
+struct Slice {
+    claim: watch::Sender<Claim>,
+    /// `None` until the API server has answered.
+    observed: watch::Sender<Option<Observed>>,
+}
+
+impl Slice {
+    fn set(&self, claim: Claim) {
+        let replace = |current: &mut Claim| std::mem::replace(current, claim.clone()) != claim;
+        self.claim.send_if_modified(replace);
+    }
+}
+
+#[derive(Default)]
+pub struct Slices {
+    primary: Slice,
+    replica: Slice,
+}
+
+impl Slices {
+    /// Starts the writers on the current runtime. Sends no request itself.
+    pub fn start(&self, pod: &Arc<Pod>) -> anyhow::Result<()> {
+        let mut config = kube::Config::incluster()
+            .context("cannot read the credentials of the pod's service account")?;
+        config.default_retry = false;
+        let api = Api::namespaced(kube::Client::try_from(config)?, &pod.launch.namespace);
+        let names = pod.names();
+        for (slice, name) in self
+            .both()
+            .into_iter()
+            .zip([names.primary(), names.replica()])
+        {
+            let writer = Writer::new(api.clone(), name, pod.clone(), slice.observed.clone());
+            tokio::spawn(writer.run(slice.claim.subscribe()));
+        }
+        Ok(())
+    }
+
+    fn both(&self) -> [&Slice; 2] {
+        [&self.primary, &self.replica]
+    }
+
+    /// The term that the primary's slice has for this cluster. Waits for the API server.
+    pub async fn published_term(&self) -> u64 {
+        tracing::info!("volume is empty; checking whether the cluster has had a primary");
+        let mut observed = self.primary.observed.subscribe();
+        let observed = observed.wait_for(Option::is_some).await;
+        observed.ok().and_then(|o| *o).map_or(0, |o| o.term)
+    }
+
+    /// Whether either slice routes clients to this pod, as far as is known.
+    pub fn list_this_pod(&self) -> bool {
+        let lists = |slice: &Slice| slice.observed.borrow().is_some_and(|o| o.lists_this_pod);
+        self.both().into_iter().any(lists)
+    }
+
+    pub fn claim_for_restore(&self, progress: String) {
+        let progress = Some(progress);
+        self.primary.set(Claim::Restoring { progress });
+        self.replica.set(Claim::Restoring { progress: None });
+    }
+
+    pub fn claim_own_address(&self) {
+        self.both()
+            .into_iter()
+            .for_each(|s| s.set(Claim::OwnAddress));
+    }
+
+    /// Routes the primary Service to `own`, which is the primary in `term`.
+    pub fn claim_primary(&self, term: u64, own: Backend, restored: Option<Restored>) {
+        self.primary.set(Claim::Primary {
+            term,
+            backends: vec![own],
+            restored,
+        });
+    }
+
+    /// Routes the replica Service to `backends`, as the primary in `term`.
+    pub fn claim_replicas(&self, term: u64, backends: Vec<Backend>) {
+        self.replica.set(Claim::Primary {
+            term,
+            backends,
+            restored: None,
+        });
+    }
+
+    /// The IDs of the nodes that this primary routes the replica Service to.
+    pub fn replicas(&self) -> Vec<u64> {
+        match &*self.replica.claim.borrow() {
+            Claim::Primary { backends, .. } => backends.iter().map(|b| b.id).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Stops writing both slices.
+    pub fn release(&self) {
+        self.both().into_iter().for_each(|s| s.set(Claim::Nothing));
+    }
+}

@@ -1,0 +1,235 @@
+//! Decides whether this pod writes an EndpointSlice, and what it writes.
+//!
+//! Invariants: a slice is written only by a node of the cluster that it names, and its term never
+//! decreases. The result keeps the slice's `resourceVersion`, so the API server rejects it if the
+//! slice has changed since.
+
+use std::net::IpAddr;
+
+use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
+use kube::ResourceExt as _;
+
+use pontoon_kube::launch::Restored;
+use pontoon_kube::names::slice::{CLUSTER, PRIMARY, PROGRESS, RESTORED, TERM};
+
+use crate::pod::Pod;
+
+/// A pod that a Service routes clients to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Backend {
+    pub id: u64,
+    pub ip: IpAddr,
+    pub machine: String,
+}
+
+/// What this pod may write to one slice.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Claim {
+    #[default]
+    Nothing,
+    /// The node is starting. If it wrote the slice before the restart, it corrects its own address,
+    /// so that clients get `LOADING` instead of a timeout.
+    OwnAddress,
+    /// The node is restoring the cluster, which has no primary yet.
+    Restoring { progress: Option<String> },
+    /// The node is the primary.
+    Primary {
+        term: u64,
+        backends: Vec<Backend>,
+        restored: Option<Restored>,
+    },
+}
+
+impl Backend {
+    pub fn of(pod: &Pod) -> Backend {
+        Backend {
+            id: pod.launch.id,
+            ip: pod.ip,
+            machine: pod.machine.clone(),
+        }
+    }
+
+    fn endpoint(&self, pod: &Pod) -> Endpoint {
+        Endpoint {
+            addresses: vec![self.ip.to_string()],
+            conditions: Some(EndpointConditions {
+                ready: Some(true),
+                serving: Some(true),
+                terminating: Some(false),
+            }),
+            node_name: Some(self.machine.clone()),
+            target_ref: Some(ObjectReference {
+                kind: Some("Pod".into()),
+                name: Some(pod.names().node(self.id)),
+                namespace: Some(pod.launch.namespace.clone()),
+                ..ObjectReference::default()
+            }),
+            ..Endpoint::default()
+        }
+    }
+}
+
+/// The slice's term, if the slice belongs to this pod's cluster.
+pub fn term(slice: &EndpointSlice, pod: &Pod) -> Option<u64> {
+    let annotations = slice.annotations();
+    let term = annotations.get(TERM).and_then(|term| term.parse().ok());
+    (annotations.get(CLUSTER) == Some(&pod.launch.cluster)).then_some(term.unwrap_or(0))
+}
+
+/// Whether the slice routes clients to this pod.
+pub fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
+    let mut addresses = slice.endpoints.iter().flat_map(|e| &e.addresses);
+    addresses.any(|address| address.parse() == Ok(pod.ip))
+}
+
+/// The slice as this pod must write it; `None` if it is up to date or not this pod's to write.
+pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<EndpointSlice> {
+    let published = term(slice, pod)?;
+    let (id, own) = (pod.launch.id.to_string(), Backend::of(pod).endpoint(pod));
+    let mut next = slice.clone();
+    match claim {
+        Claim::OwnAddress if published == 0 || slice.annotations().get(PRIMARY) == Some(&id) => {
+            let mut endpoints = next.endpoints.iter_mut();
+            let listed = endpoints.find(|endpoint| endpoint.target_ref == own.target_ref)?;
+            *listed = own;
+        }
+        Claim::Restoring { progress } if published == 0 => {
+            next.endpoints = vec![own];
+            let progress = progress.clone().map(|text| (PROGRESS.into(), text));
+            next.annotations_mut().extend(progress);
+        }
+        Claim::Primary {
+            term,
+            backends,
+            restored,
+        } if *term >= published => {
+            next.endpoints = backends.iter().map(|b| b.endpoint(pod)).collect();
+            let annotations = next.annotations_mut();
+            annotations.insert(TERM.into(), term.to_string());
+            annotations.insert(PRIMARY.into(), id);
+            annotations.remove(PROGRESS);
+            if let Some(restored) = restored {
+                annotations.insert(RESTORED.into(), serde_json::json!(restored).to_string());
+            }
+        }
+        _ => return None,
+    }
+    (next != *slice).then_some(next)
+}
+
+#[cfg(test)]
+pub mod tests {
+    use pontoon_kube::launch::Origin;
+
+    use super::*;
+    use crate::pod::tests::example;
+
+    pub fn node(id: u8) -> Pod {
+        let (mut pod, _) = example(Origin::Existing);
+        (pod.launch.id, pod.ip) = (id.into(), [10, 0, 0, id].into());
+        pod
+    }
+
+    /// A slice as the operator creates it.
+    pub fn empty(cluster: &str) -> EndpointSlice {
+        let mut slice = EndpointSlice::default();
+        slice.metadata.resource_version = Some("1".into());
+        let annotations = [(CLUSTER.into(), cluster.into()), (TERM.into(), "0".into())];
+        slice.annotations_mut().extend(annotations);
+        slice
+    }
+
+    pub fn primary(pod: &Pod, term: u64) -> Claim {
+        Claim::Primary {
+            term,
+            backends: vec![Backend::of(pod)],
+            restored: None,
+        }
+    }
+
+    pub fn written_by(pod: &Pod, term: u64) -> EndpointSlice {
+        decide(&empty("c-1"), pod, &primary(pod, term)).unwrap()
+    }
+
+    #[test]
+    fn a_new_primary_takes_the_slice_and_writes_it_once() {
+        let (old, new) = (node(1), node(2));
+        let slice = decide(&written_by(&old, 3), &new, &primary(&new, 4)).unwrap();
+        assert!(lists(&slice, &new) && !lists(&slice, &old));
+        assert_eq!(term(&slice, &new), Some(4));
+        assert_eq!(slice.annotations()[PRIMARY], "2");
+        assert_eq!(slice.endpoints[0].node_name.as_deref(), Some("m1"));
+        assert_eq!(slice.resource_version().as_deref(), Some("1"));
+        assert_eq!(decide(&slice, &new, &primary(&new, 4)), None);
+    }
+
+    #[test]
+    fn a_deposed_primary_does_not_take_the_slice_back() {
+        let (old, slice) = (node(1), written_by(&node(2), 10));
+        let restoring = Claim::Restoring { progress: None };
+        for claim in [primary(&old, 9), Claim::OwnAddress, restoring] {
+            assert_eq!(decide(&slice, &old, &claim), None, "{claim:?}");
+        }
+    }
+
+    #[test]
+    fn a_slice_of_another_cluster_is_left_alone() {
+        let pod = node(1);
+        for slice in [empty("c-2"), EndpointSlice::default()] {
+            for claim in [primary(&pod, 99), Claim::Restoring { progress: None }] {
+                assert_eq!(decide(&slice, &pod, &claim), None, "{claim:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_primary_repairs_its_slice_within_its_term() {
+        let pod = node(1);
+        let mut emptied = written_by(&pod, 3);
+        emptied.endpoints.clear();
+        let repaired = decide(&emptied, &pod, &primary(&pod, 3));
+        assert_eq!(repaired, Some(written_by(&pod, 3)));
+    }
+
+    #[test]
+    fn a_restarted_primary_corrects_only_its_own_address() {
+        let mut pod = node(1);
+        let before = written_by(&pod, 3);
+        let standbys = Claim::Primary {
+            term: 3,
+            backends: vec![Backend::of(&node(2))],
+            restored: None,
+        };
+        let replicas = decide(&before, &pod, &standbys).unwrap();
+        pod.ip = [10, 0, 9, 9].into();
+        let after = decide(&before, &pod, &Claim::OwnAddress).unwrap();
+        assert!(lists(&after, &pod) && !lists(&after, &node(1)));
+        assert_eq!(after.metadata, before.metadata);
+        assert_eq!(decide(&replicas, &pod, &Claim::OwnAddress), None);
+        assert_eq!(decide(&empty("c-1"), &pod, &Claim::OwnAddress), None);
+        assert_eq!(decide(&before, &pod, &Claim::Nothing), None);
+    }
+
+    #[test]
+    fn a_restore_reports_progress_and_then_its_result() {
+        let pod = node(1);
+        let progress = Some("1 of 9 MiB read".to_string());
+        let slice = decide(&empty("c-1"), &pod, &Claim::Restoring { progress }).unwrap();
+        assert!(lists(&slice, &pod));
+        assert_eq!(term(&slice, &pod), Some(0));
+        assert_eq!(slice.annotations()[PROGRESS], "1 of 9 MiB read");
+        let claim = Claim::Primary {
+            term: 5,
+            backends: vec![Backend::of(&pod)],
+            restored: Some(Restored {
+                index: 7,
+                time_ms: 8,
+            }),
+        };
+        let slice = decide(&slice, &pod, &claim).unwrap();
+        assert!(!slice.annotations().contains_key(PROGRESS));
+        let slice = decide(&slice, &node(2), &primary(&node(2), 6)).unwrap();
+        assert_eq!(slice.annotations()[RESTORED], r#"{"index":7,"timeMs":8}"#);
+    }
+}
