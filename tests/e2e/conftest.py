@@ -48,6 +48,10 @@ def pytest_terminal_summary(terminalreporter):
     reports = terminalreporter.stats.get("passed", [])
     if checks := sum(dict(report.user_properties).get("checks", 0) for report in reports):
         terminalreporter.write_line(f"inside the scripts, {checks} checks passed")
+    for report in reports + terminalreporter.stats.get("failed", []):
+        for name, value in report.user_properties:
+            if name == "figure":
+                terminalreporter.write_line(f"{report.head_line}: {value}")
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -21,14 +21,12 @@ def pytest_itemcollected(item):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item, call):
-    """Adds the state of the test's namespaces to a failure, before they are deleted."""
+    """Adds the state of the test's namespace to a failure, before it is deleted."""
     report = yield
     if report.failed and call.when == "call":
-        for namespace in item.funcargs.values():
-            if isinstance(namespace, Namespace):
-                report.sections.append((f"namespace {namespace.name}", namespace.dump()))
-        if operator := item.funcargs.get("operator"):
-            report.sections.append(("operator", pod_logs(operator.api)))
+        if namespace := item.funcargs.get("bare_namespace"):
+            report.sections.append((f"namespace {namespace.name}", namespace.dump()))
+            report.sections.append(("operator", pod_logs(Operator(namespace.cluster).api)))
     return report
 
 
@@ -61,7 +59,19 @@ def operator(kube):
 
 
 @pytest.fixture
-def namespace(kube, operator):
+def bare_namespace(kube):
+    """A namespace, whether or not the operator is installed."""
     namespace = Namespace(kube)
     yield namespace
     namespace.remove()
+
+
+@pytest.fixture
+def namespace(operator, bare_namespace):
+    return bare_namespace
+
+
+@pytest.fixture
+def figure(record_property):
+    """figure(text) reports a measurement at the end of the run."""
+    return lambda text: record_property("figure", str(text))

@@ -113,9 +113,9 @@ class Api:
     def list(self, kind, labels=""):
         return self.request("GET", self.path(kind, labelSelector=labels))["items"]
 
-    def watch(self, kind):
+    def watch(self, kind, **query):
         """Yields every resource of a kind, and then each one that is added or changed."""
-        with self.open("GET", self.path(kind, watch="true"), timeout=None) as response:
+        with self.open("GET", self.path(kind, watch="true", **query), timeout=None) as response:
             for event in map(json.loads, response):
                 if event["type"] in ("ADDED", "MODIFIED"):
                     yield event["object"]

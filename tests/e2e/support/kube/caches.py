@@ -3,6 +3,8 @@
 import base64
 import contextlib
 import json
+import os
+import signal
 import uuid
 
 import redis
@@ -10,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from .api import TRANSIENT, Api, has_condition, name_of, wait_for
-from .writer import Writer
+from .writer import LABEL, Writer
 
 CLIENT_PORT = 6379
 LOG_LINES = 40
@@ -20,6 +22,11 @@ RESTRICTED = {"pod-security.kubernetes.io/enforce": "restricted"}
 # Every kind of object that the operator creates for a cache.
 KINDS = """pods persistentvolumeclaims secrets configmaps services endpointslices serviceaccounts
     roles rolebindings poddisruptionbudgets networkpolicies""".split()
+
+
+def column(status, field):
+    """One field of every node in a cache's status, sorted."""
+    return sorted(node[field] for node in status["nodes"])
 
 
 def cache_resource(name, spec):
@@ -68,6 +75,28 @@ class Namespace(Api):
     def cache(self, name):
         return Cache(self, name)
 
+    def objects(self):
+        """The kinds and names of everything here, except what Kubernetes and the tests create."""
+        found = {
+            (kind, name_of(item)) for kind in KINDS for item in self.list(kind) if is_ours(item)
+        }
+        for volume in self.cluster.api.list("persistentvolumes"):
+            if volume["spec"]["claimRef"]["namespace"] == self.name:
+                found.add(("persistentvolumes", volume["spec"]["claimRef"]["name"]))
+        return found
+
+    def assert_nothing_left_over(self):
+        """Waits until the namespace has exactly the objects that its caches need now."""
+
+        def is_tidy():
+            caches = [self.cache(name_of(cache)) for cache in self.list("caches")]
+            expected = {item for cache in caches for item in cache.expected_objects()}
+            found = {item for item in self.objects() if not is_backup_record(*item)}
+            assert found == expected, f"extra: {found - expected}; missing: {expected - found}"
+            return True
+
+        wait_for("leftovers to be deleted", is_tidy, 120)
+
     def dump(self):
         """What is needed to understand a failure."""
         listing = self.kubectl("get", "caches,pods,pvc,endpointslices", "-o", "wide", check=False)
@@ -80,6 +109,17 @@ class Namespace(Api):
             for cache in self.list("caches")[:DUMPED_MAX]:
                 lines += [f"--- cache {name_of(cache)}", json.dumps(cache.get("status"))]
         return "\n".join([*lines, pod_logs(self)])
+
+
+def is_ours(item):
+    labels = item["metadata"].get("labels", {})
+    is_derived = labels.get("endpointslice.kubernetes.io/managed-by", "").endswith(".k8s.io")
+    is_given = name_of(item) in ("default", "kube-root-ca.crt", "store") or LABEL in labels
+    return not (is_derived or is_given)
+
+
+def is_backup_record(kind, name):
+    return kind == "secrets" and "-backup" in name
 
 
 def event_time(event):
@@ -132,7 +172,11 @@ class Cache:
         assert not backup[f"{action}Request"].get("error")
         return backup
 
-    def wait_ready(self, condition=lambda status: True, seconds=300, degraded=False):
+    def wait_backed_up(self):
+        """Waits for the first full backup."""
+        return wait_for("a full backup", lambda: self.status()["backup"]["recoveryWindow"])
+
+    def wait_ready(self, condition=lambda status: True, seconds=300):
         """Waits until the cache matches its spec and the status meets `condition`."""
 
         def settled():
@@ -141,11 +185,24 @@ class Cache:
             states = [has_condition(cache, c) for c in ("Ready", "Progressing", "Degraded")]
             is_current = status["observedGeneration"] == cache["metadata"]["generation"]
             summary = f"{status.get('phase')} {status.get('readyNodes')}: {status.get('message')}"
-            assert is_current and states == [True, False, degraded], summary
+            assert is_current and states == [True, False, False], summary
             assert condition(status), f"{summary}, with the nodes {status.get('nodes')}"
             return status
 
         return wait_for(f"cache {self.name} to be ready", settled, seconds)
+
+    def expected_objects(self):
+        name, nodes = self.name, [node["pod"] for node in self.status()["nodes"]]
+        secrets = [f"{name}-{suffix}" for suffix in ("connection", "admin", "keys", "server")]
+        names = {
+            **dict.fromkeys(KINDS, [f"{name}-nodes"]),
+            **dict.fromkeys(("pods", "persistentvolumeclaims", "persistentvolumes"), nodes),
+            "secrets": secrets + nodes,
+            "configmaps": [f"{name}-state"],
+            "services": [name, f"{name}-replica", f"{name}-any", f"{name}-nodes"],
+            "endpointslices": [name, f"{name}-replica"],
+        }
+        return {(kind, name) for kind in names for name in names[kind]}
 
     def pods(self):
         """The pods of the nodes, by name."""
@@ -169,6 +226,26 @@ class Cache:
         """The name of the primary's pod, which is known without the operator."""
         (name,) = wait_for("the Service to have an endpoint", self.endpoints)
         return name
+
+    def wait_routed(self):
+        """Waits until every machine sends the Service's connections to the primary."""
+
+        def is_routed():
+            address = self.pods()[self.primary()]["status"]["podIP"]
+            rule = f"{self.namespace.name}/{self.name}:redis -> {address}:{CLIENT_PORT}"
+            cluster = self.namespace.cluster
+            return all(rule in cluster.routes(machine) for machine in cluster.machines)
+
+        wait_for("kube-proxy on all machines", is_routed)
+
+    def wipe(self, name):
+        """Empties the volume of a pod and kills its process, as a failed disk would."""
+        cluster = self.namespace.cluster
+        volume = self.namespace.get("persistentvolumeclaims", name)["spec"]["volumeName"]
+        pid = cluster.pid_of(self.pods()[name])
+        os.kill(pid, signal.SIGSTOP)
+        cluster.run("find", cluster.state.volumes / volume, "-mindepth", 1, "-delete")
+        os.kill(pid, signal.SIGKILL)
 
     def machine_of(self, pod):
         return self.pods()[pod]["spec"]["nodeName"]

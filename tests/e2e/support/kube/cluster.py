@@ -133,6 +133,11 @@ class Kubernetes:
         finally:
             self.wait_machines_ready()
 
+    def routes(self, machine):
+        """The rules that kube-proxy has installed on a machine."""
+        pid = (self.state.cgroup / machine / "cgroup.procs").read_text().split()[0]
+        return self.run("nsenter", f"--net=/proc/{pid}/ns/net", "iptables-save", "-t", "nat").stdout
+
     def container_cgroup(self, pod):
         """The cgroup of a pod's only container."""
         container = pod["status"]["containerStatuses"][0]["containerID"].split("//")[1]
