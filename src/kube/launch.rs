@@ -1,0 +1,162 @@
+//! What the operator tells a pod, and how the pod reports back.
+//!
+//! A pod may run an older or a newer release than the operator, so unknown fields are ignored and
+//! every added field needs a default. No secret is passed this way: secrets are mounted as files.
+
+use serde::{Deserialize, Serialize};
+
+/// Environment variables of a pod.
+pub mod env {
+    /// A [`NodeLaunch`](super::NodeLaunch) for `pontoon pod node`, or an
+    /// [`ArchiveSource`](super::ArchiveSource) for `pontoon pod verify`, as JSON.
+    pub const LAUNCH: &str = "POD_LAUNCH";
+    /// The pod's IP address.
+    pub const IP: &str = "POD_IP";
+    /// The name of the pod's machine.
+    pub const MACHINE: &str = "POD_MACHINE";
+}
+
+/// Mount points in a pod.
+pub mod path {
+    /// The node's persistent volume. The data directory is a subdirectory of it.
+    pub const VOLUME: &str = "/var/lib/pontoon";
+    /// An `emptyDir`, which survives a restart of the container.
+    pub const SCRATCH: &str = "/tmp";
+    /// The node's own Secret: `tls.crt`, `tls.key` and `ca.crt`.
+    pub const PEER: &str = "/etc/pontoon/peer";
+    /// The Secret for serving clients: `tls.crt`, `tls.key` and `password`.
+    pub const SERVER: &str = "/etc/pontoon/server";
+    /// The credentials of the backup store, one file for each variable.
+    pub const STORE_CREDENTIALS: &str = "/etc/pontoon/store";
+    /// The Secret with the master key, as `master.key`.
+    pub const MASTER_KEY: &str = "/etc/pontoon/master-key";
+    /// The Secret with the users and settings to start with, as `rules.json`, which may be absent.
+    pub const RULES: &str = "/etc/pontoon/rules";
+}
+
+/// Exit codes with which a node's container reports to the operator. The termination message has
+/// the details.
+pub mod exit {
+    /// The volume is corrupt.
+    pub const VOLUME_CORRUPT: i32 = 65;
+    /// The volume once held this node's data and no longer does.
+    pub const VOLUME_EMPTY: i32 = 66;
+    /// The restore or recovery failed, and the node has not served.
+    pub const RESTORE_FAILED: i32 = 67;
+}
+
+/// How to run one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeLaunch {
+    /// The cache's name.
+    pub cache: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// The cluster's ID.
+    pub cluster: String,
+    /// The node's ID.
+    pub id: u64,
+    /// Whether the node is a witness.
+    pub witness: bool,
+    /// The container's memory limit.
+    pub memory_mib: u64,
+    /// The size of the volume.
+    pub disk_mib: u64,
+    /// The members that a node with an empty log asks for admission, or bootstraps the cluster with.
+    pub members: Vec<Member>,
+    /// What the volume is expected to hold.
+    pub origin: Origin,
+}
+
+/// A member of a cluster. Its addresses follow from its ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The node's ID.
+    pub id: u64,
+    /// Whether it is a witness.
+    pub witness: bool,
+}
+
+/// Where a node's data comes from at its first start. At every later start, also of a container in
+/// the same pod, the data must be on the volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", tag = "kind")]
+pub enum Origin {
+    /// The node has run before. An empty volume means that its data is lost.
+    Existing,
+    /// The node creates the cluster from the members.
+    Bootstrap,
+    /// The node starts empty and waits to be admitted.
+    Join,
+    /// The node restores a backup and becomes the only voter of the cluster.
+    Restore(Restore),
+    /// The volume belongs to the cluster `from`, which lost its majority. The node continues with
+    /// that data as the only voter of the new cluster.
+    Recover {
+        /// The previous cluster's ID.
+        from: String,
+    },
+}
+
+/// One timeline of an archive, and the Secrets that open it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiveSource {
+    /// The URL of the backup store.
+    pub store: String,
+    /// The Secret that is mounted at [`path::STORE_CREDENTIALS`].
+    pub credentials_secret: String,
+    /// The Secret that is mounted at [`path::MASTER_KEY`].
+    pub master_key_secret: String,
+    /// The ID of the cluster that was backed up.
+    pub timeline: String,
+    /// The newest manifest known to exist. An archive that ends earlier was rolled back.
+    pub seen: u64,
+}
+
+/// A backup to restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Restore {
+    /// Where the backup is.
+    pub source: ArchiveSource,
+    /// Where the restore stops.
+    pub target: Target,
+    /// Whether keys keep the time to live that they had then, instead of their expiry time.
+    pub shift_expiry: bool,
+    /// The Secret that is mounted at [`path::RULES`]. Without a copy of the rules, the node starts
+    /// with those in the backup. Either way, only the cache's own password opens the default user.
+    pub rules_secret: Option<String>,
+}
+
+/// The point in a timeline at which a restore stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Target {
+    /// The end of the archive.
+    Newest,
+    /// This log index.
+    Index(u64),
+    /// This time, in Unix milliseconds.
+    Time(u64),
+}
+
+/// The point that a restore or a recovery reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Restored {
+    /// The last log index.
+    pub index: u64,
+    /// Its time in Unix milliseconds; 0 if it is not known.
+    pub time_ms: u64,
+}
+
+/// The termination message of a verification that succeeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verified {
+    /// The last log index in the full backup.
+    pub index: u64,
+    /// The number of keys that were loaded.
+    pub keys: u64,
+}

@@ -1,0 +1,15 @@
+//! What the operator, its pods and the console agree on: the `Cache` resource, the names of the
+//! objects that belong to a `Cache`, and the instructions that a pod is started with.
+//!
+//! This crate sends no requests. Everything in it is stored in Kubernetes, so names and fields can
+//! be added but not changed.
+
+pub mod crd;
+pub mod launch;
+pub mod names;
+pub mod quantity;
+pub mod spec;
+pub mod status;
+
+pub use spec::{Cache, CacheSpec};
+pub use status::CacheStatus;

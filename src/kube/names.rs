@@ -1,0 +1,191 @@
+//! The names, labels, annotations, ports and event reasons of the objects that belong to a `Cache`.
+//!
+//! Always: the names of two caches never collide, because the resource definition rejects a name
+//! that ends in one of [`RESERVED_SUFFIXES`].
+
+/// The port for clients.
+pub const CLIENT_PORT: u16 = 6379;
+/// The port for other nodes and admin clients.
+pub const PEER_PORT: u16 = 7379;
+/// The port of `/metrics`.
+pub const METRICS_PORT: u16 = 9121;
+/// The port of `/readyz` and `/livez`.
+pub const PROBE_PORT: u16 = 8080;
+/// The name of the client port in pods, Services and EndpointSlices.
+pub const CLIENT_PORT_NAME: &str = "redis";
+
+/// The longest name of a cache. It leaves room for the suffixes within a DNS label.
+pub const NAME_LEN_MAX: usize = 40;
+/// The suffixes of Services, which a cache's own name must not end in.
+pub const RESERVED_SUFFIXES: [&str; 3] = ["-replica", "-any", "-nodes"];
+
+/// The value of [`label::MANAGED_BY`], and the operator's field manager.
+pub const OPERATOR: &str = "pontoon-operator";
+
+/// Label keys.
+pub mod label {
+    /// The name of the cache.
+    pub const CACHE: &str = "pontoon.dev/cache";
+    /// A node's ID.
+    pub const NODE: &str = "pontoon.dev/node";
+    /// `primary`, `standby`, `learner`, `witness` or `unknown`. Nothing is routed by this label.
+    pub const ROLE: &str = "pontoon.dev/role";
+    /// `data` or `witness` on a node's pod and claim; `verification` on a pod that checks a backup.
+    pub const COMPONENT: &str = "app.kubernetes.io/component";
+    /// The name of the cache whose backup a pod checks. Such a pod has no [`CACHE`] label.
+    pub const VERIFIES: &str = "pontoon.dev/verifies";
+    /// Marks every object that the operator creates.
+    pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+}
+
+/// Annotations that users put on a `Cache`. The operator acts once on each new value.
+pub mod request {
+    /// Takes a full backup.
+    pub const BACKUP: &str = "pontoon.dev/backup";
+    /// Archives the log up to now.
+    pub const ARCHIVE: &str = "pontoon.dev/archive";
+    /// Restarts the nodes one at a time.
+    pub const RESTART: &str = "pontoon.dev/restart";
+    /// Generates a new password, unless the spec names a Secret for it.
+    pub const ROTATE_PASSWORD: &str = "pontoon.dev/rotate-password";
+    /// Reissues the certificates that the cache's own CA signed.
+    pub const RENEW_CERTIFICATES: &str = "pontoon.dev/renew-certificates";
+}
+
+/// Annotations on the two EndpointSlices. They decide which node may write a slice.
+pub mod slice {
+    /// The cluster whose nodes may write it. Only the operator sets this; when it changes the
+    /// value, it also empties the slice and resets [`TERM`].
+    pub const CLUSTER: &str = "pontoon.dev/cluster";
+    /// The Raft term of the primary that wrote it; `0` until the cluster has had a primary.
+    pub const TERM: &str = "pontoon.dev/term";
+    /// The ID of that primary.
+    pub const PRIMARY: &str = "pontoon.dev/primary";
+    /// The progress of a restore, as text.
+    pub const PROGRESS: &str = "pontoon.dev/progress";
+    /// The [`Restored`](crate::launch::Restored) point, as JSON.
+    pub const RESTORED: &str = "pontoon.dev/restored";
+}
+
+/// The reasons of the Kubernetes events about a `Cache`.
+pub mod reason {
+    /// A new cluster has its first primary.
+    pub const SERVING: &str = "Serving";
+    /// Another node became the primary because the previous one failed.
+    pub const FAILOVER: &str = "Failover";
+    /// The primary handed over to another node.
+    pub const SWITCHOVER: &str = "Switchover";
+    /// A step in the replacement of a node.
+    pub const REPLACEMENT: &str = "Replacement";
+    /// A node was added, removed or restarted to match the spec.
+    pub const NODES_CHANGED: &str = "NodesChanged";
+    /// The cache was started after a stop.
+    pub const STARTED: &str = "Started";
+    /// The cache was stopped.
+    pub const STOPPED: &str = "Stopped";
+    /// Settings were applied.
+    pub const SETTINGS: &str = "SettingsApplied";
+    /// The password changed, or the previous one expired.
+    pub const PASSWORD: &str = "PasswordChanged";
+    /// Certificates were renewed or replaced.
+    pub const CERTIFICATES: &str = "CertificatesChanged";
+    /// A full backup was taken, or expired backups were deleted.
+    pub const BACKUP: &str = "Backup";
+    /// A full backup was verified.
+    pub const VERIFIED: &str = "BackupVerified";
+    /// A backup or its verification failed.
+    pub const BACKUP_FAILED: &str = "BackupFailed";
+    /// A restore or a recovery has started.
+    pub const RESTORING: &str = "Restoring";
+    /// A restore or a recovery has finished.
+    pub const RESTORED: &str = "Restored";
+    /// Something needs attention.
+    pub const PROBLEM: &str = "Problem";
+}
+
+/// The names of one cache's objects.
+#[derive(Debug, Clone, Copy)]
+pub struct Names<'a> {
+    /// The cache's name.
+    pub cache: &'a str,
+    /// Its namespace.
+    pub namespace: &'a str,
+}
+
+impl Names<'_> {
+    fn with(&self, suffix: impl std::fmt::Display) -> String {
+        format!("{}-{suffix}", self.cache)
+    }
+
+    /// The Service and EndpointSlice of the primary.
+    pub fn primary(&self) -> String {
+        self.cache.into()
+    }
+
+    /// The Service and EndpointSlice of the standbys.
+    pub fn replica(&self) -> String {
+        self.with("replica")
+    }
+
+    /// The Service that selects all ready data nodes.
+    pub fn fallback(&self) -> String {
+        self.with("any")
+    }
+
+    /// The headless Service that names the nodes. Their ServiceAccount, Role, RoleBinding,
+    /// PodDisruptionBudget and NetworkPolicy have the same name.
+    pub fn nodes(&self) -> String {
+        self.with("nodes")
+    }
+
+    /// A node's pod, claim and Secret.
+    pub fn node(&self, id: u64) -> String {
+        self.with(id)
+    }
+
+    /// The Secret for clients: `uri`, `replica-uri`, `fallback-uri`, `host`, `port`, `username`,
+    /// `password` and `ca.crt`.
+    pub fn connection(&self) -> String {
+        self.with("connection")
+    }
+
+    /// The Secret with an admin certificate: `tls.crt`, `tls.key`, `ca.crt` and `cluster-id`.
+    pub fn admin(&self) -> String {
+        self.with("admin")
+    }
+
+    /// The Secret with the CA's key and the passwords. Only the operator reads it.
+    pub fn keys(&self) -> String {
+        self.with("keys")
+    }
+
+    /// The Secret that data nodes serve clients with: `tls.crt`, `tls.key` and `password`.
+    pub fn server(&self) -> String {
+        self.with("server")
+    }
+
+    /// The ConfigMap in which the operator records the nodes that it has created.
+    pub fn state(&self) -> String {
+        self.with("state")
+    }
+
+    /// The DNS name of one of the Services.
+    pub fn host(&self, service: &str) -> String {
+        format!("{service}.{}.svc", self.namespace)
+    }
+
+    /// The DNS name of a node.
+    pub fn node_host(&self, id: u64) -> String {
+        format!("{}.{}", self.node(id), self.host(&self.nodes()))
+    }
+
+    /// The address at which other nodes reach a node.
+    pub fn peer_addr(&self, id: u64) -> String {
+        format!("{}:{PEER_PORT}", self.node_host(id))
+    }
+
+    /// The address at which clients reach a node.
+    pub fn client_addr(&self, id: u64) -> String {
+        format!("{}:{CLIENT_PORT}", self.node_host(id))
+    }
+}

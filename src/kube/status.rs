@@ -1,0 +1,176 @@
+//! The status of a `Cache`. The doc comments are what `kubectl explain cache.status` prints.
+//!
+//! The status is only a report: the operator bases no decision on it, so it may be lost. Times are
+//! in RFC 3339 format.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The types of the conditions.
+pub mod condition {
+    /// Clients can write through the Service, with the password in the connection Secret.
+    pub const READY: &str = "Ready";
+    /// The nodes are being created, changed or restored.
+    pub const PROGRESSING: &str = "Progressing";
+    /// A node is missing, or something needs attention.
+    pub const DEGRADED: &str = "Degraded";
+    /// The log is being archived on schedule.
+    pub const ARCHIVING: &str = "Archiving";
+}
+
+/// The observed state of a cache.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CacheStatus {
+    /// The generation of the spec that this status describes.
+    pub observed_generation: Option<i64>,
+    /// Starting, Running, Changing, Degraded, Down, Restoring or Stopped.
+    pub phase: String,
+    /// The operation in progress, or the problem that blocks it.
+    pub message: String,
+    /// The conditions Ready, Progressing, Degraded and Archiving.
+    pub conditions: Vec<Condition>,
+    /// The ID of the Raft cluster, which is also the timeline of its backups. A restore changes it.
+    pub cluster_id: String,
+    /// The pod of the primary.
+    pub primary: Option<String>,
+    /// The number of ready nodes and the number that the plan has, such as 3/3.
+    pub ready_nodes: String,
+    /// The address of the Service's load balancer, if it has one.
+    pub external_address: Option<String>,
+    /// The same for the Service NAME-replica.
+    pub external_replica_address: Option<String>,
+    /// The nodes.
+    pub nodes: Vec<NodeReport>,
+    /// The backups, if the spec names a store.
+    pub backup: Option<BackupReport>,
+    /// The last restore or recovery.
+    pub restore: Option<RestoreReport>,
+}
+
+impl CacheStatus {
+    /// Whether the condition of this type is true.
+    pub fn is(&self, condition: &str) -> bool {
+        let mut all = self.conditions.iter();
+        all.any(|c| c.type_ == condition && c.status == "True")
+    }
+}
+
+/// The observed state of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeReport {
+    /// The node's ID. IDs are never reused.
+    pub id: u64,
+    /// The name of its pod and of its claim.
+    pub pod: String,
+    /// primary, standby, learner, witness or unknown.
+    pub role: String,
+    /// Whether it is a witness, also while its role is unknown.
+    pub witness: bool,
+    /// Whether it is a voting member.
+    pub voter: bool,
+    /// Whether its container runs.
+    pub running: bool,
+    /// Whether it is a voter that has caught up.
+    pub ready: bool,
+    /// Whether its volume is lost or corrupt.
+    pub lost: bool,
+    /// The number of committed log entries that it has not applied.
+    pub lag: u64,
+    /// The last index in its log. Reported only while there is no primary.
+    pub last_index: Option<u64>,
+    /// The machine that it runs on, or last ran on.
+    pub machine: String,
+    /// That machine's zone.
+    pub zone: String,
+    /// The tag of the image that it runs.
+    pub version: String,
+    /// The memory limit that it runs with, in MiB.
+    pub memory_mib: u64,
+    /// Why it is not ready.
+    pub message: String,
+}
+
+/// The state of a cache's backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupReport {
+    /// The range of points that can be restored.
+    pub recovery_window: Option<RecoveryWindow>,
+    /// When the last full backup was taken.
+    pub last_full_backup: Option<String>,
+    /// When the log was last archived, or found to need no archiving.
+    pub last_archived: Option<String>,
+    /// When a full backup was last verified.
+    pub last_verified: Option<String>,
+    /// The Secret that holds the master key.
+    pub master_key_secret: String,
+    /// The newest full backups, and the archived log as one range for each timeline; oldest first.
+    pub files: Vec<BackupFile>,
+    /// The outcome of the last pontoon.dev/backup annotation.
+    pub backup_request: Option<RequestReport>,
+    /// The outcome of the last pontoon.dev/archive annotation.
+    pub archive_request: Option<RequestReport>,
+}
+
+/// The range of points that can be restored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecoveryWindow {
+    /// The earliest time.
+    pub from: String,
+    /// The latest time.
+    pub to: String,
+    /// The log index at the earliest time.
+    pub from_index: u64,
+    /// The log index at the latest time.
+    pub to_index: u64,
+}
+
+/// A full backup or a range of the archived log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupFile {
+    /// The cluster ID at that time.
+    pub timeline: String,
+    /// The sequence number within the timeline.
+    pub number: u64,
+    /// base for a full backup, log for a range of the log.
+    pub kind: String,
+    /// The first log index.
+    pub first: u64,
+    /// The last log index.
+    pub last: u64,
+    /// The time of the last log entry.
+    pub time: String,
+    /// The stored size.
+    pub bytes: u64,
+}
+
+/// The outcome of a request that was made with an annotation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RequestReport {
+    /// The value of the annotation.
+    pub value: String,
+    /// Why the request failed, if it did.
+    pub error: Option<String>,
+}
+
+/// The outcome of a restore or a recovery.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RestoreReport {
+    /// The cluster whose data was to be replaced. Empty if the cache was created from a backup.
+    pub replaced_cluster_id: String,
+    /// The last log index that was restored, once the restore has finished.
+    pub index: Option<u64>,
+    /// The time of that log entry, if it is known.
+    pub time: Option<String>,
+    /// Why the restore failed. After a failed restore in place, the cache has its previous data.
+    pub error: Option<String>,
+    /// The generation of the spec when the restore started or was refused.
+    pub generation: Option<i64>,
+}
