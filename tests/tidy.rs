@@ -165,7 +165,14 @@ fn dependencies(package: &str) -> BTreeSet<String> {
 fn only_the_data_path_links_rocksdb_and_openraft() {
     for heavy in ["librocksdb-sys", "openraft"] {
         assert!(dependencies("pontoon-node").contains(heavy));
-        for package in ["console", "supervisor", "gateway", "server", "bench"] {
+        for package in [
+            "console",
+            "supervisor",
+            "gateway",
+            "server",
+            "bench",
+            "operator",
+        ] {
             let found = dependencies(&format!("pontoon-{package}"));
             assert!(found.contains("tokio"), "{package} is not in Cargo.lock");
             assert!(!found.contains(heavy), "{package} depends on {heavy}");

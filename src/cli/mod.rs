@@ -19,6 +19,8 @@ mod health;
 mod import;
 mod man;
 mod node;
+mod operator;
+mod pod;
 mod redact;
 mod redis;
 #[cfg(test)]
@@ -59,6 +61,8 @@ enum Command {
     Gateway(gateway::Args),
     Console(console::Args),
     Service(service::Args),
+    Operator(operator::Args),
+    Pod(pod::Args),
     Completion(completion::Args),
     Backup(backup::Args),
     #[cfg(feature = "bench")]
@@ -91,6 +95,8 @@ pub fn main() -> ExitCode {
         Command::Admin(args) => admin::run(args),
         Command::Gateway(args) => gateway::run(args),
         Command::Console(args) => console::run(args),
+        Command::Operator(args) => operator::run(args),
+        Command::Pod(args) => pod::run(args),
         Command::Backup(args) => backup::run(args),
         Command::Service(args) => service::run(args),
         Command::Completion(args) => Ok(completion::run(&args)),

@@ -1,0 +1,313 @@
+//! Asks the planner for the next step and carries it out.
+//!
+//! Always: a step changes either the state or the cluster's membership, and can be repeated. Pods
+//! and claims follow the state in the next pass. A healthy pod is restarted only by eviction, so a
+//! restart and a drain cannot take down two voters together.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, ensure};
+
+use pontoon_admin_client::grpc;
+use pontoon_control::model::DesiredState;
+use pontoon_control::planner::{self, Action, ServiceSpec};
+use pontoon_kube::launch::Origin;
+use pontoon_kube::names::reason;
+use pontoon_kube::spec::REPLACE_AFTER_SECONDS;
+use pontoon_proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest};
+
+use crate::context::names;
+use crate::observe::CONNECT_TIMEOUT;
+use crate::reconcile::Pass;
+use crate::{limits, machines};
+
+/// How long one step waits for a node to catch up. The next pass continues.
+const CATCH_UP_TIMEOUT_MS: u64 = 1000;
+/// How long the primary may take to answer. Without a majority, a membership change never ends.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The least time between two replacements of lost nodes, in case storage fails again and again.
+const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
+/// How long a move off a shared machine may wait for a place, and when it is tried again.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(120);
+const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
+
+/// What the operator remembers of its recent steps.
+#[derive(Default)]
+pub struct History {
+    replaced_at: Option<Instant>,
+    spread_blocked_since: Option<Instant>,
+    spread_abandoned_at: Option<Instant>,
+    /// The primary that was asked to hand over.
+    pub switching_from: Option<u64>,
+}
+
+/// The primary's reply, if it comes in time.
+async fn reply<T>(request: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
+    let reply = tokio::time::timeout(REQUEST_TIMEOUT, request).await;
+    reply.unwrap_or_else(|_| Err(tonic::Status::unavailable("no reply in time")))
+}
+
+fn refused(status: tonic::Status) -> anyhow::Error {
+    anyhow!("a request to the primary failed: {}", status.message())
+}
+
+impl Pass<'_> {
+    /// Builds the planner's view of the nodes.
+    pub fn summarize(&mut self) {
+        let scheduling = self.cache.spec.scheduling.clone().unwrap_or_default();
+        let replace_after = scheduling.replace_after_seconds;
+        let replace_after =
+            Duration::from_secs(replace_after.unwrap_or(REPLACE_AFTER_SECONDS).into());
+        self.seen
+            .summarize(&self.state, &mut self.memory.timers, replace_after);
+        let abandoned_at = self.memory.history.spread_abandoned_at;
+        let eligible = match abandoned_at {
+            Some(at) if at.elapsed() < SPREAD_RETRY_DELAY => Vec::new(),
+            _ => machines::eligible(&self.ctx.stores.machines.state(), &scheduling),
+        };
+        self.seen.mark_move(&self.state, self.plan, &eligible);
+    }
+
+    /// Takes one step towards the spec.
+    pub async fn step(&mut self) -> anyhow::Result<()> {
+        let (data, witnesses) = self.plan.shape();
+        let is_off = self.cache.spec.stopped == Some(true);
+        let spec = ServiceSpec {
+            wanted: if is_off {
+                DesiredState::Off
+            } else {
+                DesiredState::On
+            },
+            data,
+            witnesses,
+            restore: self.restore_request().is_some(),
+        };
+        self.observe_archive();
+        let Some(action) = planner::next(&spec, &self.seen.service) else {
+            return Ok(());
+        };
+        if !matches!(action, Action::Alarm(_)) {
+            self.doing = Some(planner::doing(&action).replace("the service", "the cache"));
+            self.is_busy = true;
+        }
+        match action {
+            Action::Start => {
+                self.set_stopped(false, reason::STARTED, "starting the nodes")
+                    .await
+            }
+            Action::Stop => {
+                self.set_stopped(true, reason::STOPPED, "stopping the nodes")
+                    .await
+            }
+            Action::Restore => self.start_restore().await,
+            Action::HandOver(to) => self.hand_over(to).await,
+            Action::AddNode { witness, lost } => self.add_node(witness, lost).await,
+            Action::Join(id) => self.join(id).await,
+            Action::Replace { old, new } => self.replace(old, new).await,
+            Action::Restart(id) => self.restart(id).await,
+            Action::Leave(id) => {
+                let mut primary = self.primary().await?;
+                reply(primary.remove(NodeRequest { id }))
+                    .await
+                    .map_err(refused)?;
+                self.remove_node(id, reason::NODES_CHANGED, format!("removed node {id}"))
+                    .await
+            }
+            Action::RemoveNode(id) => {
+                let text = format!("removed node {id}, which is not a member");
+                self.remove_node(id, reason::NODES_CHANGED, text).await
+            }
+            Action::Alarm(_) => {
+                // The planner's own text is about the console's commands.
+                self.problems.insert(0, self.majority_alarm());
+                Ok(())
+            }
+            // Kubernetes deletes a cache's objects and restarts hung pods, and new pods always
+            // follow the spec.
+            Action::Delete | Action::SetPlan | Action::Revive(_) => Ok(()),
+        }
+    }
+
+    async fn primary(&self) -> anyhow::Result<grpc::Client> {
+        let (cluster, id, address) = self.seen.primary_address()?;
+        Ok(grpc::connect(&cluster.credentials, address, Some(id), CONNECT_TIMEOUT).await?)
+    }
+
+    /// Records a change to the state, and then an event about it.
+    pub async fn commit(&mut self, reason: &str, text: String) -> anyhow::Result<()> {
+        self.save().await?;
+        self.ctx.note(self.cache, reason, text).await;
+        Ok(())
+    }
+
+    async fn set_stopped(&mut self, stopped: bool, reason: &str, text: &str) -> anyhow::Result<()> {
+        (self.state.stopped, self.state.primary) = (stopped, None);
+        self.commit(reason, text.into()).await
+    }
+
+    async fn hand_over(&mut self, id: u64) -> anyhow::Result<()> {
+        self.memory.history.switching_from = self.seen.service.primary;
+        let mut primary = self.primary().await?;
+        reply(primary.transfer(NodeRequest { id }))
+            .await
+            .map_err(refused)?;
+        Ok(())
+    }
+
+    async fn add_node(&mut self, witness: bool, old: Option<u64>) -> anyhow::Result<()> {
+        let nodes = &self.seen.service.nodes;
+        if self.state.nodes.len() >= limits::NODES_MAX {
+            // Replacements that were lost themselves make room.
+            let spare = nodes.iter().find(|node| node.lost && !node.voter);
+            let spare = spare
+                .with_context(|| format!("a cache has at most {} nodes", limits::NODES_MAX))?;
+            let (id, is_member) = (spare.id, spare.member);
+            if is_member {
+                reply(self.primary().await?.remove(NodeRequest { id }))
+                    .await
+                    .map_err(refused)?;
+            }
+            let text = format!("removed node {id}, which lost its volume before it could vote");
+            return self.remove_node(id, reason::REPLACEMENT, text).await;
+        }
+        let what = if witness { "witness" } else { "node" };
+        let volume = self.volume();
+        let Some(old) = old.and_then(|old| nodes.iter().find(|node| node.id == old)) else {
+            // A node of the kind that the new plan has too many of will leave.
+            let (data, witnesses) = self.plan.shape();
+            let others = nodes.iter().filter(|node| node.witness != witness);
+            let surplus = others.clone().count() > if witness { data } else { witnesses };
+            let standbys = others.filter(|node| Some(node.id) != self.seen.service.primary);
+            let leaving = standbys.map(|node| node.id).max().filter(|_| surplus);
+            let id = self.state.add_node(witness, Origin::Join, &volume, leaving);
+            return self
+                .commit(reason::NODES_CHANGED, format!("adding {what} {id}"))
+                .await;
+        };
+        let (history, placed) = (&mut self.memory.history, &self.seen.placed[&old.id]);
+        let why = if !old.crowded || old.lost {
+            if history
+                .replaced_at
+                .is_some_and(|at| at.elapsed() < REPLACEMENT_COOLDOWN)
+            {
+                return Ok(());
+            }
+            history.replaced_at = Some(Instant::now());
+            placed.trouble()
+        } else if placed.needs_move {
+            "needs another volume".into()
+        } else {
+            "shares its machine with another node".into()
+        };
+        let old = old.id;
+        let id = self
+            .state
+            .add_node(witness, Origin::Join, &volume, Some(old));
+        let text = format!("adding {what} {id} to replace node {old}, which {why}");
+        self.commit(reason::REPLACEMENT, text).await
+    }
+
+    async fn remove_node(&mut self, id: u64, reason: &str, text: String) -> anyhow::Result<()> {
+        self.state.nodes.retain(|node| node.id != id);
+        self.commit(reason, text).await
+    }
+
+    /// How the primary is to reach a new node; `None` while the node has not started.
+    fn add_request(&mut self, id: u64) -> Option<AddRequest> {
+        if self.seen.answer(id).is_none() {
+            let placed = &self.seen.placed[&id];
+            self.doing = Some(format!("waiting for node {id}, which {}", placed.trouble()));
+            // Otherwise a change to its pod causes the next pass.
+            self.is_busy = placed.is_running();
+            return None;
+        }
+        let names = names(self.cache);
+        Some(AddRequest {
+            id,
+            peer_addr: names.peer_addr(id),
+            client_addr: names.client_addr(id),
+            announced: names.client_addr(id),
+            witness: self.state.node(id)?.witness,
+        })
+    }
+
+    async fn join(&mut self, id: u64) -> anyhow::Result<()> {
+        let Some(request) = self.add_request(id) else {
+            return Ok(());
+        };
+        let mut primary = self.primary().await?;
+        if !self
+            .seen
+            .service
+            .nodes
+            .iter()
+            .any(|n| n.id == id && n.member)
+        {
+            reply(primary.add_learner(request)).await.map_err(refused)?;
+        }
+        match reply(primary.promote(PromoteRequest { id, lag_max: 0 })).await {
+            Ok(_) => {
+                let text = format!("node {id} has caught up and is now a voter");
+                self.commit(reason::NODES_CHANGED, text).await
+            }
+            Err(status) if status.code() == tonic::Code::FailedPrecondition => Ok(()),
+            Err(status) => Err(refused(status)),
+        }
+    }
+
+    async fn replace(&mut self, old: u64, new: u64) -> anyhow::Result<()> {
+        self.limit_spreading(old, new);
+        let Some(node) = self.add_request(new) else {
+            return Ok(());
+        };
+        let request = ReplaceRequest {
+            old_id: old,
+            node: Some(node),
+            timeout_ms: CATCH_UP_TIMEOUT_MS,
+        };
+        match reply(self.primary().await?.replace(request)).await {
+            Ok(_) => {
+                let text = format!("node {new} has caught up and replaced node {old}");
+                self.remove_node(old, reason::REPLACEMENT, text).await
+            }
+            Err(status) if status.code() == tonic::Code::DeadlineExceeded => Ok(()),
+            Err(status) => Err(refused(status)),
+        }
+    }
+
+    /// Abandons a move off a shared machine if the free machine has no room for the new node, so
+    /// that it does not block other changes.
+    fn limit_spreading(&mut self, old: u64, new: u64) {
+        let (placed, history) = (&self.seen.placed, &mut self.memory.history);
+        let is_optional = self.seen.answer(old).is_some() && !placed[&old].needs_move;
+        if !is_optional || placed[&new].unschedulable().is_none() {
+            history.spread_blocked_since = None;
+        } else if history
+            .spread_blocked_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            > SPREAD_TIMEOUT
+        {
+            history.spread_blocked_since = None;
+            history.spread_abandoned_at = Some(Instant::now());
+        }
+    }
+
+    async fn restart(&mut self, id: u64) -> anyhow::Result<()> {
+        let placed = &self.seen.placed[&id];
+        let Some(pod) = placed
+            .pod
+            .as_ref()
+            .filter(|_| placed.needs_restart && !placed.is_terminating())
+        else {
+            self.is_busy = false;
+            return Ok(());
+        };
+        ensure!(!placed.machine_is_down, "node {id} {}", placed.trouble());
+        if self.ctx.evict(self.cache, pod).await? {
+            let text = format!("restarting node {id} to apply the spec");
+            self.ctx.note(self.cache, reason::NODES_CHANGED, text).await;
+        }
+        Ok(())
+    }
+}

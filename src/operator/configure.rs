@@ -1,0 +1,214 @@
+//! Keeps a cache's Secrets current, and applies its passwords and settings at the primary.
+//!
+//! Always: such a change goes through the cluster's log, so it reaches every node without a restart.
+//! No password appears in an error or an event.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, bail};
+use kube::ResourceExt;
+
+use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_kube::names::{CLIENT_PORT, reason, request};
+use pontoon_kube::spec::PASSWORD_OVERLAP_SECONDS;
+use pontoon_net::tls::peer::Credentials;
+use pontoon_resp::Value;
+
+use crate::certificates;
+use crate::context::{names, now_s};
+use crate::observe::CONNECT_TIMEOUT;
+use crate::owned::{Data, OwnSecret, data_of};
+use crate::passwords::{self, Passwords};
+use crate::reconcile::Pass;
+use crate::state::AppliedSetting;
+
+/// How long a copy of a user's Secret is used. Those Secrets are polled, so that the operator need
+/// not watch and hold every Secret in the cluster.
+const USER_SECRET_TTL: Duration = Duration::from_secs(15);
+
+fn uri(password: &str, host: &str) -> String {
+    let encoded: String = url::form_urlencoded::byte_serialize(password.as_bytes()).collect();
+    let encoded = encoded.replace('+', "%20");
+    format!("rediss://default:{encoded}@{host}:{CLIENT_PORT}")
+}
+
+impl Pass<'_> {
+    /// The content of a Secret that the spec names.
+    pub async fn user_secret(&mut self, name: &str) -> anyhow::Result<Data> {
+        let copies = &mut self.memory.user_secrets;
+        copies.retain(|_, (read_at, _)| read_at.elapsed() < USER_SECRET_TTL);
+        if let Some((_, data)) = copies.get(name) {
+            return Ok(data.clone());
+        }
+        let secret = self.ctx.secret(self.cache, name).await?;
+        let data = data_of(&secret.context("it does not exist in the cache's namespace")?);
+        copies.insert(name.into(), (Instant::now(), data.clone()));
+        Ok(data)
+    }
+
+    /// Creates or updates every Secret. Returns `NAME-keys` and the admin's credentials.
+    pub async fn ensure_secrets(&mut self) -> anyhow::Result<(OwnSecret, Arc<Credentials>)> {
+        let (ctx, cache, names) = (self.ctx, self.cache, names(self.cache));
+        let mut keys = ctx.own_secret(cache, &names.keys()).await?;
+        certificates::ensure_authority(&mut keys, names.cache)?;
+        if let Some(renewal) = cache.annotations().get(request::RENEW_CERTIFICATES) {
+            keys.set(certificates::RENEWAL, renewal);
+        }
+        let mut passwords = Passwords::read(&keys);
+        let rotation = cache.annotations().get(request::ROTATE_PASSWORD);
+        match self.chosen_password().await {
+            Ok(chosen) => passwords.request(chosen, rotation),
+            Err(error) if passwords.published.is_empty() => return Err(error),
+            Err(error) => self.problems.push(format!("{error:#}")),
+        }
+        passwords.write(&mut keys);
+        keys.save(ctx, cache).await?;
+        let credentials = self.ensure_peer_certificates(&keys).await?;
+
+        let mut server = ctx.own_secret(cache, &names.server()).await?;
+        let replaced = self.choose_server_certificate(&mut server, &keys).await?;
+        server.set("password", &passwords.published);
+        // Clients come first, so that a CA's notice does not run while they lack it.
+        self.publish_connection(&passwords.published, &server)
+            .await?;
+        server.save(ctx, cache).await?;
+        if let Some(text) = replaced {
+            ctx.note(cache, reason::CERTIFICATES, text).await;
+        }
+        if certificates::is_changing_ca(&server) {
+            self.doing = Some("waiting for clients to receive the new CA certificate".into());
+        } else if passwords.is_pending() {
+            self.doing = Some("changing the password".into());
+        }
+        Ok((keys, credentials))
+    }
+
+    async fn chosen_password(&mut self) -> anyhow::Result<Option<String>> {
+        let Some(name) = &self.cache.spec.password_secret else {
+            return Ok(None);
+        };
+        let data = self.user_secret(name).await;
+        let password = data.and_then(|data| passwords::from_secret(&data));
+        let context = || format!("cannot use the Secret {name} (spec.passwordSecret)");
+        password.map(Some).with_context(context)
+    }
+
+    async fn publish_connection(&self, password: &str, server: &OwnSecret) -> anyhow::Result<()> {
+        let names = names(self.cache);
+        let mut secret = self.ctx.own_secret(self.cache, &names.connection()).await?;
+        let (host, replica_host) = self.hosts();
+        secret.set("uri", uri(password, &host));
+        secret.set("replica-uri", uri(password, &replica_host));
+        secret.set(
+            "fallback-uri",
+            uri(password, &names.host(&names.fallback())),
+        );
+        secret.set("host", host);
+        secret.set("port", CLIENT_PORT);
+        secret.set("username", "default");
+        secret.set("password", password);
+        secret.set("ca.crt", certificates::bundle(server));
+        secret.save(self.ctx, self.cache).await
+    }
+
+    async fn session(&self) -> anyhow::Result<AdminSession> {
+        let (cluster, id, address) = self.seen.primary_address()?;
+        Ok(AdminSession::open(&cluster.credentials, address, id, CONNECT_TIMEOUT).await?)
+    }
+
+    /// Has the primary accept exactly the current passwords. The write to `keys` causes the next
+    /// pass, which publishes a new one.
+    pub async fn apply_passwords(&mut self, keys: &mut OwnSecret) -> anyhow::Result<()> {
+        let overlap_s = self.cache.spec.password_overlap_seconds;
+        let overlap_s = overlap_s.unwrap_or(PASSWORD_OVERLAP_SECONDS);
+        let passwords = Passwords::read(keys);
+        let Some((accepted, next)) = passwords.next(&self.state.cluster, overlap_s, now_s()) else {
+            return Ok(());
+        };
+        let mut words =
+            Vec::from(["ACL", "SETUSER", "default", "on", "resetpass"].map(String::from));
+        words.extend(accepted.iter().map(|password| format!(">{password}")));
+        let reply = self.session().await?.ask(&words).await;
+        if let Value::Error(text) = reply.context("cannot set the password")? {
+            // The rest of the reply may quote an argument.
+            let code = text.split(' ').next().unwrap_or_default();
+            bail!("cannot set the password: the primary replied {code}");
+        }
+        next.write(keys);
+        keys.save(self.ctx, self.cache).await?;
+        if let Some(text) = passwords.change(&next, overlap_s) {
+            self.ctx.note(self.cache, reason::PASSWORD, text).await;
+        }
+        Ok(())
+    }
+
+    /// Applies the settings that changed in the spec, and all of them to a new cluster. A value that
+    /// the primary rejects does not keep the others from being applied.
+    pub async fn apply_settings(&mut self) -> anyhow::Result<()> {
+        let wanted = self.cache.spec.config();
+        let applied = self.state.settings.clone();
+        let is_new = self.state.configured != self.state.cluster;
+        let all = applied
+            .keys()
+            .map(String::as_str)
+            .chain(wanted.keys().copied());
+        let differs =
+            |name: &&str| is_new || wanted.get(name) != applied.get(*name).map(|s| &s.value);
+        let due: BTreeSet<&str> = all.filter(differs).collect();
+        let mut changed = Vec::new();
+        if !due.is_empty() {
+            let mut session = self.session().await?;
+            for name in due {
+                let original = match applied.get(name) {
+                    Some(setting) => setting.original.clone(),
+                    None => current_value(&mut session, name).await?,
+                };
+                let value = wanted.get(name).unwrap_or(&original).clone();
+                let reply = session.ask(&["CONFIG", "SET", name, &value]).await;
+                match reply.with_context(|| format!("cannot set {name}"))? {
+                    Value::Error(text) if !text.starts_with("ERR ") => {
+                        bail!("cannot set {name}: {text}");
+                    }
+                    Value::Error(text) => {
+                        let why = text.split_once("') - ").map_or(&*text, |(_, why)| why);
+                        self.problems
+                            .push(format!("cannot set {name} to {value:?}: {why}"));
+                    }
+                    _ => {
+                        changed.push(format!("{name} = {value:?}"));
+                        let setting = AppliedSetting { value, original };
+                        self.state.settings.insert(name.into(), setting);
+                        if !wanted.contains_key(name) {
+                            self.state.settings.remove(name);
+                        }
+                    }
+                }
+            }
+        }
+        self.state.configured = self.state.cluster.clone();
+        self.save().await?;
+        if !changed.is_empty() {
+            let text = format!("set {}", changed.join(", "));
+            self.ctx.note(self.cache, reason::SETTINGS, text).await;
+        }
+        Ok(())
+    }
+}
+
+async fn current_value(session: &mut AdminSession, name: &str) -> anyhow::Result<String> {
+    let reply = session.ask(&["CONFIG", "GET", name]).await?;
+    let value = reply.as_slice().and_then(|pair| pair.get(1)?.as_bytes());
+    let value = value.ok_or_else(|| anyhow!("cannot read the setting {name}"))?;
+    Ok(String::from_utf8_lossy(value).into())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn any_password_fits_into_the_uri() {
+        let expected = "rediss://default:a%20b%2B%25%40%2F%23@c.default.svc:6379";
+        assert_eq!(super::uri("a b+%@/#", "c.default.svc"), expected);
+    }
+}

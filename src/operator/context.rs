@@ -1,0 +1,165 @@
+//! What every pass over a cache shares: the API client, the watched objects and the events.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use k8s_openapi::jiff::Timestamp;
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, Resource, ResourceExt};
+use parking_lot::Mutex;
+use serde_json::json;
+
+use pontoon_kube::Cache;
+use pontoon_kube::names::{Names, OPERATOR};
+
+use crate::metrics::Metrics;
+use crate::owned::Kind;
+use crate::reconcile::Memory;
+pub use crate::watches::Stores;
+use crate::watches::Wakes;
+use crate::{Options, limits};
+
+/// How often the memory of deleted caches is dropped, which stops their backups.
+const FORGET_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the API server may take to accept an event.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A cache, and the memory of it that passes take turns with.
+type Remembered = (ObjectRef<Cache>, Arc<tokio::sync::Mutex<Memory>>);
+
+/// The operator's shared state.
+pub struct Context {
+    pub client: kube::Client,
+    pub options: Options,
+    pub stores: Stores,
+    pub metrics: Arc<Metrics>,
+    wakes: Wakes,
+    /// By UID, so that a new cache inherits nothing from a deleted one of the same name.
+    memories: Mutex<HashMap<String, Remembered>>,
+}
+
+/// The names of a cache's objects.
+pub fn names(cache: &Cache) -> Names<'_> {
+    Names {
+        cache: cache.metadata.name.as_deref().unwrap_or_default(),
+        namespace: cache.metadata.namespace.as_deref().unwrap_or_default(),
+    }
+}
+
+/// The wall-clock time in Unix seconds.
+pub fn now_s() -> i64 {
+    Timestamp::now().as_second()
+}
+
+impl Context {
+    pub fn new(
+        client: kube::Client,
+        options: Options,
+        stores: Stores,
+        metrics: Arc<Metrics>,
+        wakes: Wakes,
+    ) -> Context {
+        Context {
+            client,
+            options,
+            stores,
+            metrics,
+            wakes,
+            memories: Mutex::default(),
+        }
+    }
+
+    /// Has a cache reconciled soon.
+    pub fn wake(&self, cache: &Cache) {
+        // If the queue is full, the cache's next regular pass will do.
+        let _ = self.wakes.try_send(ObjectRef::from_obj(cache));
+    }
+
+    /// What the operator remembers of a cache between passes.
+    pub fn memory(&self, cache: &Cache) -> Arc<tokio::sync::Mutex<Memory>> {
+        let mut memories = self.memories.lock();
+        let entry = memories.entry(cache.uid().unwrap_or_default());
+        let (_, memory) = entry.or_insert_with(|| (ObjectRef::from_obj(cache), Arc::default()));
+        memory.clone()
+    }
+
+    /// Drops the memory and the metrics of deleted caches, for ever.
+    pub async fn forget_deleted(&self) {
+        loop {
+            tokio::time::sleep(FORGET_INTERVAL).await;
+            self.memories.lock().retain(|uid, (cache, _)| {
+                let current = self.stores.caches.get(cache);
+                let exists = current.is_some_and(|c| c.metadata.uid.as_ref() == Some(uid));
+                if !exists {
+                    let names = Names {
+                        cache: &cache.name,
+                        namespace: cache.namespace.as_deref().unwrap_or_default(),
+                    };
+                    self.metrics.report(names, None);
+                }
+                exists
+            });
+        }
+    }
+
+    /// The API of a kind in the cache's namespace.
+    pub fn api<K>(&self, cache: &Cache) -> Api<K>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    {
+        Api::namespaced(self.client.clone(), names(cache).namespace)
+    }
+
+    /// Reads a Secret in the cache's namespace from the API server.
+    pub async fn secret(&self, cache: &Cache, name: &str) -> anyhow::Result<Option<Secret>> {
+        let secret = self.api::<Secret>(cache).get_opt(name).await;
+        secret.with_context(|| format!("cannot read the Secret {name}"))
+    }
+
+    /// Records a normal event.
+    pub async fn note(&self, cache: &Cache, reason: &str, text: String) {
+        let Names {
+            cache: name,
+            namespace,
+        } = names(cache);
+        tracing::info!(namespace, cache = name, reason, "{text}");
+        self.event(cache, "Normal", reason, text).await;
+    }
+
+    /// Records a warning event.
+    pub async fn warn(&self, cache: &Cache, reason: &str, text: String) {
+        let Names {
+            cache: name,
+            namespace,
+        } = names(cache);
+        tracing::warn!(namespace, cache = name, reason, "{text}");
+        self.event(cache, "Warning", reason, text).await;
+    }
+
+    /// kube's `Recorder` is not used, because it merges events that have the same reason and keeps
+    /// only the first text.
+    async fn event(&self, cache: &Cache, kind: &str, reason: &str, mut text: String) {
+        text.truncate(text.floor_char_boundary(limits::EVENT_LEN_MAX));
+        let now = Timestamp::now();
+        let event = json!({
+            "metadata": { "name": format!("{}.{:x}", names(cache).cache, now.as_nanosecond()) },
+            "regarding": cache.object_ref(&()),
+            "eventTime": MicroTime(now),
+            "reportingController": OPERATOR,
+            "reportingInstance": self.options.identity,
+            "action": "Reconcile",
+            "type": kind,
+            "reason": reason,
+            "note": text,
+        });
+        let created = tokio::time::timeout(EVENT_TIMEOUT, self.create(cache, Kind::Event, event));
+        if let Err(error) = created.await.unwrap_or_else(|late| Err(late.into())) {
+            tracing::warn!("cannot record an event: {error:#}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The Kubernetes operator: creates, repairs, changes and backs up the nodes of each `Cache`.
+//!
+//! Always: no failover and no client waits for the operator, because the nodes elect a primary and
+//! publish it themselves. One replica reconciles at a time, and it may be killed at any moment:
+//! each decision is recorded (`state`) before objects are changed to match it.
+
+mod actions;
+mod backups;
+mod certificates;
+mod configure;
+mod context;
+mod lease;
+mod limits;
+mod machines;
+mod metrics;
+mod nodes;
+mod observe;
+mod owned;
+mod passwords;
+mod pods;
+mod reconcile;
+mod restore;
+mod services;
+mod state;
+mod status;
+mod watches;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use futures_util::{StreamExt, stream};
+use kube::runtime::controller::{self, Controller};
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+
+use context::Context;
+use lease::Election;
+use metrics::Metrics;
+
+/// How the operator runs.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The repository of the nodes' image.
+    pub repository: String,
+    /// The tag of that image, for caches without `spec.version`.
+    pub tag: String,
+    /// The pull policy of that image.
+    pub pull_policy: String,
+    /// Secrets for pulling it, which must exist in each cache's namespace.
+    pub pull_secrets: Vec<String>,
+    /// The only namespace whose caches are reconciled; `None` for all.
+    pub watch_namespace: Option<String>,
+    /// The operator's own namespace, which holds the Lease.
+    pub namespace: String,
+    /// This replica's name in the Lease.
+    pub identity: String,
+    /// The address of the probes and metrics.
+    pub listen: SocketAddr,
+}
+
+/// Waits for the Lease, then reconciles until `shutdown` completes.
+///
+/// # Errors
+/// When there is no Kubernetes configuration, or the Lease is lost. The process must then exit, so
+/// that none of its tasks overlaps with the next leader's.
+pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
+    let metrics = Arc::new(Metrics::default());
+    let client = metrics.counting_client().await?;
+    let listener = TcpListener::bind(options.listen).await;
+    let listener = listener.with_context(|| format!("cannot listen on {}", options.listen))?;
+    tokio::spawn(metrics.clone().serve(listener));
+
+    let mut election = Election::new(client.clone(), &options);
+    let lead = async {
+        election.acquire().await;
+        metrics.leader.set(1);
+        tokio::select! {
+            lost = election.hold() => Err(lost),
+            () = control(client, options, metrics.clone()) => {
+                Err(anyhow::anyhow!("the controller stopped unexpectedly"))
+            }
+        }
+    };
+    tokio::select! {
+        result = lead => return result,
+        () = shutdown => {}
+    }
+    election.release().await;
+    Ok(())
+}
+
+async fn control(client: kube::Client, options: Options, metrics: Arc<Metrics>) {
+    let (wakes, mut woken) = mpsc::channel(limits::WAKES_QUEUED_MAX);
+    let stores = watches::start(&client, &options, &wakes).await;
+    let caches = stores.caches.clone();
+    tracing::info!(caches = caches.len(), "reconciling");
+    let ctx = Arc::new(Context::new(client, options, stores, metrics, wakes));
+    let config = controller::Config::default()
+        .debounce(limits::DEBOUNCE)
+        .concurrency(limits::RECONCILES_MAX);
+    let controller = Controller::for_stream(stream::pending(), caches)
+        .with_config(config)
+        .reconcile_on(stream::poll_fn(move |cx| woken.poll_recv(cx)))
+        .run(
+            reconcile::reconcile,
+            |_, never, _| match *never {},
+            ctx.clone(),
+        )
+        // The only errors are requests for a cache that has been deleted meanwhile.
+        .for_each(|_| async {});
+    tokio::select! {
+        () = controller => {}
+        () = backups::collect(ctx.clone()) => {}
+        () = ctx.forget_deleted() => {}
+    }
+}

@@ -1,0 +1,117 @@
+//! The operator's HTTP endpoint: probes and Prometheus metrics.
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use axum::Router;
+use axum::http::{Request, header};
+use axum::routing::get;
+use kube::client::{Body, ClientBuilder};
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use tokio::net::TcpListener;
+use tower::util::MapRequestLayer;
+
+use pontoon_kube::CacheStatus;
+use pontoon_kube::names::Names;
+use pontoon_kube::status::condition;
+
+use crate::limits;
+
+type CacheGauge = Family<[(&'static str, String); 2], Gauge>;
+
+/// The operator's metrics.
+#[derive(Default)]
+pub struct Metrics {
+    pub leader: Gauge,
+    pub reconciles: Counter,
+    pub reconcile_errors: Counter,
+    api_requests: Family<[(&'static str, String); 1], Counter>,
+    ready: CacheGauge,
+    degraded: CacheGauge,
+    archiving: CacheGauge,
+}
+
+impl Metrics {
+    /// A Kubernetes client whose requests are counted.
+    pub async fn counting_client(&self) -> anyhow::Result<kube::Client> {
+        // The client uses the process's default provider, which may be installed already.
+        let _ = (*pontoon_net::tls::provider()).clone().install_default();
+        let mut config = kube::Config::infer()
+            .await
+            .context("no Kubernetes configuration: run in a pod, or set KUBECONFIG")?;
+        // A refused eviction would be retried for minutes. Each pass has its own backoff.
+        config.default_retry = false;
+        let requests = self.api_requests.clone();
+        let count = MapRequestLayer::new(move |request: Request<Body>| {
+            let is_watch = request.uri().query().unwrap_or("").contains("watch=true");
+            let method = request.method().as_str();
+            let method = if is_watch { "WATCH" } else { method };
+            requests.get_or_create(&[("method", method.into())]).inc();
+            request
+        });
+        Ok(ClientBuilder::try_from(config)?.with_layer(&count).build())
+    }
+
+    /// Exports the conditions of a cache, or stops exporting them.
+    pub fn report(&self, names: Names<'_>, status: Option<&CacheStatus>) {
+        let labels = [
+            ("namespace", names.namespace.to_string()),
+            ("cache", names.cache.to_string()),
+        ];
+        let archiving = status.filter(|s| s.backup.is_some() && s.phase != "Stopped");
+        for (gauge, status, condition) in [
+            (
+                &self.ready,
+                status.filter(|s| s.phase != "Stopped"),
+                condition::READY,
+            ),
+            (&self.degraded, status, condition::DEGRADED),
+            (&self.archiving, archiving, condition::ARCHIVING),
+        ] {
+            if let Some(status) = status {
+                let value = i64::from(status.is(condition));
+                gauge.get_or_create(&labels).set(value);
+            } else {
+                gauge.remove(&labels);
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut registry = Registry::with_prefix("pontoon");
+        let help = "1 if this replica holds the Lease";
+        registry.register("operator_leader", help, self.leader.clone());
+        let help = "Passes over a cache";
+        registry.register("operator_reconciles", help, self.reconciles.clone());
+        let errors = self.reconcile_errors.clone();
+        registry.register("operator_reconcile_errors", "Passes that failed", errors);
+        let help = "Requests to the Kubernetes API";
+        registry.register("operator_api_requests", help, self.api_requests.clone());
+        let help = "1 if clients can write to the cache; absent while it is stopped";
+        registry.register("cache_ready", help, self.ready.clone());
+        let help = "1 if a node is missing or something needs attention";
+        registry.register("cache_degraded", help, self.degraded.clone());
+        let help = "1 if the log is archived on schedule; absent without a backup store";
+        registry.register("cache_archiving", help, self.archiving.clone());
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &registry).expect("writing to a string cannot fail");
+        text
+    }
+
+    /// Serves the probes and metrics for ever. A replica that waits for the Lease is ready, too.
+    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
+        let app = Router::new()
+            .route("/livez", get(|| async { "ok\n" }))
+            .route("/readyz", get(|| async { "ok\n" }))
+            .route(
+                "/metrics",
+                get(|| async move { (content_type, self.text()) }),
+            );
+        pontoon_net::http::serve(listener, app, limits::HTTP_CONNECTIONS_MAX).await;
+    }
+}

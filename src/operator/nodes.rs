@@ -1,0 +1,253 @@
+//! Makes a cache's pods and claims match the nodes in its state.
+//!
+//! Always: a claim is created only for a node that has never held data, and deleted only once its
+//! node has left the state or while it is still unbound. A running pod of a current node is left to
+//! the planner.
+
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::{Api, Resource, ResourceExt};
+use serde_json::json;
+
+use pontoon_kube::Cache;
+use pontoon_kube::names::{label, slice};
+
+use crate::context::names;
+use crate::machines::{self, Tie};
+use crate::observe::{Loss, Placed};
+use crate::owned::{DIGEST, Kind};
+use crate::pods::{STRICT_SPREAD, Template};
+use crate::reconcile::Pass;
+use crate::state::{NodeRecord, VOLUME};
+
+/// The watched objects that have the cache's label.
+pub fn labelled<K>(store: &Store<K>, cache: &Cache) -> Vec<Arc<K>>
+where
+    K: Resource<DynamicType = ()> + Clone,
+{
+    store.state_filter(|object| {
+        object.meta().namespace == cache.metadata.namespace
+            && object.labels().get(label::CACHE) == cache.metadata.name.as_ref()
+    })
+}
+
+/// The ID in the name of a node's pod, claim or Secret.
+fn node_id(object: &impl Resource, cache: &Cache) -> Option<u64> {
+    let name = object.meta().name.as_ref()?;
+    name.strip_prefix(names(cache).cache)?
+        .strip_prefix('-')?
+        .parse()
+        .ok()
+}
+
+impl Pass<'_> {
+    fn template<'a>(&'a self, node: &'a NodeRecord) -> Template<'a> {
+        Template {
+            options: &self.ctx.options,
+            cache: self.cache,
+            state: &self.state,
+            node,
+        }
+    }
+
+    /// A machine by its name.
+    pub fn machine(&self, name: &str) -> Option<Arc<Node>> {
+        self.ctx.stores.machines.get(&ObjectRef::new(name))
+    }
+
+    fn is_on_down_machine(&self, pod: &Pod) -> bool {
+        let name = pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref());
+        name.is_some_and(|name| !self.machine(name).is_some_and(|m| machines::is_ready(&m)))
+    }
+
+    /// Finds the pod and the claim of each node.
+    pub async fn find_nodes(&mut self) -> anyhow::Result<()> {
+        let (ctx, cache, names) = (self.ctx, self.cache, names(self.cache));
+        for node in &self.state.nodes {
+            let name = names.node(node.id);
+            let pod = ctx
+                .stores
+                .pods
+                .get(&ObjectRef::new(&name).within(names.namespace));
+            let claim = match ctx
+                .stores
+                .claims
+                .get(&ObjectRef::new(&name).within(names.namespace))
+            {
+                None => {
+                    let live = ctx.api::<PersistentVolumeClaim>(cache).get_opt(&name).await;
+                    live.with_context(|| format!("cannot read the claim {name}"))?
+                        .map(Arc::new)
+                }
+                watched => watched,
+            };
+            if let Some(pod) = &pod {
+                ctx.own(cache, Kind::Pod, &pod.metadata).await?;
+            }
+            if let Some(claim) = &claim {
+                ctx.own(cache, Kind::PersistentVolumeClaim, &claim.metadata)
+                    .await?;
+            }
+            let placed = Placed {
+                machine_is_down: pod.as_ref().is_some_and(|pod| self.is_on_down_machine(pod)),
+                pod,
+                claim,
+                ..Placed::default()
+            };
+            self.seen.placed.insert(node.id, placed);
+        }
+        Ok(())
+    }
+
+    /// Works out which nodes have lost their data, and which differ from the spec.
+    pub async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
+        for node in self.state.nodes.clone() {
+            let mut placed = self.seen.placed[&node.id].clone();
+            if self.seen.answer(node.id).is_none() {
+                placed.loss = placed.evident_loss(node.has_data());
+            }
+            // Kubernetes removes the pods of a deleted machine, and the new pod finds no place.
+            if placed.loss.is_none() && node.has_data() && placed.unschedulable().is_some() {
+                let tie = self.tie(&node, &placed).await?;
+                let broken = tie.filter(|tie| tie.is_broken(&self.ctx.stores.machines.state()));
+                placed.loss = broken.map(|tie| Loss::MachineDeleted(tie.value));
+            }
+            let digest = self.template(&node).digest();
+            placed.needs_restart = placed.annotation(DIGEST).is_some_and(|d| *d != digest);
+            placed.needs_move = node.volume != self.volume() || placed.claim_is_terminating();
+            self.seen.placed.insert(node.id, placed);
+        }
+        Ok(())
+    }
+
+    /// The machine that a node's volume is tied to. That never changes, so it is read once.
+    async fn tie(&mut self, node: &NodeRecord, placed: &Placed) -> anyhow::Result<Option<Tie>> {
+        self.memory
+            .ties
+            .retain(|id, _| self.state.node(*id).is_some());
+        if let Some(tie) = self.memory.ties.get(&node.id) {
+            return Ok(tie.clone());
+        }
+        let claim = placed.claim.as_ref();
+        let Some(name) = claim.and_then(|claim| claim.spec.as_ref()?.volume_name.as_ref()) else {
+            return Ok(None);
+        };
+        let volumes = Api::<PersistentVolume>::all(self.ctx.client.clone());
+        let volume = volumes.get_opt(name).await;
+        let volume = volume.with_context(|| format!("cannot read the volume {name}"))?;
+        let tie = volume.and_then(|volume| Tie::of(&volume, &node.machine));
+        self.memory.ties.insert(node.id, tie.clone());
+        Ok(tie)
+    }
+
+    /// Deletes the objects of nodes that have left the state.
+    pub async fn remove_leftovers(&self) -> anyhow::Result<()> {
+        let (ctx, cache, state) = (self.ctx, self.cache, &self.state);
+        for pod in labelled(&ctx.stores.pods, cache) {
+            if node_id(&*pod, cache).is_some_and(|id| state.node(id).is_none()) {
+                // It is no member any more, so it does no harm if it is still running there.
+                let force = self.is_on_down_machine(&pod);
+                ctx.delete(cache, Kind::Pod, &pod.metadata, force).await?;
+            }
+        }
+        for claim in labelled(&ctx.stores.claims, cache) {
+            if node_id(&*claim, cache).is_some_and(|id| !state.keeps_volume(id)) {
+                let kind = Kind::PersistentVolumeClaim;
+                ctx.delete(cache, kind, &claim.metadata, false).await?;
+            }
+        }
+        for secret in labelled(&ctx.stores.secrets, cache) {
+            if node_id(&*secret, cache).is_some_and(|id| state.node(id).is_none()) {
+                ctx.delete(cache, Kind::Secret, &secret.metadata, false)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates what each node lacks, and deletes pods that will never run as they are.
+    pub async fn ensure_nodes(&self) -> anyhow::Result<()> {
+        for node in &self.state.nodes {
+            self.ensure_node(node, &self.seen.placed[&node.id]).await?;
+        }
+        Ok(())
+    }
+
+    async fn ensure_node(&self, node: &NodeRecord, placed: &Placed) -> anyhow::Result<()> {
+        const CLAIM: Kind = Kind::PersistentVolumeClaim;
+        let (ctx, cache, state) = (self.ctx, self.cache, &self.state);
+        let template = self.template(node);
+        let is_bound = placed.claim_phase() == "Bound";
+        let mut claim_is_usable = !placed.claim_is_terminating() && placed.claim_phase() != "Lost";
+        match &placed.claim {
+            None if node.has_data() || state.stopped => claim_is_usable = false,
+            None => drop(ctx.create(cache, CLAIM, template.claim()).await?),
+            Some(claim) => {
+                let annotations = claim.annotations();
+                let asks_for = annotations
+                    .get(VOLUME)
+                    .and_then(|v| serde_json::from_str(v).ok());
+                if !node.has_data() && !is_bound && asks_for.as_ref() != Some(&node.volume) {
+                    ctx.delete(cache, CLAIM, &claim.metadata, false).await?;
+                    claim_is_usable = false;
+                } else if annotations.get(slice::CLUSTER) != Some(&state.cluster) {
+                    let annotations = json!({ slice::CLUSTER: state.cluster });
+                    let patch = json!({ "metadata": { "annotations": annotations } });
+                    ctx.patch(cache, CLAIM, &claim.name_any(), patch).await?;
+                }
+            }
+        }
+        let Some(pod) = &placed.pod else {
+            if claim_is_usable && !state.stopped {
+                self.create_pod(&template, !is_bound).await?;
+            }
+            return Ok(());
+        };
+        let is_stuck = !placed.is_running()
+            && (placed.has_ended()
+                || !claim_is_usable
+                // A lost node's pod stays, because its exit code is the evidence.
+                || placed.needs_restart && placed.loss.is_none()
+                || is_bound
+                    && placed.unschedulable().is_some()
+                    && placed.annotation(STRICT_SPREAD).is_some());
+        let is_foreign = placed.annotation(slice::CLUSTER) != Some(&state.cluster);
+        if is_stuck || is_foreign || state.stopped {
+            return ctx.delete(cache, Kind::Pod, &pod.metadata, false).await;
+        }
+        let role = self.role(node.id);
+        if pod.labels().get(label::ROLE).is_none_or(|r| r != role) {
+            let patch = json!({ "metadata": { "labels": { label::ROLE: role } } });
+            ctx.patch(cache, Kind::Pod, &pod.name_any(), patch).await?;
+        }
+        Ok(())
+    }
+
+    async fn create_pod(&self, template: &Template<'_>, strict: bool) -> anyhow::Result<()> {
+        let (ctx, cache) = (self.ctx, self.cache);
+        // The watched copy lacks a pod that was just created, and any pod of somebody else's.
+        match ctx
+            .fetch(cache, Kind::Pod, &names(cache).node(template.node.id))
+            .await?
+        {
+            Some(pod) => ctx.own(cache, Kind::Pod, &pod.metadata).await,
+            None => ctx
+                .create(cache, Kind::Pod, template.pod(strict))
+                .await
+                .map(drop),
+        }
+    }
+
+    /// A node's role. A primary that has been deposed and does not know it yet is `unknown`.
+    pub fn role(&self, id: u64) -> &str {
+        let is_primary = self.seen.primary().is_some_and(|primary| primary.id == id);
+        match self.seen.answer(id).map(|status| status.role.as_str()) {
+            Some(role @ ("standby" | "learner" | "witness")) => role,
+            _ if is_primary => "primary",
+            _ => "unknown",
+        }
+    }
+}

@@ -1,0 +1,504 @@
+//! Combines what Kubernetes and the nodes report into the observed state that the planner reads.
+//!
+//! Always: silence is not death. A volume counts as lost only on evidence: its claim is gone, the
+//! machine that it is tied to was deleted, or the node itself found it empty or corrupt.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::{
+    ContainerStateTerminated, ContainerStatus, PersistentVolumeClaim, Pod, PodCondition,
+};
+use kube::ResourceExt;
+
+use pontoon_admin_client::{Address, ObservedNode, Topology, grpc};
+use pontoon_control::plan::Plan;
+use pontoon_control::planner::{NodeStatus, ServiceStatus};
+use pontoon_kube::launch::exit;
+use pontoon_kube::names::{CLIENT_PORT, PEER_PORT, slice};
+use pontoon_net::tls::peer::Credentials;
+use pontoon_proto::{Empty, StatusReply};
+
+use crate::context::now_s;
+use crate::state::State;
+
+/// How long a node may take to accept a connection and report its status.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// For this long after a restart, a container is expected to exit as it did before.
+const RESTART_GRACE_S: i64 = 15;
+/// A node that is unreachable for longer than a restart takes counts as silent.
+const SILENT_AFTER: Duration = Duration::from_secs(30);
+
+/// A cluster's nodes, as they just answered.
+#[derive(Clone)]
+pub struct Cluster {
+    pub id: String,
+    pub credentials: Arc<Credentials>,
+    pub topology: Topology,
+}
+
+/// Why a node's data is gone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Loss {
+    ClaimDeleted,
+    MachineDeleted(String),
+    Empty,
+    Corrupt,
+}
+
+impl Loss {
+    /// Completes a sentence that starts with the node.
+    pub fn text(&self) -> String {
+        match self {
+            Loss::ClaimDeleted => "lost its volume, which was deleted".into(),
+            Loss::MachineDeleted(name) => format!("lost its volume with the machine {name}"),
+            Loss::Empty => "found its volume empty".into(),
+            Loss::Corrupt => "found its volume corrupt".into(),
+        }
+    }
+}
+
+/// What Kubernetes shows of one node.
+#[derive(Debug, Clone, Default)]
+pub struct Placed {
+    pub pod: Option<Arc<Pod>>,
+    pub claim: Option<Arc<PersistentVolumeClaim>>,
+    /// The pod's machine is not ready, or has been deleted.
+    pub machine_is_down: bool,
+    pub loss: Option<Loss>,
+    /// The pod differs from the spec, and a restart will correct that.
+    pub needs_restart: bool,
+    /// The volume differs from the spec or is being deleted, so another node must take over.
+    pub needs_move: bool,
+}
+
+impl Placed {
+    fn container(&self) -> Option<&ContainerStatus> {
+        self.pod
+            .as_ref()?
+            .status
+            .as_ref()?
+            .container_statuses
+            .as_ref()?
+            .first()
+    }
+
+    fn condition(&self, kind: &str) -> Option<&PodCondition> {
+        let conditions = self.pod.as_ref()?.status.as_ref()?.conditions.as_ref()?;
+        conditions.iter().find(|condition| condition.type_ == kind)
+    }
+
+    pub fn annotation(&self, key: &str) -> Option<&String> {
+        self.pod.as_ref()?.annotations().get(key)
+    }
+
+    pub fn machine(&self) -> Option<&String> {
+        self.pod.as_ref()?.spec.as_ref()?.node_name.as_ref()
+    }
+
+    pub fn is_terminating(&self) -> bool {
+        self.pod
+            .as_ref()
+            .is_some_and(|pod| pod.metadata.deletion_timestamp.is_some())
+    }
+
+    pub fn is_running(&self) -> bool {
+        let state = self
+            .container()
+            .and_then(|container| container.state.as_ref());
+        state.is_some_and(|state| state.running.is_some())
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.condition("Ready").is_some_and(|c| c.status == "True") && !self.is_terminating()
+    }
+
+    /// The pod has ended for good, as when its machine ran short of memory or shut down.
+    pub fn has_ended(&self) -> bool {
+        let phase = self
+            .pod
+            .as_ref()
+            .and_then(|pod| pod.status.as_ref()?.phase.as_deref());
+        matches!(phase, Some("Failed" | "Succeeded"))
+    }
+
+    /// Why the scheduler cannot place the pod.
+    pub fn unschedulable(&self) -> Option<String> {
+        let condition = self
+            .condition("PodScheduled")
+            .filter(|c| c.status == "False")?;
+        let message = condition.message.as_deref().unwrap_or_default();
+        // The rest is about preemption, and changes from one attempt to the next.
+        Some(
+            message
+                .split(" preemption:")
+                .next()
+                .unwrap_or_default()
+                .into(),
+        )
+    }
+
+    pub fn claim_phase(&self) -> &str {
+        let phase = self
+            .claim
+            .as_ref()
+            .and_then(|claim| claim.status.as_ref()?.phase.as_deref());
+        phase.unwrap_or_default()
+    }
+
+    pub fn claim_is_terminating(&self) -> bool {
+        self.claim
+            .as_ref()
+            .is_some_and(|claim| claim.metadata.deletion_timestamp.is_some())
+    }
+
+    /// How the container last exited, unless it has been running for a while since.
+    pub fn exit(&self) -> Option<&ContainerStateTerminated> {
+        let container = self.container()?;
+        let state = container.state.as_ref()?;
+        let started = state.running.as_ref().and_then(|r| r.started_at.as_ref());
+        if started.is_some_and(|at| now_s() - at.0.as_second() > RESTART_GRACE_S) {
+            return None;
+        }
+        let last = || container.last_state.as_ref()?.terminated.as_ref();
+        state.terminated.as_ref().or_else(last)
+    }
+
+    /// The loss that the pod and the claim of a node that does not answer show.
+    pub fn evident_loss(&self, has_data: bool) -> Option<Loss> {
+        let is_gone = self.claim.is_none()
+            || !self.is_running() && (self.claim_is_terminating() || self.claim_phase() == "Lost");
+        match self.exit().map(|exit| exit.exit_code) {
+            Some(exit::VOLUME_EMPTY) => Some(Loss::Empty),
+            Some(exit::VOLUME_CORRUPT) => Some(Loss::Corrupt),
+            _ => (has_data && is_gone).then_some(Loss::ClaimDeleted),
+        }
+    }
+
+    /// Why the node does not answer, as far as Kubernetes knows; completes a sentence.
+    pub fn trouble(&self) -> String {
+        let waiting = self
+            .container()
+            .and_then(|c| c.state.as_ref()?.waiting.as_ref());
+        let waiting = waiting.filter(|w| w.reason.as_deref() != Some("ContainerCreating"));
+        if let Some(loss) = &self.loss {
+            loss.text()
+        } else if let Some(why) = self.unschedulable() {
+            format!("cannot be scheduled: {why}")
+        } else if let Some(machine) = self.machine().filter(|_| self.machine_is_down) {
+            format!("is on the machine {machine}, which is not ready")
+        } else if self.is_terminating() {
+            "is shutting down".into()
+        } else if let Some(exit) = self.exit().filter(|exit| exit.exit_code != 0) {
+            let last_line = exit.message.as_deref().and_then(|m| m.lines().last());
+            let reason = exit.reason.as_deref().filter(|reason| *reason != "Error");
+            let why = reason.or(last_line).unwrap_or("see its log");
+            format!("exited with code {}: {why}", exit.exit_code)
+        } else if let Some(waiting) = waiting {
+            let why = waiting.message.as_ref().or(waiting.reason.as_ref());
+            format!("cannot start: {}", why.map_or("", String::as_str))
+        } else if self.is_running() {
+            "is loading its data or is unreachable".into()
+        } else {
+            "is starting".into()
+        }
+    }
+
+    fn address(&self, cluster: &str) -> Option<Address> {
+        let ip: std::net::IpAddr = self
+            .pod
+            .as_ref()?
+            .status
+            .as_ref()?
+            .pod_ip
+            .as_ref()?
+            .parse()
+            .ok()?;
+        let at = |port| std::net::SocketAddr::new(ip, port).to_string();
+        let is_current = self
+            .annotation(slice::CLUSTER)
+            .is_some_and(|c| c == cluster);
+        (is_current && self.is_running()).then(|| Address {
+            client: at(CLIENT_PORT),
+            peer: at(PEER_PORT),
+        })
+    }
+}
+
+/// Everything that one pass has observed.
+#[derive(Default)]
+pub struct Seen {
+    /// An entry for each node in the state.
+    pub placed: BTreeMap<u64, Placed>,
+    pub cluster: Option<Cluster>,
+    /// The planner's view.
+    pub service: ServiceStatus,
+}
+
+/// For how long nodes have been in trouble. This starts again when the operator restarts, which
+/// only delays a replacement.
+#[derive(Default)]
+pub struct Timers {
+    silent_since: HashMap<u64, Instant>,
+    down_since: HashMap<u64, Instant>,
+}
+
+fn lasted(since: &mut HashMap<u64, Instant>, id: u64, holds: bool, now: Instant) -> Duration {
+    if !holds {
+        since.remove(&id);
+        return Duration::ZERO;
+    }
+    now - *since.entry(id).or_insert(now)
+}
+
+impl Seen {
+    /// Asks every running node for its status.
+    pub async fn poll(&mut self, cluster: &str, credentials: Arc<Credentials>) {
+        let ask = async |(id, address): (u64, Address)| {
+            let asked = async {
+                let connected =
+                    grpc::connect(&credentials, &address.peer, Some(id), CONNECT_TIMEOUT);
+                let reply = connected.await.ok()?.status(Empty {}).await;
+                reply.ok().map(tonic::Response::into_inner)
+            };
+            let status = tokio::time::timeout(CONNECT_TIMEOUT, asked)
+                .await
+                .ok()
+                .flatten();
+            (id, address, status)
+        };
+        let addresses = self.placed.iter();
+        let addresses: Vec<_> = addresses
+            .filter_map(|(id, p)| Some((*id, p.address(cluster)?)))
+            .collect();
+        let replies = join_all(addresses.into_iter().map(ask)).await;
+        let (mut topology, now) = (Topology::default(), Instant::now());
+        for (id, address, status) in replies {
+            let node = ObservedNode {
+                address,
+                connected: status.is_some(),
+                heard: status.is_some().then_some(now),
+                status,
+            };
+            topology.nodes.insert(id, node);
+        }
+        topology.settle(now);
+        self.cluster = Some(Cluster {
+            id: cluster.into(),
+            credentials,
+            topology,
+        });
+    }
+
+    /// The status that a node reported in this pass.
+    pub fn answer(&self, id: u64) -> Option<&StatusReply> {
+        self.cluster
+            .as_ref()?
+            .topology
+            .nodes
+            .get(&id)?
+            .status
+            .as_ref()
+    }
+
+    /// The status of the node that serves as the primary.
+    pub fn primary(&self) -> Option<&StatusReply> {
+        self.answer(self.cluster.as_ref()?.topology.primary?.0)
+    }
+
+    /// The cluster, and the ID and peer address of its primary.
+    pub fn primary_address(&self) -> anyhow::Result<(&Cluster, u64, &str)> {
+        let found = self.cluster.as_ref().zip(self.primary());
+        let (cluster, primary) = found.context("the cache has no primary")?;
+        Ok((
+            cluster,
+            primary.id,
+            &cluster.topology.nodes[&primary.id].address.peer,
+        ))
+    }
+
+    /// The planner's view of the nodes.
+    pub fn summarize(&mut self, state: &State, timers: &mut Timers, replace_after: Duration) {
+        let now = Instant::now();
+        timers
+            .silent_since
+            .retain(|id, _| state.node(*id).is_some());
+        timers.down_since.retain(|id, _| state.node(*id).is_some());
+        let answers = || state.nodes.iter().filter_map(|node| self.answer(node.id));
+        // Without a primary, the longest log has the newest list of members.
+        let authority = self
+            .primary()
+            .or_else(|| answers().max_by_key(|s| s.last_log));
+        let members = authority.map_or(&[][..], |status| &status.members);
+        let committed = self.primary().map_or(0, |status| status.committed);
+        let nodes = state.nodes.iter().map(|node| {
+            let (id, placed) = (node.id, &self.placed[&node.id]);
+            let member = members.iter().find(|member| member.id == id);
+            let voter = member.is_some_and(|member| member.voter);
+            let answer = self.answer(id).filter(|_| !placed.is_terminating());
+            let is_reached = self.primary().is_some() && member.is_some_and(|m| m.reachable);
+            let is_silent = answer.is_none() && !is_reached;
+            // A container that runs on a healthy machine is loading, or fails its liveness probe.
+            let may_load =
+                placed.is_running() && !placed.machine_is_down && placed.exit().is_none();
+            let is_down = is_silent && (!may_load || placed.is_terminating());
+            let has = |s: &StatusReply| if node.witness { s.last_log } else { s.applied };
+            NodeStatus {
+                id,
+                member: member.is_some(),
+                voter,
+                witness: node.witness,
+                running: placed.is_running(),
+                // Until a voter is ready, the disruption budget does not count on it either.
+                answers: answer.is_some() && (placed.is_ready() || !voter),
+                silent: lasted(&mut timers.silent_since, id, is_silent, now) >= SILENT_AFTER,
+                away: lasted(&mut timers.down_since, id, is_down, now) >= replace_after && voter,
+                lost: placed.loss.is_some(),
+                damaged: placed.loss == Some(Loss::Corrupt),
+                outdated: placed.needs_restart,
+                lag: answer.map_or(0, |status| committed.saturating_sub(has(status))),
+                last: answer.map(|status| status.last_log),
+                ..NodeStatus::default()
+            }
+        });
+        self.service = ServiceStatus {
+            exists: true,
+            supervised: !state.stopped,
+            planned: true,
+            witness_full: answers().any(|status| status.log_at_cap),
+            primary: self.primary().map(|status| status.id),
+            nodes: nodes.collect(),
+            ..ServiceStatus::default()
+        };
+    }
+
+    /// Has the planner replace one node that needs another volume, or that shares its machine while
+    /// one of `eligible` is free.
+    pub fn mark_move(&mut self, state: &State, plan: Plan, eligible: &[String]) {
+        let (nodes, placed) = (&mut self.service.nodes, &self.placed);
+        let voters = || nodes.iter().filter(|node| node.voter);
+        let needs_move = |node: &NodeStatus| placed[&node.id].needs_move;
+        if plan.nodes() == 1 {
+            // The planner replaces a single node that is outdated. Surplus nodes leave first,
+            // because it would try to restart them.
+            let has_successor = voters().any(|node| !node.outdated && !needs_move(node));
+            if voters().count() == 1 || has_successor {
+                nodes
+                    .iter_mut()
+                    .for_each(|node| node.outdated |= needs_move(node));
+            }
+            return;
+        }
+        let count = |witness: bool| voters().filter(|node| node.witness == witness).count();
+        if (count(false), count(true)) != plan.shape() {
+            return;
+        }
+        let on = |machine: &String| {
+            let there = voters().filter(|node| placed[&node.id].machine() == Some(machine));
+            there.count()
+        };
+        let fewest = eligible.iter().map(on).min();
+        let is_crowded = |node: &NodeStatus| {
+            let here = placed[&node.id].machine().map_or(0, on);
+            fewest.is_some_and(|fewest| here >= fewest + 2)
+        };
+        let has_successor = |id: u64| state.nodes.iter().any(|node| node.replaces == Some(id));
+        let movers = voters().filter(|node| needs_move(node) || is_crowded(node));
+        let is_primary = |id: u64| Some(id) == self.service.primary;
+        let first = movers.min_by_key(|node| (!has_successor(node.id), is_primary(node.id)));
+        let first = first.map(|node| node.id);
+        nodes
+            .iter_mut()
+            .for_each(|node| node.crowded = Some(node.id) == first);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+    use crate::state::tests::VOLUME_OF_1_GIB;
+
+    fn placed(machine: &str, container: Value, claim: Option<Value>) -> Placed {
+        let pod = json!({
+            "spec": { "nodeName": machine, "containers": [] },
+            "status": { "containerStatuses": [container] },
+        });
+        Placed {
+            pod: Some(Arc::new(from_value(pod).unwrap())),
+            claim: claim.map(|claim| Arc::new(from_value(claim).unwrap())),
+            ..Placed::default()
+        }
+    }
+
+    #[test]
+    fn a_volume_is_lost_only_on_evidence() {
+        let bound = || Some(json!({ "status": { "phase": "Bound" } }));
+        let deleted =
+            || Some(json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+        let running = || json!({ "running": { "startedAt": "2026-01-01T00:00:00Z" } });
+        let exited = |code: i32| json!({ "terminated": { "exitCode": code } });
+        let loss = |state: Value, last: Value, claim: Option<Value>| {
+            let container = json!({ "state": state, "lastState": last });
+            placed("m", container, claim).evident_loss(true)
+        };
+        let waiting = || json!({ "waiting": {} });
+        assert_eq!(loss(waiting(), exited(137), bound()), None);
+        assert_eq!(loss(waiting(), exited(66), bound()), Some(Loss::Empty));
+        assert_eq!(loss(exited(65), json!({}), bound()), Some(Loss::Corrupt));
+        assert_eq!(
+            loss(running(), exited(66), bound()),
+            None,
+            "it was mounted again"
+        );
+        assert_eq!(
+            loss(running(), json!({}), deleted()),
+            None,
+            "it still has the data"
+        );
+        assert_eq!(
+            loss(waiting(), json!({}), deleted()),
+            Some(Loss::ClaimDeleted)
+        );
+        assert_eq!(
+            Placed::default().evident_loss(true),
+            Some(Loss::ClaimDeleted)
+        );
+        assert_eq!(Placed::default().evident_loss(false), None, "it is new");
+    }
+
+    #[test]
+    fn a_standby_is_moved_only_if_a_machine_is_free_or_its_volume_must_change() {
+        let moved = |machines: [&str; 3], eligible: &[&str], needs_move: bool| {
+            let mut state = State::default();
+            state.bootstrap(Plan::Premium, &VOLUME_OF_1_GIB);
+            let mut seen = Seen::default();
+            seen.service.primary = Some(1);
+            for (id, machine) in (1..).zip(machines) {
+                let placed = Placed {
+                    needs_move,
+                    ..placed(machine, json!({}), None)
+                };
+                seen.placed.insert(id, placed);
+                let node = NodeStatus {
+                    id,
+                    voter: true,
+                    ..NodeStatus::default()
+                };
+                seen.service.nodes.push(node);
+            }
+            let eligible: Vec<String> = eligible.iter().map(ToString::to_string).collect();
+            seen.mark_move(&state, Plan::Premium, &eligible);
+            let crowded = seen.service.nodes.iter().filter(|node| node.crowded);
+            crowded.map(|node| node.id).collect::<Vec<_>>()
+        };
+        assert_eq!(moved(["a", "b", "a"], &["a", "b", "c"], false), [3]);
+        assert!(moved(["a", "b", "a"], &["a", "b"], false).is_empty());
+        assert!(moved(["a", "b", "c"], &["a", "b", "c", "d"], false).is_empty());
+        assert_eq!(moved(["a", "b", "c"], &[], true), [2]);
+    }
+}

@@ -1,0 +1,397 @@
+//! Reads and writes the objects that belong to a cache.
+//!
+//! Always: an object is written only if it differs from what is wanted, and never if it belongs to
+//! somebody else. That an object is missing is confirmed with the API server, because the watched
+//! copy may lag.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::{discovery, events, networking, policy, rbac};
+use kube::api::{Api, ApiResource, DynamicObject, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Resource, ResourceExt};
+use serde_json::{Value, json};
+
+use pontoon_kube::Cache;
+use pontoon_kube::names::{OPERATOR, label};
+
+use crate::context::{Context, names};
+
+/// The annotation with a digest of what the operator wanted an object to be.
+pub const DIGEST: &str = "pontoon.dev/digest";
+
+/// The kinds of objects that the operator writes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Kind {
+    ConfigMap,
+    EndpointSlice,
+    Event,
+    NetworkPolicy,
+    PersistentVolumeClaim,
+    Pod,
+    PodDisruptionBudget,
+    Role,
+    RoleBinding,
+    Secret,
+    Service,
+    ServiceAccount,
+}
+
+impl Kind {
+    /// The kinds that are watched without a Rust type.
+    pub const WATCHED: [Kind; 8] = [
+        Kind::ConfigMap,
+        Kind::EndpointSlice,
+        Kind::NetworkPolicy,
+        Kind::PodDisruptionBudget,
+        Kind::Role,
+        Kind::RoleBinding,
+        Kind::Service,
+        Kind::ServiceAccount,
+    ];
+
+    pub fn resource(self) -> ApiResource {
+        let erase = match self {
+            Kind::ConfigMap => ApiResource::erase::<core::ConfigMap>,
+            Kind::EndpointSlice => ApiResource::erase::<discovery::v1::EndpointSlice>,
+            Kind::Event => ApiResource::erase::<events::v1::Event>,
+            Kind::NetworkPolicy => ApiResource::erase::<networking::v1::NetworkPolicy>,
+            Kind::PersistentVolumeClaim => ApiResource::erase::<core::PersistentVolumeClaim>,
+            Kind::Pod => ApiResource::erase::<core::Pod>,
+            Kind::PodDisruptionBudget => ApiResource::erase::<policy::v1::PodDisruptionBudget>,
+            Kind::Role => ApiResource::erase::<rbac::v1::Role>,
+            Kind::RoleBinding => ApiResource::erase::<rbac::v1::RoleBinding>,
+            Kind::Secret => ApiResource::erase::<core::Secret>,
+            Kind::Service => ApiResource::erase::<core::Service>,
+            Kind::ServiceAccount => ApiResource::erase::<core::ServiceAccount>,
+        };
+        erase(&())
+    }
+}
+
+/// The content of a Secret.
+pub type Data = BTreeMap<String, String>;
+
+/// The metadata of an object of the cache.
+pub fn metadata(cache: &Cache, name: &str) -> Value {
+    json!({
+        "name": name,
+        "labels": {
+            label::CACHE: names(cache).cache,
+            label::MANAGED_BY: OPERATOR,
+            "app.kubernetes.io/name": "pontoon",
+            "app.kubernetes.io/instance": names(cache).cache,
+        },
+        "ownerReferences": [cache.controller_owner_ref(&())],
+    })
+}
+
+/// A short digest, to detect that a value has changed.
+pub fn digest(value: &Value) -> String {
+    let hash = xxhash_rust::xxh3::xxh3_64(value.to_string().as_bytes());
+    format!("{hash:016x}")
+}
+
+/// The text values of a Secret.
+pub fn data_of(secret: &core::Secret) -> Data {
+    let text = |value: &ByteString| String::from_utf8_lossy(&value.0).into_owned();
+    let entries = secret.data.iter().flatten();
+    entries.map(|(key, v)| (key.clone(), text(v))).collect()
+}
+
+/// Whether an error only means that a watched copy was outdated, so that the next pass will do.
+pub fn is_conflict(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 409)
+}
+
+/// Whether `actual` has everything that `wanted` has. The API server and other controllers add
+/// fields of their own.
+fn contains(actual: &Value, wanted: &Value) -> bool {
+    match (actual, wanted) {
+        (_, Value::Null) => true,
+        (_, Value::Object(wanted)) => wanted.iter().all(|(key, v)| contains(&actual[key], v)),
+        (Value::Array(actual), Value::Array(wanted)) => {
+            actual.len() == wanted.len() && actual.iter().zip(wanted).all(|(a, w)| contains(a, w))
+        }
+        (Value::Null, Value::Array(wanted)) => wanted.is_empty(),
+        _ => actual == wanted,
+    }
+}
+
+/// Removes the fields that are null, which stand for options that are not set.
+fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|_, field| !field.is_null());
+            fields.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(items) => items.iter_mut().for_each(drop_nulls),
+        _ => {}
+    }
+}
+
+/// The API server's own message, without the client's rendering of the whole response.
+fn explain(error: kube::Error, what: String) -> anyhow::Error {
+    match &error {
+        kube::Error::Api(status) if status.code != 409 => {
+            anyhow::anyhow!("{what}: {}", status.message)
+        }
+        _ => anyhow::Error::new(error).context(what),
+    }
+}
+
+impl Context {
+    fn dynamic(&self, cache: &Cache, kind: Kind) -> Api<DynamicObject> {
+        let namespace = names(cache).namespace;
+        Api::namespaced_with(self.client.clone(), namespace, &kind.resource())
+    }
+
+    /// Checks that an object belongs to the cache. One that has the cache's labels and no owner,
+    /// as after `kubectl delete --cascade=orphan` or a restore of the namespace, is adopted.
+    pub async fn own(&self, cache: &Cache, kind: Kind, meta: &ObjectMeta) -> anyhow::Result<()> {
+        let name = meta.name.as_deref().unwrap_or_default();
+        let has = |key: &str, value: &str| {
+            let label = meta.labels.as_ref().and_then(|labels| labels.get(key));
+            label.is_some_and(|label| label == value)
+        };
+        if !has(label::MANAGED_BY, OPERATOR) || !has(label::CACHE, names(cache).cache) {
+            bail!(
+                "the {kind:?} {name} exists and does not belong to this cache; delete it, or give \
+                 the cache another name"
+            );
+        }
+        match meta.owner_references.iter().flatten().next() {
+            Some(owner) if Some(&owner.uid) == cache.metadata.uid.as_ref() => Ok(()),
+            Some(_) => bail!("waiting for the {kind:?} {name} of a deleted cache to be removed"),
+            None => {
+                let owners = &metadata(cache, name)["ownerReferences"];
+                let patch = json!({ "metadata": { "ownerReferences": owners } });
+                self.patch(cache, kind, name, patch).await
+            }
+        }
+    }
+
+    /// Reads an object from the API server, whoever it belongs to.
+    pub async fn fetch(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        name: &str,
+    ) -> anyhow::Result<Option<DynamicObject>> {
+        let object = self.dynamic(cache, kind).get_opt(name).await;
+        object.map_err(|e| explain(e, format!("cannot read the {kind:?} {name}")))
+    }
+
+    /// The watched copy of an object of one of [`Kind::WATCHED`].
+    pub fn watched(&self, cache: &Cache, kind: Kind, name: &str) -> Option<Arc<DynamicObject>> {
+        let key = ObjectRef::new_with(name, kind.resource()).within(names(cache).namespace);
+        self.stores.others[&kind].get(&key)
+    }
+
+    /// An object of the cache, of one of [`Kind::WATCHED`].
+    pub async fn get(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        name: &str,
+    ) -> anyhow::Result<Option<Arc<DynamicObject>>> {
+        let object = match self.watched(cache, kind, name) {
+            None => self.fetch(cache, kind, name).await?.map(Arc::new),
+            watched => watched,
+        };
+        if let Some(object) = &object {
+            self.own(cache, kind, &object.metadata).await?;
+        }
+        Ok(object)
+    }
+
+    /// Makes an object what `wanted` describes. Fields that others have set are kept.
+    pub async fn apply(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        mut wanted: Value,
+    ) -> anyhow::Result<Arc<DynamicObject>> {
+        // The digest changes when a field is no longer wanted, which `contains` cannot see.
+        wanted["metadata"]["annotations"][DIGEST] = json!(digest(&wanted));
+        let name = wanted["metadata"]["name"].as_str().unwrap_or_default();
+        let name = name.to_string();
+        match self.get(cache, kind, &name).await? {
+            Some(actual) if contains(&json!(*actual), &wanted) => Ok(actual),
+            _ => {
+                let patch = Patch::Apply(complete(kind, wanted)?);
+                let params = PatchParams::apply(OPERATOR).force();
+                let api = self.dynamic(cache, kind);
+                let applied = api.patch(&name, &params, &patch).await;
+                let what = format!("cannot write the {kind:?} {name}");
+                applied.map(Arc::new).map_err(|e| explain(e, what))
+            }
+        }
+    }
+
+    /// Creates an object, or replaces it if `object` has a resource version.
+    pub async fn create(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        object: Value,
+    ) -> anyhow::Result<DynamicObject> {
+        let object = complete(kind, object)?;
+        let (api, name) = (self.dynamic(cache, kind), object.name_any());
+        let params = PostParams {
+            field_manager: Some(OPERATOR.into()),
+            ..PostParams::default()
+        };
+        let written = match object.metadata.resource_version {
+            Some(_) => api.replace(&name, &params, &object).await,
+            None => api.create(&params, &object).await,
+        };
+        written.map_err(|e| explain(e, format!("cannot write the {kind:?} {name}")))
+    }
+
+    /// Changes some fields of an object, if it still exists.
+    pub async fn patch(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        name: &str,
+        patch: Value,
+    ) -> anyhow::Result<()> {
+        let (api, params) = (self.dynamic(cache, kind), PatchParams::default());
+        match api.patch(name, &params, &Patch::Merge(patch)).await {
+            Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+            Err(e) => Err(explain(e, format!("cannot change the {kind:?} {name}"))),
+            Ok(_) => Ok(()),
+        }
+    }
+
+    /// Deletes this very object, not a later one of the same name. With `force`, a pod is removed
+    /// without waiting for its machine.
+    pub async fn delete(
+        &self,
+        cache: &Cache,
+        kind: Kind,
+        meta: &ObjectMeta,
+        force: bool,
+    ) -> anyhow::Result<()> {
+        let is_forced = meta.deletion_grace_period_seconds == Some(0);
+        if meta.deletion_timestamp.is_some() && (is_forced || !force) {
+            return Ok(());
+        }
+        let name = meta.name.as_deref().unwrap_or_default();
+        let params = kube::api::DeleteParams {
+            grace_period_seconds: force.then_some(0),
+            preconditions: Some(kube::api::Preconditions {
+                uid: meta.uid.clone(),
+                resource_version: None,
+            }),
+            ..Default::default()
+        };
+        match self.dynamic(cache, kind).delete(name, &params).await {
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),
+            Err(e) => Err(explain(e, format!("cannot delete the {kind:?} {name}"))),
+            Ok(_) => Ok(()),
+        }
+    }
+
+    /// Evicts a pod. False if its disruption budget does not allow that now.
+    pub async fn evict(&self, cache: &Cache, pod: &core::Pod) -> anyhow::Result<bool> {
+        let name = pod.name_any();
+        // kube's own `evict` misspells `deleteOptions`, so its preconditions have no effect.
+        let eviction = json!({
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": { "name": name },
+            "deleteOptions": { "preconditions": { "uid": pod.uid() } },
+        });
+        let (api, params) = (self.dynamic(cache, Kind::Pod), PostParams::default());
+        let evicted = api.create_subresource::<_, Value>("eviction", &name, &params, &eviction);
+        match evicted.await {
+            Ok(_) => Ok(true),
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409 | 429) => Ok(false),
+            Err(e) => Err(explain(e, format!("cannot evict the pod {name}"))),
+        }
+    }
+
+    /// A Secret of the cache. It is empty if it does not exist yet.
+    pub async fn own_secret(&self, cache: &Cache, name: &str) -> anyhow::Result<OwnSecret> {
+        let key = ObjectRef::new(name).within(names(cache).namespace);
+        let secret = match self.stores.secrets.get(&key) {
+            None => self.secret(cache, name).await?.map(Arc::new),
+            watched => watched,
+        };
+        if let Some(secret) = &secret {
+            self.own(cache, Kind::Secret, &secret.metadata).await?;
+        }
+        let data = secret.as_deref().map(data_of).unwrap_or_default();
+        Ok(OwnSecret {
+            metadata: secret.map_or_else(|| metadata(cache, name), |s| json!(s.metadata)),
+            stored: data.clone(),
+            data,
+        })
+    }
+}
+
+/// Adds the type to an object.
+fn complete(kind: Kind, mut object: Value) -> anyhow::Result<DynamicObject> {
+    let resource = kind.resource();
+    object["apiVersion"] = json!(resource.api_version);
+    object["kind"] = json!(resource.kind);
+    drop_nulls(&mut object);
+    serde_json::from_value(object).with_context(|| format!("invalid {kind:?}"))
+}
+
+/// A Secret of a cache, as it is read, changed and saved within one pass.
+#[derive(Default)]
+pub struct OwnSecret {
+    metadata: Value,
+    stored: Data,
+    data: Data,
+}
+
+impl OwnSecret {
+    /// The value of a key; empty if there is none.
+    pub fn get(&self, key: &str) -> &str {
+        self.data.get(key).map_or("", String::as_str)
+    }
+
+    pub fn set(&mut self, key: &str, value: impl ToString) {
+        self.data.insert(key.into(), value.to_string());
+    }
+
+    pub fn remove(&mut self, key: &str) {
+        self.data.remove(key);
+    }
+
+    /// Writes the changes, unless somebody else has changed the Secret since it was read.
+    pub async fn save(&mut self, ctx: &Context, cache: &Cache) -> anyhow::Result<()> {
+        if self.data != self.stored {
+            let secret = json!({ "metadata": self.metadata, "stringData": self.data });
+            let written = ctx.create(cache, Kind::Secret, secret).await?;
+            self.metadata = json!(written.metadata);
+            self.stored = self.data.clone();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_and_foreign_fields_are_not_differences() {
+        let wanted = json!({ "ports": [{ "port": 6379 }], "selector": null, "ranges": [] });
+        let actual = |ports: Value| json!({ "ports": ports, "clusterIP": "10.0.0.1" });
+        let defaulted = json!([{ "port": 6379, "protocol": "TCP" }]);
+        assert!(contains(&actual(defaulted), &wanted));
+        assert!(!contains(&actual(json!([{ "port": 80 }])), &wanted));
+        let extra_port = json!([{ "port": 6379 }, { "port": 7379 }]);
+        assert!(!contains(&actual(extra_port), &wanted));
+        assert!(!contains(&actual(Value::Null), &wanted));
+    }
+}

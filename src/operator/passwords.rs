@@ -1,0 +1,159 @@
+//! The passwords of a cache's default user, as they are recorded in the Secret `NAME-keys`.
+//!
+//! Always: a new password is published only after the cluster accepts it, and the overlap of the
+//! previous one starts only then. This file decides; `configure` sends the commands.
+
+use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
+
+use pontoon_common::secret;
+
+use crate::limits::{PASSWORD_LEN_MAX, PREVIOUS_PASSWORDS_MAX};
+use crate::owned::{Data, OwnSecret};
+
+const KEY: &str = "passwords.json";
+
+/// The passwords of one cache.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Passwords {
+    /// The password that clients are given.
+    pub published: String,
+    /// The password that they will be given once the cluster accepts it.
+    pending: Option<String>,
+    /// Earlier passwords with their expiry in Unix seconds, oldest first.
+    previous: Vec<(String, i64)>,
+    /// The last value of the annotation that requests a rotation.
+    rotation: String,
+    /// The cluster that accepts the published and the previous passwords, and no others.
+    applied_to: String,
+}
+
+/// The password in a user's Secret.
+pub fn from_secret(data: &Data) -> anyhow::Result<String> {
+    let text = data.get("password").context("it has no key password")?;
+    // Editors and `echo` add these.
+    let password = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n']);
+    let is_text = !password.contains(|c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER);
+    ensure!(
+        is_text && (1..=PASSWORD_LEN_MAX).contains(&password.len()),
+        "the password must be one line of text with 1 to {PASSWORD_LEN_MAX} bytes"
+    );
+    Ok(password.into())
+}
+
+impl Passwords {
+    pub fn read(keys: &OwnSecret) -> Passwords {
+        // If the record was edited into nonsense, a new password is the only way forward.
+        serde_json::from_str(keys.get(KEY)).unwrap_or_default()
+    }
+
+    pub fn write(&self, keys: &mut OwnSecret) {
+        keys.set(KEY, serde_json::json!(self));
+    }
+
+    /// Notes the password that the user chose or, without one, generates one when `rotation` has a
+    /// new value.
+    pub fn request(&mut self, chosen: Option<String>, rotation: Option<&String>) {
+        let rotates = rotation.is_some_and(|rotation| *rotation != self.rotation);
+        self.rotation = rotation.unwrap_or(&self.rotation).clone();
+        let needs_one = rotates || self.published.is_empty();
+        let Some(wanted) = chosen.or_else(|| needs_one.then(secret::make)) else {
+            return;
+        };
+        if self.published.is_empty() {
+            self.published.clone_from(&wanted);
+        }
+        self.pending = Some(wanted).filter(|wanted| *wanted != self.published);
+    }
+
+    pub fn is_applied_to(&self, cluster: &str) -> bool {
+        self.applied_to == cluster
+    }
+
+    pub fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// The next step, if one is due: the passwords that `cluster` must accept, and the record to
+    /// keep once it does.
+    pub fn next(&self, cluster: &str, overlap_s: u32, now: i64) -> Option<(Vec<String>, Self)> {
+        let mut next = self.clone();
+        next.previous.retain(|(_, expiry)| now < *expiry);
+        let has_expired = next.previous.len() < self.previous.len();
+        if !has_expired && !self.is_pending() && self.is_applied_to(cluster) {
+            return None;
+        }
+        if let Some(new) = next.pending.take() {
+            next.previous.retain(|(password, _)| *password != new);
+            let old = std::mem::replace(&mut next.published, new);
+            // Even without an overlap, it must work until the new one has been published.
+            next.previous.push((old, now + i64::from(overlap_s)));
+        }
+        let excess = next.previous.len().saturating_sub(PREVIOUS_PASSWORDS_MAX);
+        next.previous.drain(..excess);
+        next.applied_to = cluster.into();
+        let previous = next.previous.iter().map(|(password, _)| password);
+        let accepted = previous.chain([&next.published]).cloned().collect();
+        Some((accepted, next))
+    }
+
+    /// The text of the event for a step that led from `self` to `next`, if there is one.
+    pub fn change(&self, next: &Passwords, overlap_s: u32) -> Option<String> {
+        if self.published != next.published {
+            Some(format!(
+                "password changed; the previous one stays valid for {overlap_s} s"
+            ))
+        } else {
+            (next.previous.len() < self.previous.len()).then(|| "previous password expired".into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_accepted_before_it_is_published_and_after_it_is_replaced() {
+        let mut passwords = Passwords::default();
+        passwords.request(Some("old".into()), None);
+        let (accepted, mut passwords) = passwords.next("c-1", 60, 0).unwrap();
+        assert_eq!(accepted, ["old"]);
+        assert!(passwords.next("c-1", 60, 0).is_none());
+
+        passwords.request(Some("new".into()), None);
+        assert_eq!(passwords.published, "old");
+        let (accepted, passwords) = passwords.next("c-1", 60, 1000).unwrap();
+        assert_eq!(accepted, ["old", "new"]);
+        assert_eq!(passwords.published, "new");
+        assert!(passwords.next("c-1", 60, 1059).is_none());
+        assert_eq!(
+            passwords.next("restored", 60, 1059).unwrap().0,
+            ["old", "new"]
+        );
+        assert_eq!(passwords.next("c-1", 60, 1060).unwrap().0, ["new"]);
+    }
+
+    #[test]
+    fn each_new_value_of_the_annotation_rotates_once() {
+        let mut passwords = Passwords::default();
+        let mut rotates = |value: Option<&str>| {
+            passwords.request(None, value.map(String::from).as_ref());
+            passwords.pending.take().is_some()
+        };
+        let values = [Some("1"), Some("1"), Some("2"), None, Some("2")];
+        assert_eq!(values.map(&mut rotates), [false, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_line_end_is_not_part_of_a_password() {
+        let read = |text: &str| from_secret(&[("password".into(), text.into())].into()).ok();
+        for text in ["a b", "a b\n", "\u{feff}a b\r\n"] {
+            assert_eq!(read(text).as_deref(), Some("a b"));
+        }
+        assert_eq!([read("\n"), read("a\nb")], [None, None]);
+    }
+}

@@ -1,0 +1,349 @@
+//! The pods and claims that the operator creates.
+//!
+//! Always: every pod satisfies the restricted Pod Security profile and has CPU and memory limits. A
+//! node's digest covers exactly what a restart can change.
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use pontoon_control::plan::Plan;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::{ArchiveSource, NodeLaunch, Origin, env, path};
+use pontoon_kube::names::{self, label, slice};
+use pontoon_kube::spec::Size;
+
+use crate::Options;
+use crate::context::names;
+use crate::machines::{HOSTNAME, ZONE};
+use crate::owned::{self, DIGEST};
+use crate::state::{NodeRecord, State, VOLUME};
+
+/// The annotation of a pod that may not share a machine while another one is free.
+pub const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
+/// The annotation of a pod with its memory limit in MiB.
+pub const MEMORY: &str = "pontoon.dev/memory-mib";
+/// A witness holds no data.
+const WITNESS_MEMORY_MIB: u64 = 256;
+/// The user and group of the image.
+const USER: u32 = 10001;
+
+fn size(cache: &Cache) -> Size {
+    cache.spec.size(cache.spec.plan().unwrap_or(Plan::Hobbyist))
+}
+
+/// What the pods of nodes and of verifications have in common.
+fn base(options: &Options, cache: &Cache, command: &str, memory_mib: u64) -> Value {
+    let spec = &cache.spec;
+    let scheduling = spec.scheduling.clone().unwrap_or_default();
+    let tag = spec.version.as_ref().unwrap_or(&options.tag);
+    let shared_secrets = options
+        .pull_secrets
+        .iter()
+        .map(|name| json!({ "name": name }));
+    let own_secrets = spec.image_pull_secrets.iter().flatten().map(|s| json!(s));
+    let (memory, cpu_millis) = (format!("{memory_mib}Mi"), size(cache).cpu_millis);
+    let field = |name: &str, path: &str| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
+    let mut pod = json!({
+        "containers": [{
+            "name": "pontoon",
+            "image": format!("{}:{tag}", options.repository),
+            "imagePullPolicy": options.pull_policy,
+            "command": ["pontoon", "pod", command],
+            "env": [field(env::IP, "status.podIP"), field(env::MACHINE, "spec.nodeName")],
+            "resources": {
+                "requests": { "memory": memory, "cpu": format!("{}m", cpu_millis / 10) },
+                "limits": { "memory": memory, "cpu": format!("{cpu_millis}m") },
+            },
+            "securityContext": {
+                "allowPrivilegeEscalation": false,
+                "readOnlyRootFilesystem": true,
+                "capabilities": { "drop": ["ALL"] },
+            },
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+            "volumeMounts": [],
+        }],
+        "securityContext": {
+            "runAsNonRoot": true,
+            "runAsUser": USER,
+            "runAsGroup": USER,
+            "fsGroup": USER,
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": { "type": "RuntimeDefault" },
+        },
+        // A Service named pontoon would set variables that a node reads as its configuration.
+        "enableServiceLinks": false,
+        "imagePullSecrets": shared_secrets.chain(own_secrets).collect::<Vec<_>>(),
+        "nodeSelector": scheduling.node_selector,
+        "tolerations": scheduling.tolerations,
+        "affinity": scheduling.affinity,
+        "priorityClassName": scheduling.priority_class_name,
+        "volumes": [],
+    });
+    mount(
+        &mut pod,
+        "scratch",
+        path::SCRATCH,
+        json!({ "emptyDir": {} }),
+    );
+    pod
+}
+
+fn push(list: &mut Value, item: Value) {
+    list.as_array_mut().expect("it is a list").push(item);
+}
+
+fn mount(pod: &mut Value, name: &str, at: &str, mut volume: Value) {
+    volume["name"] = json!(name);
+    push(&mut pod["volumes"], volume);
+    let mount = json!({ "name": name, "mountPath": at });
+    push(&mut pod["containers"][0]["volumeMounts"], mount);
+}
+
+fn secret(name: &str) -> Value {
+    json!({ "secret": { "secretName": name, "defaultMode": 0o440 } })
+}
+
+/// One key of a Secret, or all of them. The Secret is needed only for a restore, so the pod must
+/// still start after it has been deleted.
+fn optional_secret(name: &str, key: Option<&str>) -> Value {
+    let mut volume = secret(name);
+    volume["secret"]["optional"] = json!(true);
+    volume["secret"]["items"] = json!(key.map(|key| [json!({ "key": key, "path": key })]));
+    volume
+}
+
+fn mount_archive(pod: &mut Value, source: &ArchiveSource) {
+    let credentials = optional_secret(&source.credentials_secret, None);
+    mount(pod, "store", path::STORE_CREDENTIALS, credentials);
+    let key = optional_secret(&source.master_key_secret, Some("master.key"));
+    mount(pod, "master-key", path::MASTER_KEY, key);
+}
+
+fn set_launch(pod: &mut Value, launch: Value) {
+    let variable = json!({ "name": env::LAUNCH, "value": launch.to_string() });
+    push(&mut pod["containers"][0]["env"], variable);
+}
+
+/// The pod that verifies the newest full backup in `source`.
+pub fn verification(options: &Options, cache: &Cache, name: &str, source: &ArchiveSource) -> Pod {
+    let mut spec = base(options, cache, "verify", size(cache).memory_mib);
+    mount_archive(&mut spec, source);
+    set_launch(&mut spec, json!(source));
+    spec["restartPolicy"] = json!("Never");
+    spec["automountServiceAccountToken"] = json!(false);
+    spec["terminationGracePeriodSeconds"] = json!(1);
+    // The rules that keep nodes apart must not keep it from running beside one.
+    spec["affinity"] = json!({ "nodeAffinity": spec["affinity"]["nodeAffinity"] });
+    let mut metadata = owned::metadata(cache, name);
+    let labels = metadata["labels"].as_object_mut().expect("it has labels");
+    labels.remove(label::CACHE);
+    labels.insert(label::VERIFIES.into(), json!(names(cache).cache));
+    labels.insert(label::COMPONENT.into(), json!("verification"));
+    let pod = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }));
+    pod.expect("it is a valid pod")
+}
+
+/// Builds the objects of one node.
+pub struct Template<'a> {
+    pub options: &'a Options,
+    pub cache: &'a Cache,
+    pub state: &'a State,
+    pub node: &'a NodeRecord,
+}
+
+impl Template<'_> {
+    fn memory_mib(&self) -> u64 {
+        if self.node.witness {
+            WITNESS_MEMORY_MIB
+        } else {
+            self.state.memory_mib
+        }
+    }
+
+    fn metadata(&self) -> Value {
+        let mut metadata = owned::metadata(self.cache, &names(self.cache).node(self.node.id));
+        let component = if self.node.witness { "witness" } else { "data" };
+        metadata["labels"][label::COMPONENT] = json!(component);
+        metadata["labels"][label::NODE] = json!(self.node.id.to_string());
+        metadata["annotations"][slice::CLUSTER] = json!(self.state.cluster);
+        metadata
+    }
+
+    /// The node's claim.
+    pub fn claim(&self) -> Value {
+        let volume = &self.node.volume;
+        let mut metadata = self.metadata();
+        metadata["annotations"][VOLUME] = json!(json!(volume).to_string());
+        json!({
+            "metadata": metadata,
+            "spec": {
+                "accessModes": ["ReadWriteOnce"],
+                "storageClassName": volume.storage_class,
+                "resources": { "requests": { "storage": format!("{}Mi", volume.disk_mib) } },
+            },
+        })
+    }
+
+    /// The part of the pod's spec that is the same at each start.
+    fn lasting_spec(&self) -> Value {
+        let names = names(self.cache);
+        let name = names.node(self.node.id);
+        let mut pod = base(self.options, self.cache, "node", self.memory_mib());
+        let claim = json!({ "persistentVolumeClaim": { "claimName": name } });
+        mount(&mut pod, "data", path::VOLUME, claim);
+        mount(&mut pod, "peer", path::PEER, secret(&name));
+        if !self.node.witness {
+            mount(&mut pod, "server", path::SERVER, secret(&names.server()));
+        }
+        let port = |name: &str, port: u16| json!({ "name": name, "containerPort": port });
+        let container = &mut pod["containers"][0];
+        container["ports"] = json!([
+            port(names::CLIENT_PORT_NAME, names::CLIENT_PORT),
+            port("peer", names::PEER_PORT),
+            port("metrics", names::METRICS_PORT),
+            port("probes", names::PROBE_PORT),
+        ]);
+        let probe = |path: &str, period: u32, failures: u32| {
+            json!({
+                "httpGet": { "path": path, "port": "probes" },
+                "periodSeconds": period,
+                "timeoutSeconds": 5,
+                "failureThreshold": failures,
+            })
+        };
+        container["readinessProbe"] = probe("/readyz", 2, 2);
+        container["livenessProbe"] = probe("/livez", 10, 12);
+        pod["hostname"] = json!(name);
+        pod["subdomain"] = json!(names.nodes());
+        pod["serviceAccountName"] = json!(names.nodes());
+        pod["terminationGracePeriodSeconds"] = json!(60);
+        let scheduling = self.cache.spec.scheduling.as_ref();
+        pod["topologySpreadConstraints"] =
+            json!(scheduling.and_then(|s| s.topology_spread_constraints.as_ref()));
+        pod
+    }
+
+    /// Differs from a running pod's digest if that pod must be restarted.
+    pub fn digest(&self) -> String {
+        owned::digest(&json!([self.lasting_spec(), self.state.restart]))
+    }
+
+    /// The node's pod. With `strict`, it stays pending rather than share a machine while another is
+    /// free. That suits a new volume only: an existing one may be tied to a shared machine.
+    pub fn pod(&self, strict: bool) -> Value {
+        let names = names(self.cache);
+        let mut spec = self.lasting_spec();
+        let launch = NodeLaunch {
+            cache: names.cache.into(),
+            namespace: names.namespace.into(),
+            cluster: self.state.cluster.clone(),
+            id: self.node.id,
+            witness: self.node.witness,
+            memory_mib: self.memory_mib(),
+            disk_mib: self.node.volume.disk_mib,
+            members: self.state.members(),
+            origin: self.node.origin.clone(),
+        };
+        set_launch(&mut spec, json!(launch));
+        if let Origin::Restore(restore) = &self.node.origin {
+            mount_archive(&mut spec, &restore.source);
+            if let Some(name) = &restore.rules_secret {
+                let rules = optional_secret(name, Some("rules.json"));
+                mount(&mut spec, "rules", path::RULES, rules);
+            }
+        }
+        let mut metadata = self.metadata();
+        if spec["topologySpreadConstraints"].is_null() {
+            spec["topologySpreadConstraints"] =
+                json!([self.spread(HOSTNAME, strict), self.spread(ZONE, false)]);
+            metadata["annotations"][STRICT_SPREAD] = json!(strict.then_some("true"));
+        }
+        metadata["labels"][label::ROLE] = json!("unknown");
+        metadata["annotations"][DIGEST] = json!(self.digest());
+        metadata["annotations"][MEMORY] = json!(self.memory_mib().to_string());
+        // The operator recreates the pod, and the disruption budget protects the majority.
+        metadata["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = json!("true");
+        json!({ "metadata": metadata, "spec": spec })
+    }
+
+    fn spread(&self, key: &str, strict: bool) -> Value {
+        let replaced = self.node.replaces.map(|id| {
+            [json!({ "key": label::NODE, "operator": "NotIn", "values": [id.to_string()] })]
+        });
+        json!({
+            "topologyKey": key,
+            "maxSkew": 1,
+            "whenUnsatisfiable": if strict { "DoNotSchedule" } else { "ScheduleAnyway" },
+            // A machine that is cordoned or unreachable does not count as free.
+            "nodeTaintsPolicy": "Honor",
+            "labelSelector": {
+                "matchLabels": { label::CACHE: names(self.cache).cache },
+                "matchExpressions": replaced,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use crate::state::tests::VOLUME_OF_1_GIB;
+
+    pub fn options() -> Options {
+        Options {
+            repository: "pontoon".into(),
+            tag: "1".into(),
+            pull_policy: "Never".into(),
+            pull_secrets: Vec::new(),
+            watch_namespace: None,
+            namespace: "pontoon".into(),
+            identity: "test".into(),
+            listen: ([127, 0, 0, 1], 0).into(),
+        }
+    }
+
+    #[test]
+    fn only_changes_that_need_a_restart_change_the_digest() {
+        let digests = |change: fn(&mut Cache, &mut State)| {
+            let spec = serde_json::from_value(json!({ "plan": "business" })).unwrap();
+            let (mut cache, mut state) = (Cache::new("c", spec), State::default());
+            state.bootstrap(Plan::Business, &VOLUME_OF_1_GIB);
+            state.memory_mib = 1024;
+            change(&mut cache, &mut state);
+            let (options, cache, state) = (&options(), &cache, &state);
+            let digest = |node| {
+                Template {
+                    options,
+                    cache,
+                    state,
+                    node,
+                }
+                .digest()
+            };
+            (digest(&state.nodes[0]), digest(&state.nodes[2]))
+        };
+        let (data, witness) = digests(|_, _| {});
+        let changed = |change| {
+            let (new_data, new_witness) = digests(change);
+            (new_data != data, new_witness != witness)
+        };
+        assert_eq!(
+            changed(|_, s| s.nodes[0].origin = Origin::Existing),
+            (false, false)
+        );
+        assert_eq!(
+            changed(|c, _| c.spec.plan = "premium".into()),
+            (false, false)
+        );
+        assert_eq!(
+            changed(|c, _| c.spec.tls_secret = Some("tls".into())),
+            (false, false)
+        );
+        assert_eq!(changed(|_, s| s.memory_mib = 2048), (true, false));
+        assert_eq!(
+            changed(|c, _| c.spec.version = Some("2".into())),
+            (true, true)
+        );
+        assert_eq!(changed(|_, s| s.restart = "now".into()), (true, true));
+    }
+}

@@ -1,0 +1,378 @@
+//! One pass over one cache: load its state, make its objects match, observe its nodes, take one
+//! step, and report.
+//!
+//! Always: a pass can be interrupted anywhere and repeated. A pass over a cache that is as it should
+//! be sends no request to the API server. The status is written even if the pass fails.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use kube::ResourceExt;
+use kube::runtime::controller::Action;
+
+use pontoon_common::backoff::doubling;
+use pontoon_config::{MAXMEMORY_PERCENT, maxmemory};
+use pontoon_control::plan::Plan;
+use pontoon_kube::launch::Origin;
+use pontoon_kube::names::{reason, request};
+use pontoon_kube::{Cache, CacheStatus};
+
+use crate::actions::History;
+use crate::backups::Backups;
+use crate::certificates::AdminCredentials;
+use crate::context::{Context, names};
+use crate::machines::Tie;
+use crate::observe::{Seen, Timers};
+use crate::owned::{self, Data, Kind};
+use crate::passwords::Passwords;
+use crate::services::Endpoints;
+use crate::state::{State, Stored, Volume};
+use crate::{limits, nodes};
+
+/// The time between passes while a step is in progress, while nodes run, and otherwise. Changes to
+/// the cache's objects, which include every failover, cause a pass at once.
+const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What the operator remembers of a cache between passes. Losing it only costs time.
+#[derive(Default)]
+pub struct Memory {
+    /// The state as last read or written, which is newer than the watched copy.
+    stored: Option<Stored>,
+    /// The passes that have failed in a row.
+    failures: u32,
+    /// Whether a pass has seen the nodes since the operator started.
+    has_observed: bool,
+    pub admin: Option<AdminCredentials>,
+    pub user_secrets: HashMap<String, (Instant, Data)>,
+    pub ties: HashMap<u64, Option<Tie>>,
+    pub timers: Timers,
+    pub history: History,
+    pub majority_lost_since: Option<Instant>,
+    pub backups: Backups,
+    /// The status as last written, and when.
+    pub status: Option<(CacheStatus, Instant)>,
+}
+
+/// One pass over one cache. Its methods are spread over the files whose subject they are.
+pub struct Pass<'a> {
+    pub ctx: &'a Arc<Context>,
+    pub cache: &'a Arc<Cache>,
+    pub memory: &'a mut Memory,
+    pub plan: Plan,
+    pub state: State,
+    pub endpoints: Endpoints,
+    pub seen: Seen,
+    /// The password and the settings have been applied to the current cluster.
+    pub is_configured: bool,
+    /// The step in progress.
+    pub doing: Option<String>,
+    /// That step needs another pass soon.
+    pub is_busy: bool,
+    /// What needs a person's attention.
+    pub problems: Vec<String>,
+}
+
+/// Makes one pass, and returns when the next is due. Failures are reported in the status.
+pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, Infallible> {
+    if cache.metadata.deletion_timestamp.is_some() {
+        return Ok(Action::await_change());
+    }
+    ctx.metrics.reconciles.inc();
+    let memory = ctx.memory(&cache);
+    let mut memory = memory.lock().await;
+    let mut pass = Pass {
+        ctx: &ctx,
+        cache: &cache,
+        memory: &mut memory,
+        plan: Plan::Hobbyist,
+        state: State::default(),
+        endpoints: Endpoints::default(),
+        seen: Seen::default(),
+        is_configured: false,
+        doing: None,
+        is_busy: false,
+        problems: Vec::new(),
+    };
+    let converged = tokio::time::timeout(limits::PASS_TIMEOUT, pass.converge()).await;
+    let converged = converged.unwrap_or_else(|_| Err(anyhow!("the pass timed out")));
+    let reported = match &converged {
+        // A watched copy was outdated, which nobody needs to hear of.
+        Err(error) if owned::is_conflict(error) => Ok(()),
+        result => {
+            let report = pass.report(result.as_ref().err());
+            let reported = tokio::time::timeout(limits::PASS_TIMEOUT, report).await;
+            reported.unwrap_or_else(|_| Err(anyhow!("writing the status timed out")))
+        }
+    };
+    let interval = pass.interval();
+    let Err(error) = converged.and(reported) else {
+        memory.failures = 0;
+        return Ok(Action::requeue(interval));
+    };
+    let names = names(&cache);
+    if owned::is_conflict(&error) {
+        tracing::debug!(
+            namespace = names.namespace,
+            cache = names.cache,
+            "{error:#}"
+        );
+    } else {
+        tracing::warn!(
+            namespace = names.namespace,
+            cache = names.cache,
+            "{error:#}"
+        );
+        ctx.metrics.reconcile_errors.inc();
+    }
+    memory.failures += 1;
+    let delay = doubling(
+        BUSY_INTERVAL,
+        interval.max(POLL_INTERVAL),
+        memory.failures - 1,
+    );
+    Ok(Action::requeue(delay))
+}
+
+impl Pass<'_> {
+    async fn converge(&mut self) -> anyhow::Result<()> {
+        self.plan = self.cache.spec.plan().map_err(|why| anyhow!(why))?;
+        if !self.load().await? {
+            return Ok(());
+        }
+        self.endpoints = self.ensure_services().await?;
+        self.ensure_access().await?;
+        let (mut keys, credentials) = self.ensure_secrets().await?;
+        self.is_configured = self.state.configured == self.state.cluster
+            && Passwords::read(&keys).is_applied_to(&self.state.cluster);
+
+        self.find_nodes().await?;
+        self.seen.poll(&self.state.cluster, credentials).await;
+        self.note_primary().await?;
+        if self.undo_failed_restore().await? || self.restart_creation().await? {
+            self.seen = Seen::default();
+            return Ok(());
+        }
+        self.note_nodes();
+        self.adopt_memory();
+        self.save().await?;
+        self.diagnose_nodes().await?;
+        self.summarize();
+
+        self.ensure_budget().await?;
+        self.remove_leftovers().await?;
+        // Neither a pod that cannot be created nor a rejected command may block a repair.
+        let mut result = self.ensure_nodes().await;
+        if self.seen.primary().is_some() {
+            result = result.and(self.apply_settings().await);
+            result = result.and(self.apply_passwords(&mut keys).await);
+        }
+        result.and(self.step().await)
+    }
+
+    fn interval(&self) -> Duration {
+        let running = || self.seen.placed.iter().filter(|(_, p)| p.is_running());
+        // A node that starts or is elected changes no object until it is ready.
+        let is_starting = running().any(|(_, p)| !p.is_ready() && !p.machine_is_down)
+            && self.seen.primary().is_some();
+        if self.is_busy || is_starting {
+            BUSY_INTERVAL
+        } else if running().next().is_some() || !self.problems.is_empty() {
+            POLL_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        }
+    }
+
+    /// What a new node's claim asks for.
+    pub fn volume(&self) -> Volume {
+        Volume {
+            disk_mib: self.cache.spec.size(self.plan).disk_mib,
+            storage_class: self.cache.spec.storage_class_name.clone(),
+        }
+    }
+
+    /// Writes the state, if it has changed.
+    pub async fn save(&mut self) -> anyhow::Result<()> {
+        // If this fails or is interrupted, the next pass reads what was really written.
+        let mut stored = self
+            .memory
+            .stored
+            .take()
+            .ok_or_else(|| anyhow!("the state is unknown"))?;
+        stored.save(self.ctx, self.cache, &mut self.state).await?;
+        self.memory.stored = Some(stored);
+        Ok(())
+    }
+
+    /// Reads the state, or makes the first one. False while a new cache waits for its backup.
+    async fn load(&mut self) -> anyhow::Result<bool> {
+        let (ctx, cache) = (self.ctx, self.cache);
+        let is_watched = ctx
+            .watched(cache, Kind::ConfigMap, &names(cache).state())
+            .is_some();
+        let remembered = self.memory.stored.take();
+        self.state = remembered
+            .as_ref()
+            .map(|s| s.state.clone())
+            .unwrap_or_default();
+        let stored = match remembered {
+            Some(stored) if is_watched && self.memory.failures == 0 => stored,
+            _ => {
+                let is_first = self.memory.status.is_none() && self.memory.failures == 0;
+                Stored::load(ctx, cache, !is_first).await?
+            }
+        };
+        if stored.exists() {
+            self.state = stored.state.clone();
+        }
+        self.memory.stored = Some(stored);
+        if self.state.cluster.is_empty() {
+            let claims = nodes::labelled(&ctx.stores.claims, cache);
+            for claim in &claims {
+                ctx.own(cache, Kind::PersistentVolumeClaim, &claim.metadata)
+                    .await?;
+            }
+            self.state = State::from_claims(claims.iter().map(Arc::as_ref));
+            self.state.memory_mib = cache.spec.size(self.plan).memory_mib;
+            self.state.stopped = cache.spec.stopped == Some(true);
+        }
+        if let Some(restart) = cache.annotations().get(request::RESTART) {
+            self.state.restart.clone_from(restart);
+        }
+        if self.state.failed_request != cache.spec.restore_in_place {
+            self.state.failed_request = None;
+        }
+        match &cache.spec.restore {
+            _ if !self.state.cluster.is_empty() => {}
+            Some(from) => return self.create_from(from).await,
+            None => self.state.bootstrap(self.plan, &self.volume()),
+        }
+        self.save().await.map(|()| true)
+    }
+
+    /// Starts over if the plan was changed before the cluster could form. It cannot have formed
+    /// while a claim is pending, because the bootstrap needs every member.
+    async fn restart_creation(&mut self) -> anyhow::Result<bool> {
+        let nodes = &self.state.nodes;
+        let witnesses = nodes.iter().filter(|node| node.witness).count();
+        let is_outdated = (nodes.len() - witnesses, witnesses) != self.plan.shape()
+            && nodes.iter().any(|node| node.origin == Origin::Bootstrap)
+            && self
+                .seen
+                .placed
+                .values()
+                .any(|p| p.claim_phase() == "Pending");
+        if is_outdated {
+            self.state.bootstrap(self.plan, &self.volume());
+            self.save().await?;
+        }
+        Ok(is_outdated)
+    }
+
+    /// Records the first primary of a cluster and each change of primary.
+    async fn note_primary(&mut self) -> anyhow::Result<()> {
+        let was_watching = std::mem::replace(&mut self.memory.has_observed, true);
+        let primary = self.seen.primary().map(|status| status.id);
+        if !self.state.has_served {
+            // Only the slice tells what a restore reached, and it also proves that the cluster
+            // served if its nodes are gone by now.
+            let Some(id) = self.endpoints.primary else {
+                return Ok(());
+            };
+            let (reason, text) = if self.state.is_restoring() {
+                (reason::RESTORED, self.finish_restore())
+            } else {
+                (reason::SERVING, format!("node {id} is the primary"))
+            };
+            (self.state.has_served, self.state.primary) = (true, Some(id));
+            self.state
+                .nodes
+                .iter_mut()
+                .for_each(|node| node.origin = Origin::Existing);
+            return self.commit(reason, text).await;
+        }
+        let Some(new) = primary.filter(|_| primary != self.state.primary && !self.state.stopped)
+        else {
+            return Ok(());
+        };
+        // Volumes that were found with a rebuilt state are no longer needed.
+        self.state.previous = None;
+        let Some(old) = self.state.primary.replace(new) else {
+            return self
+                .commit(reason::SERVING, format!("node {new} is the primary"))
+                .await;
+        };
+        let (placed, answer) = (self.seen.placed.get(&old), self.seen.answer(old));
+        let has_restarted = placed.is_some_and(|placed| placed.exit().is_some());
+        let was_requested = self.memory.history.switching_from.take() == Some(old);
+        if was_requested || was_watching && answer.is_some() && !has_restarted {
+            let text = format!("switchover from node {old} to node {new}");
+            return self.commit(reason::SWITCHOVER, text).await;
+        }
+        let why = match placed {
+            _ if !was_watching => " while the operator was not running".into(),
+            Some(placed) if has_restarted => format!(", which {}", placed.trouble()),
+            _ => ", which became unreachable".into(),
+        };
+        self.save().await?;
+        let text = format!("node {new} was promoted to primary and replaced node {old}{why}");
+        self.ctx.warn(self.cache, reason::FAILOVER, text).await;
+        Ok(())
+    }
+
+    /// Records which nodes hold data by now, and where they run.
+    fn note_nodes(&mut self) {
+        let volume = self.volume();
+        let members = self
+            .seen
+            .primary()
+            .map_or(&[][..], |status| &status.members);
+        for node in &mut self.state.nodes {
+            let placed = &self.seen.placed[&node.id];
+            let has_log = members
+                .iter()
+                .any(|m| m.id == node.id && (m.voter || m.matched > 0));
+            if has_log && self.state.has_served {
+                node.origin = Origin::Existing;
+            }
+            // A size or class that could not be provided can still be corrected.
+            if !node.has_data() && placed.claim_phase() == "Pending" {
+                node.volume = volume.clone();
+            }
+            if let Some(machine) = placed.machine() {
+                node.machine.clone_from(machine);
+            }
+        }
+    }
+
+    /// Takes over the memory in the spec, unless it is less than the data needs.
+    fn adopt_memory(&mut self) {
+        let wanted = self.cache.spec.size(self.plan).memory_mib;
+        let fits = maxmemory(wanted, MAXMEMORY_PERCENT);
+        let is_too_large_to_run = self
+            .seen
+            .placed
+            .values()
+            .all(|p| p.unschedulable().is_some());
+        match self.seen.primary().map(|status| status.used_memory) {
+            _ if wanted >= self.state.memory_mib => {}
+            Some(used) if used > fits => {
+                // The amount in use is left out, so that the text does not change with each write.
+                return self.problems.push(format!(
+                    "the data does not fit into {wanted} MiB of memory, which holds {} MiB of \
+                     data; the nodes keep {} MiB until you delete data or raise spec.memory",
+                    fits >> 20,
+                    self.state.memory_mib
+                ));
+            }
+            None if self.state.has_served && !is_too_large_to_run => return,
+            _ => {}
+        }
+        self.state.memory_mib = wanted;
+    }
+}

@@ -1,0 +1,244 @@
+//! The objects around a cache's pods: Services, EndpointSlices, permissions, the NetworkPolicy and
+//! the disruption budget.
+//!
+//! Always: the operator never puts an address into a slice. It only names the cluster whose primary
+//! may, which shuts out the nodes of every earlier cluster.
+
+use std::sync::Arc;
+
+use kube::ResourceExt;
+use kube::api::DynamicObject;
+use serde_json::{Value, json};
+
+use pontoon_kube::launch::Restored;
+use pontoon_kube::names::{self, label, slice};
+
+use crate::context::names;
+use crate::owned::{Kind, metadata};
+use crate::reconcile::Pass;
+
+/// What the Services and the primary's slice show.
+#[derive(Debug, Clone, Default)]
+pub struct Endpoints {
+    /// The addresses of the two load balancers.
+    pub external: Option<String>,
+    pub external_replica: Option<String>,
+    /// The node that the Service leads to, once the cluster has had a primary.
+    pub primary: Option<u64>,
+    pub progress: Option<String>,
+    pub restored: Option<Restored>,
+}
+
+/// The number of ready pods that evictions must leave. A single node has no majority to protect,
+/// and must not block a drain.
+fn min_available(voters: usize) -> usize {
+    match voters {
+        0 | 1 => 0,
+        _ => (voters - 1).max(voters / 2 + 1),
+    }
+}
+
+fn port(name: &str, port: u16) -> Value {
+    json!({ "name": name, "port": port })
+}
+
+impl Pass<'_> {
+    /// Creates the Services and their slices.
+    pub async fn ensure_services(&self) -> anyhow::Result<Endpoints> {
+        let (ctx, cache, names) = (self.ctx, &**self.cache, names(self.cache));
+        let primary = self.exposed_service(&names.primary(), false).await?;
+        let replica = self.exposed_service(&names.replica(), true).await?;
+        let client = port(names::CLIENT_PORT_NAME, names::CLIENT_PORT);
+        let fallback = json!({
+            "metadata": metadata(cache, &names.fallback()),
+            "spec": {
+                "selector": { label::CACHE: names.cache, label::COMPONENT: "data" },
+                "ports": [client],
+            },
+        });
+        ctx.apply(cache, Kind::Service, fallback).await?;
+        let headless = json!({
+            "metadata": metadata(cache, &names.nodes()),
+            "spec": {
+                "clusterIP": "None",
+                // A node becomes ready only after the others have reached it.
+                "publishNotReadyAddresses": true,
+                "selector": { label::CACHE: names.cache },
+                "ports": [client, port("peer", names::PEER_PORT)],
+            },
+        });
+        ctx.apply(cache, Kind::Service, headless).await?;
+
+        self.ensure_slice(&replica).await?;
+        let published = self.ensure_slice(&primary).await?;
+        let annotation = |key: &str| published.annotations().get(key);
+        let has_served = annotation(slice::TERM).is_some_and(|term| term != "0");
+        let address = |service: &DynamicObject| {
+            let ingress = &service.data["status"]["loadBalancer"]["ingress"][0];
+            let address = ingress["hostname"].as_str().or(ingress["ip"].as_str());
+            address.map(String::from)
+        };
+        let primary_id = annotation(slice::PRIMARY).filter(|_| has_served);
+        Ok(Endpoints {
+            external: address(&primary),
+            external_replica: address(&replica),
+            primary: primary_id.and_then(|id| id.parse().ok()),
+            progress: annotation(slice::PROGRESS).cloned(),
+            restored: annotation(slice::RESTORED).and_then(|text| serde_json::from_str(text).ok()),
+        })
+    }
+
+    /// A Service without a selector, exposed as the spec says.
+    async fn exposed_service(
+        &self,
+        name: &str,
+        is_replica: bool,
+    ) -> anyhow::Result<Arc<DynamicObject>> {
+        let options = self.cache.spec.service.clone().unwrap_or_default();
+        let chosen = options.kind.unwrap_or_default();
+        let external = ["NodePort", "LoadBalancer"].into_iter();
+        let external = { external }.find(|kind| kind.eq_ignore_ascii_case(&chosen));
+        let mut annotations = options.annotations.unwrap_or_default();
+        annotations.extend(
+            options
+                .replica_annotations
+                .filter(|_| is_replica)
+                .unwrap_or_default(),
+        );
+        let mut metadata = metadata(self.cache, name);
+        metadata["annotations"] = json!(annotations);
+        // Only the Local policy preserves the client's address, which the allow-list needs. It is
+        // not the default, because a load balancer then follows a failover only as fast as its
+        // health checks do.
+        let allow_list = self.cache.spec.allow_list.as_deref().unwrap_or_default();
+        let policy = if allow_list.is_empty() {
+            "Cluster"
+        } else {
+            "Local"
+        };
+        let service = json!({
+            "metadata": metadata,
+            "spec": {
+                "type": external.unwrap_or("ClusterIP"),
+                "externalTrafficPolicy": external.map(|_| policy),
+                "ports": [port(names::CLIENT_PORT_NAME, names::CLIENT_PORT)],
+            },
+        });
+        self.ctx.apply(self.cache, Kind::Service, service).await
+    }
+
+    /// Gives a Service an empty slice for the current cluster, unless it has one for that cluster.
+    async fn ensure_slice(&self, service: &DynamicObject) -> anyhow::Result<Arc<DynamicObject>> {
+        let (ctx, cache, name) = (self.ctx, &**self.cache, service.name_any());
+        let mut metadata = metadata(cache, &name);
+        if let Some(current) = ctx.get(cache, Kind::EndpointSlice, &name).await? {
+            if current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster) {
+                return Ok(current);
+            }
+            metadata["resourceVersion"] = json!(current.metadata.resource_version);
+        }
+        metadata["labels"]["kubernetes.io/service-name"] = json!(name);
+        metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("pontoon.dev");
+        metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: "0" });
+        let empty = json!({
+            "metadata": metadata,
+            "addressType": service.data["spec"]["ipFamilies"][0].as_str().unwrap_or("IPv4"),
+            "ports": [port(names::CLIENT_PORT_NAME, names::CLIENT_PORT)],
+            "endpoints": [],
+        });
+        let created = ctx.create(cache, Kind::EndpointSlice, empty).await?;
+        Ok(Arc::new(created))
+    }
+
+    /// Lets the pods write their two slices and nothing else, and admits only them and the operator
+    /// to the peer port.
+    pub async fn ensure_access(&self) -> anyhow::Result<()> {
+        const RBAC: &str = "rbac.authorization.k8s.io";
+        let (ctx, cache, names) = (self.ctx, &**self.cache, names(self.cache));
+        let name = names.nodes();
+        let metadata = metadata(cache, &name);
+        let role = json!({
+            "metadata": metadata,
+            "rules": [{
+                "apiGroups": ["discovery.k8s.io"],
+                "resources": ["endpointslices"],
+                "resourceNames": [names.primary(), names.replica()],
+                "verbs": ["get", "list", "watch", "update"],
+            }],
+        });
+        let binding = json!({
+            "metadata": metadata,
+            "roleRef": { "apiGroup": RBAC, "kind": "Role", "name": name },
+            "subjects": [{ "kind": "ServiceAccount", "name": name, "namespace": names.namespace }],
+        });
+        let own_pods = json!({ "matchLabels": { label::CACHE: names.cache } });
+        let operator = json!({
+            "namespaceSelector": {
+                "matchLabels": { "kubernetes.io/metadata.name": ctx.options.namespace },
+            },
+            "podSelector": {
+                "matchLabels": { "app.kubernetes.io/name": "pontoon", label::COMPONENT: "operator" },
+            },
+        });
+        let ports = |ports: &[u16]| Vec::from_iter(ports.iter().map(|p| json!({ "port": p })));
+        let policy = json!({
+            "metadata": metadata,
+            "spec": {
+                "podSelector": own_pods,
+                "policyTypes": ["Ingress"],
+                "ingress": [
+                    { "ports": ports(&[names::CLIENT_PORT, names::METRICS_PORT]) },
+                    {
+                        "ports": ports(&[names::PEER_PORT, names::PROBE_PORT]),
+                        "from": [{ "podSelector": own_pods }, operator],
+                    },
+                ],
+            },
+        });
+        for (kind, object) in [
+            (Kind::ServiceAccount, json!({ "metadata": metadata })),
+            (Kind::Role, role),
+            (Kind::RoleBinding, binding),
+            (Kind::NetworkPolicy, policy),
+        ] {
+            ctx.apply(cache, kind, object).await?;
+        }
+        Ok(())
+    }
+
+    /// One budget for all voters. A node counts from the moment that it could be promoted.
+    pub async fn ensure_budget(&self) -> anyhow::Result<()> {
+        let names = names(self.cache);
+        let counts = |id: u64, has_data: bool| {
+            has_data || !self.state.has_served || self.seen.answer(id).is_some()
+        };
+        let nodes = self.state.nodes.iter();
+        let least = min_available(nodes.filter(|n| counts(n.id, n.has_data())).count());
+        let unhealthy = if least == 0 {
+            "AlwaysAllow"
+        } else {
+            "IfHealthyBudget"
+        };
+        let budget = json!({
+            "metadata": metadata(self.cache, &names.nodes()),
+            "spec": {
+                // maxUnavailable would need a scale subresource on the pods' owner.
+                "minAvailable": least,
+                "unhealthyPodEvictionPolicy": unhealthy,
+                "selector": { "matchLabels": { label::CACHE: names.cache } },
+            },
+        });
+        let applied = self
+            .ctx
+            .apply(self.cache, Kind::PodDisruptionBudget, budget);
+        applied.await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_budget_allows_one_eviction_at_most_and_keeps_a_majority() {
+        assert_eq!([1, 2, 3, 4, 5].map(super::min_available), [0, 2, 2, 3, 4]);
+    }
+}

@@ -1,0 +1,311 @@
+//! The operator's decisions about a cache, in the ConfigMap `NAME-state`: which cluster it is and
+//! which nodes it has.
+//!
+//! Always: a decision is one write by resource version, so it is made completely or not at all, and
+//! never by a replica that has lost the Lease and missed another's write. Node IDs only grow, also
+//! across restores.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, ensure};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use pontoon_control::plan::Plan;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::{Member, Origin};
+use pontoon_kube::names::{label, slice};
+use pontoon_kube::spec::RestoreInPlace;
+use pontoon_kube::status::RestoreReport;
+
+use crate::context::{Context, names};
+use crate::owned::{self, Kind};
+
+const VERSION: u32 = 1;
+const KEY: &str = "state.json";
+/// The annotation of a claim that holds its [`Volume`], as JSON.
+pub const VOLUME: &str = "pontoon.dev/volume";
+
+/// The recorded state of a cache.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct State {
+    version: u32,
+    /// The ID of the current cluster.
+    pub cluster: String,
+    /// Whether this cluster has had a primary.
+    pub has_served: bool,
+    /// The last primary that was seen.
+    pub primary: Option<u64>,
+    pub nodes: Vec<NodeRecord>,
+    last_id: u64,
+    pub stopped: bool,
+    /// The memory of a data node. It lags behind the spec while the data would not fit.
+    pub memory_mib: u64,
+    /// The last value of the restart annotation.
+    pub restart: String,
+    /// The cluster that a restore in progress replaces. Its volumes are kept until the new one
+    /// serves.
+    pub previous: Option<Previous>,
+    /// The last restore.
+    pub restore: Option<RestoreReport>,
+    /// A request that failed and is not tried again.
+    pub failed_request: Option<RestoreInPlace>,
+    /// The cluster that `settings` were applied to.
+    pub configured: String,
+    pub settings: BTreeMap<String, AppliedSetting>,
+}
+
+/// A node that the operator has decided to run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeRecord {
+    pub id: u64,
+    pub witness: bool,
+    pub origin: Origin,
+    pub volume: Volume,
+    /// The node whose place it is meant to take, and whose machine it may therefore share.
+    pub replaces: Option<u64>,
+    /// The machine that its pod last ran on.
+    #[serde(default)]
+    pub machine: String,
+}
+
+/// What a node's claim asks for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Volume {
+    pub disk_mib: u64,
+    pub storage_class: Option<String>,
+}
+
+/// A cluster that is being replaced.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Previous {
+    pub cluster: String,
+    pub nodes: Vec<NodeRecord>,
+}
+
+/// A setting from the spec that has been applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedSetting {
+    pub value: String,
+    /// The value to return to when the setting is removed from the spec.
+    pub original: String,
+}
+
+impl NodeRecord {
+    /// Whether its volume holds data that cannot be made again.
+    pub fn has_data(&self) -> bool {
+        matches!(self.origin, Origin::Existing | Origin::Recover { .. })
+    }
+}
+
+impl State {
+    /// Starts a new cluster without nodes.
+    pub fn start_cluster(&mut self) {
+        self.cluster = format!("c-{:012x}", rand::random::<u64>() >> 16);
+        (self.has_served, self.primary) = (false, None);
+        self.nodes.clear();
+    }
+
+    /// Starts a new, empty cluster with the nodes of a plan.
+    pub fn bootstrap(&mut self, plan: Plan, volume: &Volume) {
+        self.start_cluster();
+        self.add_node(false, Origin::Bootstrap, volume, None);
+        for position in 2..=plan.nodes() {
+            self.add_node(plan.is_witness(position), Origin::Join, volume, None);
+        }
+    }
+
+    /// Adds a node under a new ID, and returns that ID.
+    pub fn add_node(
+        &mut self,
+        witness: bool,
+        origin: Origin,
+        volume: &Volume,
+        replaces: Option<u64>,
+    ) -> u64 {
+        self.last_id += 1;
+        self.nodes.push(NodeRecord {
+            id: self.last_id,
+            witness,
+            origin,
+            volume: volume.clone(),
+            replaces,
+            machine: String::new(),
+        });
+        self.last_id
+    }
+
+    pub fn node(&self, id: u64) -> Option<&NodeRecord> {
+        self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Whether a node's volume is still needed, if only to undo a restore.
+    pub fn keeps_volume(&self, id: u64) -> bool {
+        let previous = self.previous.iter().flat_map(|previous| &previous.nodes);
+        self.nodes.iter().chain(previous).any(|node| node.id == id)
+    }
+
+    /// Whether the only node is restoring a backup or recovering its volume.
+    pub fn is_restoring(&self) -> bool {
+        let restores =
+            |origin: &Origin| matches!(origin, Origin::Restore(_) | Origin::Recover { .. });
+        self.nodes.iter().any(|node| restores(&node.origin))
+    }
+
+    pub fn members(&self) -> Vec<Member> {
+        let member = |&NodeRecord { id, witness, .. }: &NodeRecord| Member { id, witness };
+        self.nodes.iter().map(member).collect()
+    }
+
+    /// Rebuilds a lost state from the cache's claims, so that an empty cluster never takes the
+    /// place of one that has data. The newest claim decides which cluster it is.
+    pub fn from_claims<'a>(claims: impl Iterator<Item = &'a PersistentVolumeClaim>) -> State {
+        let record = |claim: &PersistentVolumeClaim| {
+            let node = NodeRecord {
+                id: claim.labels().get(label::NODE)?.parse().ok()?,
+                witness: claim.labels().get(label::COMPONENT)? == "witness",
+                origin: Origin::Existing,
+                volume: serde_json::from_str(claim.annotations().get(VOLUME)?).ok()?,
+                replaces: None,
+                machine: String::new(),
+            };
+            Some((claim.annotations().get(slice::CLUSTER)?.clone(), node))
+        };
+        let mut found: Vec<_> = claims.filter_map(record).collect();
+        found.sort_by_key(|(_, node)| node.id);
+        let Some((cluster, newest)) = found.last().cloned() else {
+            return State::default();
+        };
+        let (nodes, older): (Vec<_>, Vec<_>) = found.into_iter().partition(|(c, _)| *c == cluster);
+        let records =
+            |found: Vec<(String, NodeRecord)>| found.into_iter().map(|(_, n)| n).collect();
+        State {
+            previous: older.last().cloned().map(|(cluster, _)| Previous {
+                cluster,
+                nodes: records(older),
+            }),
+            cluster,
+            has_served: true,
+            nodes: records(nodes),
+            last_id: newest.id,
+            ..State::default()
+        }
+    }
+}
+
+/// The state as it is in the ConfigMap.
+#[derive(Debug, Clone, Default)]
+pub struct Stored {
+    pub state: State,
+    /// `None` if the ConfigMap does not exist.
+    resource_version: Option<String>,
+}
+
+impl Stored {
+    /// Reads the state, from the API server if `live` or if the watched copy is missing.
+    pub async fn load(ctx: &Context, cache: &Cache, live: bool) -> anyhow::Result<Stored> {
+        let name = names(cache).state();
+        let object = match ctx.watched(cache, Kind::ConfigMap, &name) {
+            Some(watched) if !live => Some((*watched).clone()),
+            _ => ctx.fetch(cache, Kind::ConfigMap, &name).await?,
+        };
+        let Some(object) = object else {
+            return Ok(Stored::default());
+        };
+        ctx.own(cache, Kind::ConfigMap, &object.metadata).await?;
+        let text = object.data["data"][KEY].as_str().unwrap_or_default();
+        let state: State = serde_json::from_str(text).with_context(|| {
+            format!("the ConfigMap {name} is corrupt; delete it, and it is rebuilt from the claims")
+        })?;
+        ensure!(
+            state.version == VERSION,
+            "the ConfigMap {name} has version {}, and this operator reads version {VERSION}; \
+             upgrade the operator",
+            state.version
+        );
+        Ok(Stored {
+            state,
+            resource_version: object.metadata.resource_version,
+        })
+    }
+
+    pub fn exists(&self) -> bool {
+        self.resource_version.is_some()
+    }
+
+    /// Writes `state` if it differs from what is stored.
+    pub async fn save(
+        &mut self,
+        ctx: &Context,
+        cache: &Cache,
+        state: &mut State,
+    ) -> anyhow::Result<()> {
+        state.version = VERSION;
+        if self.exists() && self.state == *state {
+            return Ok(());
+        }
+        let mut metadata = owned::metadata(cache, &names(cache).state());
+        metadata["resourceVersion"] = json!(self.resource_version);
+        let data = json!({ KEY: serde_json::to_string_pretty(state)? });
+        let object = json!({ "metadata": metadata, "data": data });
+        let written = ctx.create(cache, Kind::ConfigMap, object).await?;
+        self.state = state.clone();
+        self.resource_version = written.metadata.resource_version;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub const VOLUME_OF_1_GIB: Volume = Volume {
+        disk_mib: 1024,
+        storage_class: None,
+    };
+
+    #[test]
+    fn a_new_cluster_never_reuses_a_node_id() {
+        let mut state = State::default();
+        state.bootstrap(Plan::Premium, &VOLUME_OF_1_GIB);
+        let first = state.cluster.clone();
+        state.bootstrap(Plan::Business, &VOLUME_OF_1_GIB);
+        assert_ne!(state.cluster, first);
+        let nodes = state
+            .nodes
+            .iter()
+            .map(|n| (n.id, n.witness, n.origin.clone()));
+        let expected = [
+            (4, false, Origin::Bootstrap),
+            (5, false, Origin::Join),
+            (6, true, Origin::Join),
+        ];
+        assert_eq!(nodes.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_lost_state_is_rebuilt_from_the_claims_of_the_newest_cluster() {
+        let claim = |id: u64, cluster: &str| -> PersistentVolumeClaim {
+            let labels = json!({ label::NODE: id.to_string(), label::COMPONENT: "data" });
+            let volume = json!(VOLUME_OF_1_GIB).to_string();
+            let annotations = json!({ slice::CLUSTER: cluster, VOLUME: volume });
+            let metadata = json!({ "labels": labels, "annotations": annotations });
+            serde_json::from_value(json!({ "metadata": metadata })).unwrap()
+        };
+        let claims = [claim(10, "c-new"), claim(2, "c-old"), claim(9, "c-new")];
+        let mut state = State::from_claims(claims.iter());
+        assert_eq!(state.cluster, "c-new");
+        assert!(state.nodes.iter().all(NodeRecord::has_data));
+        assert!(state.node(2).is_none() && state.keeps_volume(2));
+        assert_eq!(
+            state.add_node(false, Origin::Join, &VOLUME_OF_1_GIB, None),
+            11
+        );
+        assert_eq!(State::from_claims([].iter()), State::default());
+    }
+}

@@ -1,0 +1,258 @@
+//! Writes a cache's status at the end of a pass.
+//!
+//! Always: the status is written only when it changes, and a change of lag alone is written at a
+//! limited rate. A problem causes one event for as long as it lasts.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::jiff::Timestamp;
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use pontoon_control::colocation::sharing;
+use pontoon_control::planner::NodeStatus;
+use pontoon_kube::names::reason;
+use pontoon_kube::status::{NodeReport, condition};
+use pontoon_kube::{Cache, CacheStatus};
+
+use crate::context::names;
+use crate::machines::ZONE;
+use crate::pods::MEMORY;
+use crate::reconcile::Pass;
+
+/// The least time between two writes that differ only in the nodes' lag.
+const LAG_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Whether a condition holds, its reason and its message.
+type Verdict = (bool, &'static str, String);
+
+fn without_lag(status: &CacheStatus) -> CacheStatus {
+    let mut status = status.clone();
+    status.nodes.iter_mut().for_each(|node| node.lag = 0);
+    status
+}
+
+impl Pass<'_> {
+    /// Attends to the backups, then writes the status. `error` is why the pass failed.
+    pub async fn report(&mut self, error: Option<&anyhow::Error>) -> anyhow::Result<()> {
+        let (ctx, cache) = (self.ctx, self.cache);
+        let written = self.memory.status.as_ref().map(|(status, _)| status);
+        let old = written
+            .or(cache.status.as_ref())
+            .cloned()
+            .unwrap_or_default();
+        let state = &self.state;
+        let serves = |id: &str| state.has_served && !state.stopped && id == state.cluster;
+        let cluster = self.seen.cluster.as_ref().filter(|c| serves(&c.id));
+        let (backup, archiving) = self.memory.backups.tend(ctx, cache, cluster).await;
+
+        self.problems
+            .extend(error.map(|error| format!("{error:#}")));
+        let mut status = self.describe(&old, (archiving.ok, archiving.reason, archiving.message));
+        status.backup = backup;
+        ctx.metrics.report(names(cache), Some(&status));
+        let is_due = |(_, at): &(CacheStatus, Instant)| at.elapsed() >= LAG_INTERVAL;
+        let may_write_lag = self.memory.status.as_ref().is_some_and(is_due);
+        if status == old || without_lag(&status) == without_lag(&old) && !may_write_lag {
+            self.memory.status.get_or_insert((old, Instant::now()));
+            return Ok(());
+        }
+        let patch = json!({ "metadata": { "uid": cache.uid() }, "status": status });
+        let (api, params) = (ctx.api::<Cache>(cache), PatchParams::default());
+        match api
+            .patch_status(names(cache).cache, &params, &Patch::Merge(patch))
+            .await
+        {
+            Err(kube::Error::Api(response)) if response.is_not_found() => return Ok(()),
+            result => result.context("cannot write the status")?,
+        };
+        self.memory.status = Some((status, Instant::now()));
+        let degraded = old
+            .conditions
+            .iter()
+            .find(|c| c.type_ == condition::DEGRADED);
+        for problem in &self.problems {
+            if degraded.is_none_or(|c| !c.message.contains(problem)) {
+                ctx.warn(cache, reason::PROBLEM, problem.clone()).await;
+            }
+        }
+        Ok(())
+    }
+
+    fn node_report(&self, node: &NodeStatus) -> NodeReport {
+        let placed = &self.seen.placed[&node.id];
+        let record = self.state.node(node.id);
+        let machine = record
+            .map(|record| record.machine.clone())
+            .unwrap_or_default();
+        let zone = self
+            .machine(&machine)
+            .and_then(|m| m.labels().get(ZONE).cloned());
+        let container = placed
+            .pod
+            .as_ref()
+            .and_then(|pod| pod.spec.as_ref()?.containers.first());
+        let tag = container.and_then(|c| Some(c.image.as_ref()?.rsplit_once(':')?.1));
+        let ready = node.voter && node.answers;
+        let message = match self.seen.answer(node.id) {
+            _ if self.state.stopped => "is stopped".into(),
+            Some(status) if status.state.starts_with("disk") => format!("reports {}", status.state),
+            _ if ready => String::new(),
+            Some(_) if placed.is_terminating() => placed.trouble(),
+            Some(_) if self.seen.primary().is_some() => "is catching up".into(),
+            Some(_) => "is waiting for the other nodes".into(),
+            None => placed.trouble(),
+        };
+        NodeReport {
+            id: node.id,
+            pod: names(self.cache).node(node.id),
+            role: self.role(node.id).into(),
+            witness: node.witness,
+            voter: node.voter,
+            running: node.running,
+            ready,
+            lost: node.lost,
+            lag: node.lag,
+            last_index: node.last.filter(|_| self.seen.primary().is_none()),
+            machine,
+            zone: zone.unwrap_or_default(),
+            version: tag.unwrap_or_default().into(),
+            memory_mib: placed
+                .annotation(MEMORY)
+                .and_then(|m| m.parse().ok())
+                .unwrap_or(0),
+            message: match message.as_str() {
+                "" => message,
+                _ => format!("node {} {message}", node.id),
+            },
+        }
+    }
+
+    fn describe(&self, old: &CacheStatus, archiving: Verdict) -> CacheStatus {
+        let (state, service) = (&self.state, &self.seen.service);
+        let current = service.nodes.iter().filter(|n| state.node(n.id).is_some());
+        let nodes: Vec<NodeReport> = current.map(|node| self.node_report(node)).collect();
+        let primary = service
+            .primary
+            .filter(|id| state.node(*id).is_some() && !state.stopped);
+        let is_routed = primary.is_some() && primary == self.endpoints.primary;
+        let is_ready = is_routed && self.is_configured && state.configured == state.cluster;
+        let ready_nodes = nodes.iter().filter(|node| node.ready).count();
+        let troubles = nodes.iter().filter(|node| !node.message.is_empty());
+        let troubles = troubles
+            .map(|node| node.message.as_str())
+            .collect::<Vec<_>>()
+            .join("; ");
+
+        // A rolling change continues while the planner waits for a restarted node.
+        let is_outdated = service
+            .nodes
+            .iter()
+            .any(|node| node.outdated || node.crowded);
+        let witnesses = state.nodes.iter().filter(|node| node.witness).count();
+        let has_shape = (state.nodes.len() - witnesses, witnesses) == self.plan.shape();
+        let is_whole = ready_nodes as u64 == self.plan.nodes() && has_shape;
+        let was_changing = ["Starting", "Restoring", "Changing"].contains(&old.phase.as_str());
+        let is_changing =
+            self.doing.is_some() || is_outdated || !has_shape || was_changing && !is_whole;
+        let is_hurt = service.nodes.iter().any(|node| {
+            node.lost || node.voter && (node.silent || node.away || !node.answers && !is_changing)
+        });
+        let is_starting = !state.has_served || state.primary.is_none() || primary.is_some();
+        let phase = match () {
+            () if state.stopped => "Stopped",
+            () if state.is_restoring() => "Restoring",
+            () if !is_ready && is_starting && !is_hurt && old.phase != "Running" => "Starting",
+            () if !is_ready => "Down",
+            () if is_hurt => "Degraded",
+            () if is_changing => "Changing",
+            () if !self.problems.is_empty() || !troubles.is_empty() => "Degraded",
+            () => "Running",
+        };
+
+        let activity = match phase {
+            "Stopped" => String::new(),
+            "Restoring" => self.endpoints.progress.clone().unwrap_or(troubles.clone()),
+            _ if primary.is_some() && !is_routed => "the primary is not in the Service yet".into(),
+            _ => self.doing.clone().unwrap_or(troubles.clone()),
+        };
+        let problems = self.problems.join("; ");
+        let voters = nodes.iter().filter(|node| node.voter && node.running);
+        let shared = sharing(voters.map(|node| (node.id, node.machine.as_str()))).join("; ");
+        let is_progressing =
+            matches!(phase, "Starting" | "Restoring") || is_changing && !state.stopped;
+        let archive_fails = !archiving.0
+            && !["NoBackupStore", "FirstBackupPending", "Stopped"].contains(&archiving.1);
+        let degraded = match phase {
+            _ if !problems.is_empty() => (true, "NeedsAttention", problems),
+            "Down" => (true, "NoPrimary", troubles),
+            "Degraded" => (true, "NodeUnavailable", troubles),
+            _ if archive_fails => (true, "BackupFailing", archiving.2.clone()),
+            "Running" if !shared.is_empty() => (true, "SharedMachine", shared),
+            _ => (false, "Healthy", String::new()),
+        };
+        let message = match degraded {
+            (true, "NeedsAttention", _) => degraded.2.clone(),
+            _ if activity.is_empty() => degraded.2.clone(),
+            _ => activity.clone(),
+        };
+        let ready = match primary.filter(|_| is_ready) {
+            Some(id) => (true, "Serving", format!("node {id} is the primary")),
+            None => (false, phase, message.clone()),
+        };
+        let progressing = if is_progressing {
+            (true, phase, activity)
+        } else {
+            (false, "UpToDate", String::new())
+        };
+        let verdicts = [
+            (condition::READY, ready),
+            (condition::PROGRESSING, progressing),
+            (condition::DEGRADED, degraded),
+            (condition::ARCHIVING, archiving),
+        ];
+        CacheStatus {
+            observed_generation: self.cache.metadata.generation,
+            phase: phase.into(),
+            message,
+            conditions: verdicts
+                .map(|(kind, verdict)| self.condition(old, kind, verdict))
+                .into(),
+            cluster_id: state.cluster.clone(),
+            primary: primary.map(|id| names(self.cache).node(id)),
+            ready_nodes: format!("{ready_nodes}/{}", self.plan.nodes()),
+            external_address: self.endpoints.external.clone(),
+            external_replica_address: self.endpoints.external_replica.clone(),
+            nodes,
+            backup: None,
+            restore: state.restore.clone(),
+        }
+    }
+
+    fn condition(
+        &self,
+        old: &CacheStatus,
+        kind: &str,
+        (holds, reason, message): Verdict,
+    ) -> Condition {
+        let status = if holds { "True" } else { "False" };
+        let unchanged = old
+            .conditions
+            .iter()
+            .find(|c| c.type_ == kind && c.status == status);
+        Condition {
+            type_: kind.into(),
+            status: status.into(),
+            reason: reason.into(),
+            message,
+            observed_generation: self.cache.metadata.generation,
+            last_transition_time: unchanged.map_or_else(
+                || Time(Timestamp::now()),
+                |c| c.last_transition_time.clone(),
+            ),
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Keeps a copy in memory of the objects that the operator reads, and wakes the caches that a change
+//! concerns.
+//!
+//! Always: apart from caches and machines, only objects with the operator's label are watched, and
+//! a change to a cache's status wakes nothing. A cache at rest therefore costs no API requests.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::hash::Hash;
+
+use futures_util::StreamExt;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Secret};
+use kube::api::{Api, DynamicObject};
+use kube::runtime::WatchStreamExt;
+use kube::runtime::reflector::store::Writer;
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::watcher::{self, Event, watcher};
+use kube::{Client, Resource, ResourceExt};
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+
+use pontoon_kube::Cache;
+use pontoon_kube::names::{OPERATOR, label};
+
+use crate::owned::Kind;
+use crate::{Options, machines};
+
+/// The sender of requests to reconcile a cache.
+pub type Wakes = mpsc::Sender<ObjectRef<Cache>>;
+
+/// The watched objects. They may lag behind the API server.
+pub struct Stores {
+    pub caches: Store<Cache>,
+    pub machines: Store<Node>,
+    pub pods: Store<Pod>,
+    pub claims: Store<PersistentVolumeClaim>,
+    pub secrets: Store<Secret>,
+    /// The kinds that the operator only compares with what it wants.
+    pub others: HashMap<Kind, Store<DynamicObject>>,
+}
+
+/// Which caches a change concerns.
+enum Concerns {
+    None,
+    One(ObjectRef<Cache>),
+    All,
+}
+
+/// Starts the watches, and returns once each has listed its objects. Every cache is then woken.
+pub async fn start(client: &Client, options: &Options, wakes: &Wakes) -> Stores {
+    let namespace = options.watch_namespace.as_deref();
+    let ours = watcher::Config::default().labels(&format!("{}={OPERATOR}", label::MANAGED_BY));
+    let all = watcher::Config::default();
+    let caches = Writer::<Cache>::default();
+    let watch = Watch {
+        caches: caches.as_reader(),
+        wakes: wakes.clone(),
+    };
+    let (pods, claims) = (Writer::<Pod>::default(), Writer::default());
+    let (secrets, nodes) = (Writer::<Secret>::default(), Writer::<Node>::default());
+    let mut stores = Stores {
+        caches: caches.as_reader(),
+        machines: nodes.as_reader(),
+        pods: pods.as_reader(),
+        claims: claims.as_reader(),
+        secrets: secrets.as_reader(),
+        others: HashMap::new(),
+    };
+    // The caches come last: until they are listed, nothing is woken and no watch waits for the
+    // controller.
+    let machine_changed = |old: Option<&Node>, new: &Node| match old {
+        Some(old) if machines::same(old, new) => Concerns::None,
+        _ => Concerns::All,
+    };
+    let api = Api::all(client.clone());
+    watch.spawn(api, &all, (nodes, ()), machines::trim, machine_changed);
+    watch.spawn(scoped(client, namespace), &ours, (pods, ()), |_| {}, owner);
+    watch.spawn(
+        scoped(client, namespace),
+        &ours,
+        (claims, ()),
+        |_| {},
+        owner,
+    );
+    watch.spawn(
+        scoped(client, namespace),
+        &ours,
+        (secrets, ()),
+        |_| {},
+        owner,
+    );
+    for kind in Kind::WATCHED {
+        let resource = kind.resource();
+        let api = match namespace {
+            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
+            None => Api::all_with(client.clone(), &resource),
+        };
+        let writer = Writer::new(resource.clone());
+        stores.others.insert(kind, writer.as_reader());
+        watch.spawn(api, &ours, (writer, resource), |_| {}, owner);
+    }
+    // A writer is dropped only when the runtime shuts down.
+    let _ = stores.machines.wait_until_ready().await;
+    let _ = stores.pods.wait_until_ready().await;
+    let _ = stores.claims.wait_until_ready().await;
+    let _ = stores.secrets.wait_until_ready().await;
+    for store in stores.others.values() {
+        let _ = store.wait_until_ready().await;
+    }
+    watch.spawn(
+        scoped(client, namespace),
+        &all,
+        (caches, ()),
+        |_| {},
+        edited,
+    );
+    let _ = stores.caches.wait_until_ready().await;
+    stores
+}
+
+fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+{
+    match namespace {
+        Some(namespace) => Api::namespaced(client.clone(), namespace),
+        None => Api::all(client.clone()),
+    }
+}
+
+/// The cache that an object belongs to.
+fn owner<K: Resource>(_: Option<&K>, object: &K) -> Concerns {
+    let labels = object.labels();
+    let name = labels.get(label::CACHE).or(labels.get(label::VERIFIES));
+    match (name, object.namespace()) {
+        (Some(name), Some(namespace)) => Concerns::One(ObjectRef::new(name).within(&namespace)),
+        _ => Concerns::None,
+    }
+}
+
+/// A cache, if a user has changed it.
+fn edited(old: Option<&Cache>, new: &Cache) -> Concerns {
+    let is_same = old.is_some_and(|old| {
+        (old.uid(), old.metadata.generation) == (new.uid(), new.metadata.generation)
+            && old.annotations() == new.annotations()
+    });
+    if is_same {
+        Concerns::None
+    } else {
+        Concerns::One(ObjectRef::from_obj(new))
+    }
+}
+
+#[derive(Clone)]
+struct Watch {
+    caches: Store<Cache>,
+    wakes: Wakes,
+}
+
+impl Watch {
+    /// Fills a store for ever. `concerns` gets the previous version of an object, which is `None`
+    /// if the object was created or deleted.
+    fn spawn<K>(
+        &self,
+        api: Api<K>,
+        config: &watcher::Config,
+        (mut writer, kind): (Writer<K>, K::DynamicType),
+        trim: fn(&mut K),
+        concerns: fn(Option<&K>, &K) -> Concerns,
+    ) where
+        K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+        K::DynamicType: Eq + Hash + Clone + Send + Sync,
+    {
+        let events = watcher(api, config.clone()).default_backoff();
+        let events = events.modify(move |object| {
+            object.meta_mut().managed_fields = None;
+            trim(object);
+        });
+        let (mut events, watch) = (events.boxed(), self.clone());
+        tokio::spawn(async move {
+            let store = writer.as_reader();
+            while let Some(event) = events.next().await {
+                let event = match event {
+                    Ok(event) => event,
+                    Err(error) => {
+                        tracing::warn!(kind = %K::kind(&kind), %error, "watch failed; retrying");
+                        continue;
+                    }
+                };
+                let concerned = match &event {
+                    Event::Apply(new) => {
+                        let old = store.get(&ObjectRef::from_obj_with(new, kind.clone()));
+                        concerns(old.as_deref(), new)
+                    }
+                    Event::Delete(object) => concerns(None, object),
+                    Event::InitDone => Concerns::All,
+                    Event::Init | Event::InitApply(_) => Concerns::None,
+                };
+                writer.apply_watcher_event(&event);
+                watch.wake(concerned).await;
+            }
+        });
+    }
+
+    async fn wake(&self, concerned: Concerns) {
+        let caches = match concerned {
+            Concerns::None => Vec::new(),
+            Concerns::One(cache) => Vec::from_iter(self.caches.get(&cache)),
+            Concerns::All => self.caches.state(),
+        };
+        for cache in caches {
+            // This fails only when the controller has stopped.
+            let _ = self.wakes.send(ObjectRef::from_obj(&*cache)).await;
+        }
+    }
+}
