@@ -1,0 +1,134 @@
+//! Deletes the backups of deleted caches after a grace period.
+//!
+//! Always: nothing is deleted on the word of a watch, only after the API server has confirmed that
+//! the cache is gone. The Secret is deleted last, so an interrupted deletion is resumed. An archive
+//! that another record lists is left alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{DeleteParams, PostParams, Preconditions};
+use kube::{Api, ResourceExt};
+
+use pontoon_backup::now_ms;
+use pontoon_backup::schedule::DAY_MS;
+use pontoon_kube::Cache;
+
+use super::access::Access;
+use super::error::Error;
+use super::forks;
+use super::ledger::{BACKUPS_OF, Stored};
+use super::record::Record;
+use crate::context::Context;
+
+/// How long the backups of a deleted cache are kept.
+pub const GRACE_MS: u64 = 7 * DAY_MS;
+/// How often the watched Secrets are inspected. This sends no request.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+/// How long one deletion may delay the others. The next attempt continues it.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    StartGrace,
+    Delete,
+}
+
+/// What to do now with the record of a cache that is gone.
+pub fn step(record: &Record, now: u64) -> Option<Step> {
+    match record.gone_ms {
+        _ if !record.has_backups() => Some(Step::Delete),
+        None => Some(Step::StartGrace),
+        Some(gone) => (now.saturating_sub(gone) >= GRACE_MS).then_some(Step::Delete),
+    }
+}
+
+/// Runs for ever.
+pub async fn collect(ctx: Arc<Context>) {
+    // When each Secret, by its UID, last failed.
+    let mut failed: BTreeMap<Option<String>, Instant> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        failed.retain(|_, at| at.elapsed() < RETRY_DELAY);
+        let caches = ctx.stores.caches.state();
+        let live: BTreeSet<String> = caches.iter().filter_map(|cache| cache.uid()).collect();
+        let is_record = |secret: &Secret| secret.labels().contains_key(BACKUPS_OF);
+        let secrets = ctx.stores.secrets.state_filter(is_record);
+        let decode = |secret: &Arc<Secret>| Stored::decode((**secret).clone()).ok();
+        let records: Vec<Stored> = secrets.iter().filter_map(decode).collect();
+        for Stored { secret, record } in &records {
+            let (now, namespace) = (now_ms(), secret.metadata.namespace.as_deref());
+            if live.contains(&record.uid)
+                || step(record, now).is_none()
+                || failed.contains_key(&secret.metadata.uid)
+                || record.gone_ms.is_some()
+                    && forks::are_reading(&ctx, namespace, &record.cache, now)
+            {
+                continue;
+            }
+            let done = tokio::time::timeout(DELETE_TIMEOUT, act(&ctx, secret, &records)).await;
+            if let Err(error) = done.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
+                let cache = &record.cache;
+                tracing::warn!(namespace, cache, %error, "cannot delete a deleted cache's backups");
+                failed.insert(secret.uid(), Instant::now());
+            }
+        }
+    }
+}
+
+async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), Error> {
+    let (name, namespace) = (watched.name_any(), watched.namespace().unwrap_or_default());
+    let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
+    let failed = |error| Error::api(&format!("access the Secret {name}"), &error);
+    let Some(secret) = secrets.get_opt(&name).await.map_err(failed)? else {
+        return Ok(());
+    };
+    let mut stored = Stored::decode(secret)?;
+    let cache = stored.record.cache.clone();
+    let caches: Api<Cache> = Api::namespaced(ctx.client.clone(), &namespace);
+    let found = caches.get_opt(&cache).await;
+    let found = found.map_err(|error| Error::api("read the cache", &error))?;
+    if found.is_some_and(|found| found.metadata.uid.as_ref() == Some(&stored.record.uid)) {
+        return Ok(());
+    }
+    let now = now_ms();
+    match step(&stored.record, now) {
+        None => {}
+        Some(Step::StartGrace) => {
+            stored.record.gone_ms = Some(now);
+            let (secret, params) = (stored.encode()?, PostParams::default());
+            let written = secrets.replace(&name, &params, &secret).await;
+            written.map_err(failed)?;
+            tracing::info!(
+                namespace,
+                cache,
+                "keeping a deleted cache's backups for seven days"
+            );
+        }
+        Some(Step::Delete) => {
+            let access = Access {
+                secrets: secrets.clone(),
+                own: None,
+            };
+            for timeline in &stored.record.timelines {
+                let is_shared = records.iter().any(|other| {
+                    other.record.uid != stored.record.uid
+                        && other.record.find(&timeline.source).is_some()
+                });
+                if !is_shared && let Some(warning) = access.delete(timeline).await? {
+                    tracing::warn!(namespace, cache, "{warning}");
+                }
+            }
+            let params = DeleteParams::default().preconditions(Preconditions {
+                resource_version: stored.secret.resource_version(),
+                uid: stored.secret.uid(),
+            });
+            secrets.delete(&name, &params).await.map_err(failed)?;
+            tracing::info!(namespace, cache, "deleted a deleted cache's backups");
+        }
+    }
+    Ok(())
+}

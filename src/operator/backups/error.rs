@@ -1,0 +1,53 @@
+//! The errors of backups and restores. Their messages appear in events and in the status.
+//!
+//! Always: a message contains no value from a Secret and no response body from a store.
+
+use pontoon_backup as backup;
+
+/// Why a backup, a verification or a deletion failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{}", .0.redacted())]
+    Archive(#[from] backup::Error),
+    #[error("the Secret {0} does not exist; create it in the namespace of the cache")]
+    MissingSecret(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Error {
+    pub fn api(action: &str, error: &kube::Error) -> Error {
+        Error::Other(match error {
+            kube::Error::Api(status) => format!("cannot {action}: {}", status.message),
+            error => format!("cannot {action}: {error}"),
+        })
+    }
+
+    /// A node stopped or was restarted, and another one can take over.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Error::Archive(backup::Error::Node(_)))
+    }
+}
+
+/// Why a restore cannot start.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    /// The restore cannot work as it was requested.
+    #[error("{0}")]
+    Refused(String),
+    /// The store, a Secret or the API server is unavailable, or the log is still being archived.
+    #[error("{0}")]
+    Retry(String),
+}
+
+impl From<Error> for RestoreError {
+    fn from(error: Error) -> RestoreError {
+        use backup::Error::{Io, Node, Store};
+        match error {
+            Error::Archive(Store(_) | Io(..) | Node(_))
+            | Error::MissingSecret(_)
+            | Error::Other(_) => RestoreError::Retry(error.to_string()),
+            Error::Archive(_) => RestoreError::Refused(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Lets a fork, a new cache with `spec.restore.cache`, wait until its source has archived its log.
+//!
+//! The waits are in memory only: after a restart of the operator, a fork asks again. Always: there
+//! is at most one wait for each fork, and it ends if the source has no primary.
+
+use std::collections::BTreeMap;
+
+use kube::ResourceExt;
+use parking_lot::Mutex;
+
+use pontoon_backup::now_ms;
+use pontoon_backup::schedule::DAY_MS;
+use pontoon_kube::Cache;
+
+use super::work::Work;
+use crate::context::Context;
+
+/// How long a fork waits for a source that has no primary.
+const PRIMARY_TIMEOUT_MS: u64 = 30_000;
+/// A wait is forgotten if its fork has not asked for so long.
+const FORGET_AFTER_MS: u64 = 10 * 60 * 1000;
+
+/// By the UID of the fork.
+static WAITS: Mutex<BTreeMap<String, Wait>> = Mutex::new(BTreeMap::new());
+
+struct Wait {
+    fork: Cache,
+    source_uid: Option<String>,
+    since_ms: u64,
+    polled_ms: u64,
+    /// When the source last had a primary.
+    served_ms: u64,
+    outcome: Option<Result<(), String>>,
+}
+
+/// Asks `source` to archive its log. Returns the outcome once there is one.
+pub fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), String>> {
+    let (now, uid) = (now_ms(), fork.uid().unwrap_or_default());
+    let mut waits = WAITS.lock();
+    waits.retain(|key, wait| {
+        let is_outdated = *key == uid && wait.fork.spec.restore != fork.spec.restore;
+        !is_outdated && now < wait.polled_ms + FORGET_AFTER_MS
+    });
+    let wait = waits.entry(uid).or_insert_with(|| {
+        ctx.wake(source);
+        Wait {
+            fork: fork.clone(),
+            source_uid: source.uid(),
+            since_ms: now,
+            polled_ms: now,
+            served_ms: now,
+            outcome: None,
+        }
+    });
+    wait.polled_ms = now;
+    if wait.outcome.is_none() && now >= wait.served_ms + PRIMARY_TIMEOUT_MS {
+        wait.outcome = Some(Err("it has no primary".into()));
+    }
+    wait.outcome.clone()
+}
+
+pub fn forget(fork: &Cache) {
+    WAITS.lock().remove(&fork.uid().unwrap_or_default());
+}
+
+fn for_each_waiting(source: &Cache, visit: impl FnMut(&mut Wait)) {
+    let mut waits = WAITS.lock();
+    let own = waits
+        .values_mut()
+        .filter(|w| w.source_uid == source.metadata.uid);
+    own.filter(|wait| wait.outcome.is_none()).for_each(visit);
+}
+
+/// Notes that `source` has a primary, and returns whether a fork waits for its log.
+pub fn keep_waiting(source: &Cache, now: u64) -> bool {
+    let mut is_awaited = false;
+    for_each_waiting(source, |wait| (wait.served_ms, is_awaited) = (now, true));
+    is_awaited
+}
+
+/// Ends the waits that began before an attempt to archive the log, which started at `started_ms`.
+pub fn answer(source: &Work, started_ms: u64, error: Option<&str>) {
+    for_each_waiting(&source.cache, |wait| {
+        if wait.since_ms <= started_ms {
+            wait.outcome = Some(error.map_or(Ok(()), |error| Err(error.into())));
+            source.ctx.wake(&wait.fork);
+        }
+    });
+}
+
+/// Whether a fork may still be reading the backups of the cache `name`. A fork that is stuck delays
+/// their deletion by a day at most.
+pub fn are_reading(ctx: &Context, namespace: Option<&str>, name: &str, now: u64) -> bool {
+    let is_reading = |fork: &Cache| {
+        let source = fork.spec.restore.as_ref().and_then(|r| r.cache.as_deref());
+        let report = fork.status.as_ref().and_then(|s| s.restore.as_ref());
+        let created = fork.metadata.creation_timestamp.as_ref();
+        source == Some(name)
+            && fork.metadata.namespace.as_deref() == namespace
+            && report.is_none_or(|report| report.index.is_none() && report.error.is_none())
+            && created.is_some_and(|at| now < at.0.as_millisecond().unsigned_abs() + DAY_MS)
+    };
+    ctx.stores.caches.find(is_reading).is_some()
+}

@@ -1,0 +1,198 @@
+//! The Secret that holds a cache's backup record, its generated master key and the copy of its
+//! rules. It has no owner, so it outlives the cache.
+//!
+//! Always: the Secret is replaced by resourceVersion, only when its content changes, and never when
+//! this release cannot read it. A master key is used only after it has been stored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::PostParams;
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+
+use pontoon_backup::MASTER_KEY;
+use pontoon_backup::key::MasterKey;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::ArchiveSource;
+use pontoon_kube::names::{OPERATOR, label};
+
+use super::error::Error;
+use super::record::{Record, VERSION, canonical};
+use crate::context::Context;
+
+/// The label with the name of the cache. The label of the cache's other objects would get the
+/// Secret deleted along with them.
+pub const BACKUPS_OF: &str = "pontoon.dev/backups-of";
+const RECORD: &str = "record.json";
+/// How often an update starts over because the Secret has changed.
+const UPDATE_ATTEMPTS_MAX: usize = 4;
+
+/// The name of the Secret. A cache that is created again under the same name gets another one.
+pub fn secret_name(cache: &str, uid: &str) -> String {
+    format!("{cache}-backups-{}", uid.get(..8).unwrap_or(uid))
+}
+
+/// The Secret, with its record decoded.
+#[derive(Clone, PartialEq)]
+pub struct Stored {
+    pub secret: Secret,
+    pub record: Record,
+}
+
+impl Stored {
+    fn new(cache: &Cache) -> Stored {
+        let (name, uid) = (cache.name_any(), cache.uid().unwrap_or_default());
+        let mut secret = Secret::default();
+        secret.metadata.name = Some(secret_name(&name, &uid));
+        secret.metadata.labels = Some(BTreeMap::from([
+            (label::MANAGED_BY.into(), OPERATOR.into()),
+            (BACKUPS_OF.into(), name.clone()),
+        ]));
+        let record = Record {
+            version: VERSION,
+            cache: name,
+            uid,
+            ..Record::default()
+        };
+        Stored { secret, record }
+    }
+
+    pub fn decode(secret: Secret) -> Result<Stored, Error> {
+        let unreadable = |problem: &str| {
+            let name = secret.name_any();
+            Error::Other(format!(
+                "cannot read {RECORD} in the Secret {name}: {problem}"
+            ))
+        };
+        let text = value_of(&secret, RECORD).unwrap_or_default();
+        // The parser's own message may quote the content.
+        let json: serde_json::Value = serde_json::from_slice(text).unwrap_or_default();
+        if json["version"].as_u64() > Some(VERSION.into()) {
+            return Err(unreadable("a newer release wrote it; upgrade the operator"));
+        }
+        let record = serde_json::from_value::<Record>(json).ok();
+        let record = record.filter(|r| secret_name(&r.cache, &r.uid) == secret.name_any());
+        let record = record.ok_or_else(|| unreadable("it was changed; restore its content"))?;
+        Ok(Stored { secret, record })
+    }
+
+    pub fn encode(mut self) -> Result<Secret, Error> {
+        let text = serde_json::to_vec(&self.record).map_err(|e| Error::Other(e.to_string()))?;
+        self.set(RECORD, text);
+        Ok(self.secret)
+    }
+
+    pub fn set(&mut self, key: &str, value: Vec<u8>) {
+        let data = self.secret.data.get_or_insert_default();
+        data.insert(key.into(), ByteString(value));
+    }
+
+    /// Brings the content in line with the spec, and with the cache's cluster if it has one.
+    pub fn follow(&mut self, cache: &Cache, cluster: Option<&str>) {
+        self.record.follow(&cache.spec, cluster);
+        let mut backup = cache.spec.backup.iter();
+        let needs_key = backup.any(|backup| backup.master_key_secret.is_none());
+        if needs_key && value_of(&self.secret, MASTER_KEY).is_none() {
+            self.set(MASTER_KEY, MasterKey::generate().into());
+        }
+    }
+}
+
+pub fn value_of<'a>(secret: &'a Secret, key: &str) -> Option<&'a [u8]> {
+    Some(&secret.data.as_ref()?.get(key)?.0)
+}
+
+/// The archive to which the spec sends the backups of `cluster`.
+pub fn destination(cache: &Cache, cluster: &str) -> Option<ArchiveSource> {
+    let backup = cache.spec.backup.as_ref()?;
+    let own = || secret_name(&cache.name_any(), &cache.uid().unwrap_or_default());
+    Some(ArchiveSource {
+        store: canonical(&backup.store),
+        credentials_secret: backup.credentials_secret.clone(),
+        master_key_secret: backup.master_key_secret.clone().unwrap_or_else(own),
+        timeline: cluster.into(),
+        seen: 0,
+    })
+}
+
+/// The Secret of a cache as the operator's watch last saw it.
+pub fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Error> {
+    let name = secret_name(&cache.name_any(), &cache.uid().unwrap_or_default());
+    let key = ObjectRef::new(&name).within(&cache.namespace().unwrap_or_default());
+    let secret = ctx.stores.secrets.get(&key);
+    secret.map(|s| Stored::decode((*s).clone())).transpose()
+}
+
+/// Reads and writes the Secret of one cache.
+#[derive(Default)]
+pub struct Ledger {
+    /// The last version that was read or written. The watch may lag behind it.
+    known: Mutex<Option<Arc<Stored>>>,
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl Ledger {
+    /// `None` if the Secret does not exist. Sends no request.
+    pub fn get(&self, ctx: &Context, cache: &Cache) -> Result<Option<Arc<Stored>>, Error> {
+        let mut known = self.known.lock();
+        if known.is_none() {
+            *known = watched(ctx, cache)?.map(Arc::new);
+        }
+        Ok(known.clone())
+    }
+
+    /// Applies `change`, creating the Secret if necessary, and returns the result.
+    pub async fn update(
+        &self,
+        ctx: &Context,
+        cache: &Cache,
+        change: impl Fn(&mut Stored),
+    ) -> Result<Arc<Stored>, Error> {
+        let _writing = self.writing.lock().await;
+        let api: Api<Secret> = ctx.api(cache);
+        let known = self.get(ctx, cache)?;
+        let mut before = known.unwrap_or_else(|| Arc::new(Stored::new(cache)));
+        let name = before.secret.name_any();
+        let failed = |error| Error::api(&format!("write the Secret {name}"), &error);
+        for _ in 0..UPDATE_ATTEMPTS_MAX {
+            let exists = before.secret.metadata.resource_version.is_some();
+            let mut after = (*before).clone();
+            change(&mut after);
+            if exists && after == *before {
+                *self.known.lock() = Some(before.clone());
+                return Ok(before);
+            }
+            let (secret, params) = (after.encode()?, PostParams::default());
+            let written = if exists {
+                api.replace(&name, &params, &secret).await
+            } else {
+                api.create(&params, &secret).await
+            };
+            match written {
+                Ok(secret) => {
+                    let stored = Arc::new(Stored::decode(secret)?);
+                    *self.known.lock() = Some(stored.clone());
+                    return Ok(stored);
+                }
+                Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+                Err(error) => return Err(failed(error)),
+            }
+            before = Arc::new(match api.get_opt(&name).await.map_err(failed)? {
+                Some(secret) => Stored::decode(secret)?,
+                // Somebody deleted it. Its master key is still needed.
+                None => {
+                    let mut again = (*before).clone();
+                    again.secret.metadata = Stored::new(cache).secret.metadata;
+                    again
+                }
+            });
+        }
+        Err(Error::Other(format!(
+            "cannot write the Secret {name}: another client keeps changing it"
+        )))
+    }
+}

@@ -1,0 +1,355 @@
+//! The backups of a cache: takes them on schedule and on request, verifies them, deletes them after
+//! the retention period, and finds the one that a restore needs.
+//!
+//! `record`, `schedule`, `choose` and `report` decide, without I/O. `job`, `verify`, `prune`,
+//! `rules`, `restore` and `collect` act. `ledger` stores the record in a Secret.
+//!
+//! Always: a pass only starts background tasks and collects their results. One task at a time
+//! changes a cache's archive. Whatever is not in the record can be lost without harm.
+
+mod access;
+mod choose;
+mod collect;
+mod error;
+mod forks;
+mod job;
+mod ledger;
+mod prune;
+mod record;
+mod report;
+mod restore;
+mod rules;
+mod schedule;
+mod task;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod work;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kube::ResourceExt;
+
+use pontoon_backup::now_ms;
+use pontoon_backup::schedule::{retry_delay, verify_retry_delay};
+use pontoon_kube::Cache;
+use pontoon_kube::launch::Restore;
+use pontoon_kube::names::reason;
+use pontoon_kube::spec::Point;
+use pontoon_kube::status::BackupReport;
+
+pub use collect::collect;
+pub use error::RestoreError;
+pub use report::Archiving;
+pub use restore::source_of;
+
+use crate::context::Context;
+use crate::observe::Cluster;
+use error::Error;
+use job::{Job, Requests};
+use ledger::{Stored, destination};
+use record::Record;
+use rules::RulesCopy;
+use schedule::{Base, PAUSE_MS, Situation, Trouble};
+use task::Slot;
+use verify::Unverified;
+use work::{Shared, Work};
+
+/// The backups of one cache. Dropping it aborts its tasks.
+#[derive(Default)]
+pub struct Backups {
+    uid: Option<String>,
+    generation: Option<i64>,
+    /// The cluster that the running jobs belong to.
+    cluster_id: String,
+    shared: Arc<Shared>,
+    /// Since when the cache has had a cluster, as far as this process knows.
+    running_since_ms: Option<u64>,
+    /// Keeps the record in line with the spec, and copies the rules.
+    upkeep: Activity,
+    backup: Activity,
+    /// The kind of the last backup job, and when one last finished.
+    last_job: Option<Base>,
+    finished_ms: u64,
+    prune: Activity,
+    verify: Activity,
+    /// The full backup whose verification was last started.
+    verifying_ms: u64,
+}
+
+/// One kind of task, and its failures.
+#[derive(Default)]
+struct Activity {
+    slot: Slot,
+    trouble: Trouble,
+}
+
+impl Activity {
+    fn is_ready(&self, now: u64) -> bool {
+        self.slot.is_free() && !self.trouble.is_backing_off(now)
+    }
+
+    /// Collects the result of a finished task, and reports a failure that is new. Returns whether
+    /// the task succeeded.
+    async fn finish(
+        &mut self,
+        work: &Work,
+        what: &str,
+        delay: fn(Duration) -> Duration,
+    ) -> Option<bool> {
+        let (result, took) = self.slot.collect()?;
+        let Err(error) = result else {
+            return Some(true);
+        };
+        let (text, is_transient) = (format!("{what}: {error}"), error.is_transient());
+        if let Some(news) = self.trouble.fail(text, is_transient, delay(took), now_ms()) {
+            work.warn(reason::BACKUP_FAILED, news).await;
+        }
+        Some(false)
+    }
+}
+
+impl Backups {
+    /// Starts what is due, and reports the state. `cluster` is `None` while the cache is stopped,
+    /// not yet created or being restored.
+    pub async fn tend(
+        &mut self,
+        ctx: &Arc<Context>,
+        cache: &Arc<Cache>,
+        cluster: Option<&Cluster>,
+    ) -> (Option<BackupReport>, Archiving) {
+        let work = self.work(ctx, cache);
+        // A pass that failed early has no cluster either, and must not interrupt a full backup.
+        let is_stopped = cluster.is_none() && cache.spec.stopped == Some(true);
+        let is_replaced = cluster.is_some_and(|cluster| cluster.id != self.cluster_id);
+        if let Some(cluster) = cluster {
+            self.cluster_id.clone_from(&cluster.id);
+        }
+        if is_stopped || is_replaced || cache.spec.backup.is_none() {
+            self.backup.slot.stop().await;
+            self.prune.slot.stop().await;
+        }
+        self.collect_results(&work).await;
+        let stored = match self.shared.ledger.get(ctx, cache) {
+            Ok(stored) => stored,
+            Err(error) => return (None, Archiving::off("RecordUnreadable", error.to_string())),
+        };
+        let (now, empty) = (now_ms(), Record::default());
+        let record = stored.as_ref().map_or(&empty, |stored| &stored.record);
+        self.running_since_ms = cluster.map(|_| self.running_since_ms.unwrap_or(now));
+        if (stored.is_some() || cache.spec.backup.is_some()) && self.upkeep.is_ready(now) {
+            let upkeep = upkeep(work.clone(), cluster.cloned());
+            self.upkeep.slot.start(upkeep, || ());
+        }
+        self.start_verification(&work, record, cluster.is_some(), now);
+        let cluster_id = cluster.map_or(&record.cluster, |cluster| &cluster.id);
+        let Some(destination) = destination(cache, cluster_id) else {
+            let message = "no backups are taken, because spec.backup is not set";
+            return (None, Archiving::off("NoBackupStore", message));
+        };
+        let timeline = record.current(&destination);
+        if let Some(cluster) = cluster.filter(|cluster| cluster.topology.primary.is_some()) {
+            self.start_job(&work, cluster, record, timeline, now);
+        }
+        let archiving = if cache.spec.stopped == Some(true) {
+            Archiving::off("Stopped", "the cache is stopped")
+        } else if let Some((reason, message)) = self.failure() {
+            Archiving::off(reason, message)
+        } else {
+            Archiving::of(timeline, self.running_since_ms.unwrap_or(now), now)
+        };
+        let report = report::report(record, destination.master_key_secret);
+        (Some(report), archiving)
+    }
+
+    /// Whether the cache has any full backup. Sends no request.
+    pub fn exist(&self, ctx: &Context, cache: &Cache) -> bool {
+        let stored = self.stored(ctx, cache);
+        stored.is_some_and(|stored| stored.record.has_backups())
+    }
+
+    /// The last log index of that cluster that is known to be archived. Sends no request.
+    pub fn archived_to(&self, ctx: &Context, cache: &Cache, cluster_id: &str) -> Option<u64> {
+        let stored = self.stored(ctx, cache)?;
+        let (_, window) = stored.record.furthest(cluster_id)?;
+        Some(window.to_index)
+    }
+
+    /// Finds the backup that replaces `cluster`. Stops the running jobs first and, if the cluster
+    /// has a primary, archives its log and copies its rules.
+    ///
+    /// # Errors
+    /// When no backup reaches `point`, or that cannot be checked now.
+    pub async fn prepare_restore(
+        &mut self,
+        ctx: &Arc<Context>,
+        cache: &Arc<Cache>,
+        cluster: &Cluster,
+        point: &Point,
+    ) -> Result<Restore, RestoreError> {
+        let work = self.work(ctx, cache);
+        restore::check_request(&work, point)?;
+        for activity in [&mut self.upkeep, &mut self.backup, &mut self.prune] {
+            activity.slot.stop().await;
+        }
+        restore::in_place(&work, cluster, point).await
+    }
+
+    fn stored(&self, ctx: &Context, cache: &Cache) -> Option<Arc<Stored>> {
+        if self.uid == cache.metadata.uid {
+            self.shared.ledger.get(ctx, cache).ok()?
+        } else {
+            ledger::watched(ctx, cache).ok()?.map(Arc::new)
+        }
+    }
+
+    fn work(&mut self, ctx: &Arc<Context>, cache: &Arc<Cache>) -> Work {
+        if self.uid != cache.metadata.uid {
+            *self = Backups {
+                uid: cache.uid(),
+                ..Backups::default()
+            };
+        }
+        if self.generation != cache.metadata.generation {
+            // The change may be the fix.
+            self.generation = cache.metadata.generation;
+            for activity in [&mut self.backup, &mut self.prune, &mut self.verify] {
+                activity.trouble.retry_now();
+            }
+        }
+        Work {
+            ctx: ctx.clone(),
+            cache: cache.clone(),
+            shared: self.shared.clone(),
+        }
+    }
+
+    async fn collect_results(&mut self, work: &Work) {
+        let backup = self.backup.finish(work, "backup failed", retry_delay).await;
+        if backup.is_some() {
+            self.finished_ms = now_ms();
+        }
+        // Archiving the log alone does not show that a full backup works again.
+        if backup == Some(true) && self.last_job != Some(Base::Never) {
+            self.backup.trouble = Trouble::default();
+        }
+        let pause: fn(Duration) -> Duration = |_| Duration::from_millis(PAUSE_MS);
+        let copying = "cannot save the users and settings, so a restore could undo changes";
+        let verifying = "cannot verify the newest full backup";
+        let pruning = "cannot delete expired backups";
+        for (activity, what, delay) in [
+            (&mut self.upkeep, copying, pause),
+            (&mut self.verify, verifying, verify_retry_delay),
+            (&mut self.prune, pruning, verify_retry_delay),
+        ] {
+            if activity.finish(work, what, delay).await == Some(true) {
+                activity.trouble = Trouble::default();
+            }
+        }
+    }
+
+    /// The reason and message of a failure that makes the backups unreliable.
+    fn failure(&self) -> Option<(&'static str, &String)> {
+        let activities = [
+            ("BackupFailed", &self.backup),
+            ("VerificationFailed", &self.verify),
+            ("RulesNotSaved", &self.upkeep),
+        ];
+        let mut activities = activities.into_iter();
+        activities.find_map(|(reason, a)| Some((reason, a.trouble.message.as_ref()?)))
+    }
+
+    fn start_job(
+        &mut self,
+        work: &Work,
+        cluster: &Cluster,
+        record: &Record,
+        timeline: Option<&record::Timeline>,
+        now: u64,
+    ) {
+        let cache = &work.cache;
+        let is_awaited = forks::keep_waiting(cache, now);
+        if !self.backup.slot.is_free() || !self.prune.slot.is_free() {
+            return;
+        }
+        let requests = Requests::pending(cache, record);
+        let connected = cluster.topology.nodes.values().filter(|n| n.connected);
+        let mut statuses = connected.filter_map(|node| node.status.as_ref());
+        let situation = Situation {
+            now,
+            hour: cache.spec.backup.as_ref().and_then(|backup| backup.hour),
+            timeline,
+            is_backup_requested: requests.backup.is_some(),
+            is_log_requested: requests.archive.is_some() || is_awaited,
+            archive_due: statuses.clone().any(|status| status.archive_due),
+            segment_due: statuses.any(|status| status.segment_due),
+            are_bases_busy: job::are_bases_busy(),
+            finished_ms: self.finished_ms,
+            is_backing_off: self.backup.trouble.is_backing_off(now),
+        };
+        if let Some(base) = schedule::due(&situation) {
+            self.last_job = Some(base);
+            let job = Job {
+                work: work.clone(),
+                cluster: cluster.clone(),
+                base,
+                requests,
+            };
+            self.backup.slot.start(job.run(), work.waker());
+        } else if record.is_prune_due
+            && timeline.is_some()
+            && self.prune.is_ready(now)
+            && !forks::are_reading(&work.ctx, cache.namespace().as_deref(), &record.cache, now)
+            && let Ok(turn) = prune::TURNS.try_acquire()
+        {
+            let prune = prune::prune(work.clone(), turn);
+            self.prune.slot.start(prune, work.waker());
+        }
+    }
+
+    fn start_verification(&mut self, work: &Work, record: &Record, may_start: bool, now: u64) {
+        if !self.verify.slot.is_free() {
+            return;
+        }
+        let wanted = Unverified::of(record).filter(|_| work.cache.spec.backup.is_some());
+        if let Some(backup) = &wanted
+            && backup.started_ms != self.verifying_ms
+        {
+            self.verifying_ms = backup.started_ms;
+            self.verify.trouble.retry_now();
+        }
+        if self.verify.trouble.is_backing_off(now) {
+            return;
+        }
+        let work = work.clone();
+        if let Some(pod) = verify::leftover(&work, wanted.as_ref()) {
+            let delete = async move { verify::delete_pod(&work, &pod.name_any()).await };
+            self.verify.slot.start(delete, || ());
+        } else if let Some(backup) = wanted.filter(|_| may_start) {
+            let waker = work.waker();
+            self.verify.slot.start(verify::verify(work, backup), waker);
+        }
+    }
+}
+
+/// Brings the record in line with the spec, and copies the rules if they have changed.
+async fn upkeep(work: Work, cluster: Option<Cluster>) -> Result<(), Error> {
+    let cache = &work.cache;
+    let rules = match &cluster {
+        Some(cluster) => RulesCopy::read(cluster).await,
+        None => Ok(None),
+    };
+    let change = |stored: &mut Stored| {
+        stored.follow(cache, cluster.as_ref().map(|cluster| cluster.id.as_str()));
+        if let Ok(Some(rules)) = &rules {
+            rules.store_if_changed(stored);
+        }
+        if cache.spec.stopped == Some(true) && cluster.is_none() {
+            let requests = Requests::pending(cache, &stored.record);
+            requests.fail(&mut stored.record, "the cache is stopped; start it first");
+        }
+    };
+    work.update(change).await?;
+    rules.map(drop)
+}

@@ -1,0 +1,243 @@
+//! The durable record of a cache's backups, and the changes that are made to it. No I/O.
+//!
+//! Always: a timeline is recorded before anything is written to its archive, and is forgotten only
+//! after the archive has been deleted. Only the cache's own clusters have timelines here. Times are
+//! Unix milliseconds.
+
+use serde::{Deserialize, Serialize};
+
+use pontoon_backup::manifest::{Coverage, Kind, Manifest};
+use pontoon_backup::schedule::DAY_MS;
+use pontoon_common::time::stamp;
+use pontoon_kube::CacheSpec;
+use pontoon_kube::launch::{ArchiveSource, Target};
+use pontoon_kube::status::{BackupFile, RequestReport};
+
+/// The version of the record's format. Fields can be added within a version.
+pub const VERSION: u32 = 1;
+/// The most files that the record and the status list.
+pub const FILES_MAX: usize = 64;
+/// The most timelines that are retained. Beyond that, the oldest expire early.
+const TIMELINES_MAX: usize = 128;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Record {
+    pub version: u32,
+    pub cache: String,
+    pub uid: String,
+    /// From the spec, for a restore after the cache has been deleted.
+    pub retention_days: u32,
+    /// The ID of the cache's cluster.
+    pub cluster: String,
+    /// The restore that created this cluster, if one did.
+    pub origin: Option<RestorePoint>,
+    /// The last restore that was prepared to replace this cluster.
+    pub prepared: Option<RestorePoint>,
+    /// Oldest first. Backups are added to the last one.
+    pub timelines: Vec<Timeline>,
+    pub verified_ms: u64,
+    pub is_prune_due: bool,
+    pub backup_request: Option<RequestReport>,
+    pub archive_request: Option<RequestReport>,
+    /// When the cache was first found to be deleted.
+    pub gone_ms: Option<u64>,
+}
+
+/// A point in the history of one of the cache's clusters.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestorePoint {
+    pub cluster: String,
+    pub target: Target,
+    pub shift_expiry: bool,
+}
+
+/// The archive of one cluster in one store.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Timeline {
+    pub source: ArchiveSource,
+    /// `None` without a full backup.
+    pub coverage: Option<Coverage>,
+    /// Every write before this time has been archived.
+    pub archived_ms: u64,
+    /// When the last full backup started; 0 makes one due.
+    pub base_ms: u64,
+    /// The manifest number of the last full backup.
+    pub base_number: u64,
+    /// When the last full backup started, until it has been verified.
+    pub unverified: Option<u64>,
+    /// The archive is being deleted.
+    pub is_expired: bool,
+    /// The full backups, then the log as one range.
+    pub files: Vec<BackupFile>,
+}
+
+/// The one spelling of a store's URL, so that two timelines never share an archive.
+pub fn canonical(store: &str) -> String {
+    let url = url::Url::parse(store).map_or_else(|_| store.into(), String::from);
+    url.trim_end_matches('/').into()
+}
+
+impl Timeline {
+    /// Whether `source` names the same archive, whichever Secrets open it.
+    pub fn is(&self, source: &ArchiveSource) -> bool {
+        self.source.store == source.store && self.source.timeline == source.timeline
+    }
+
+    /// The range that can be restored. It extends beyond the last entry while nothing is written.
+    pub fn window(&self) -> Option<Coverage> {
+        self.coverage.map(|coverage| Coverage {
+            to_ms: coverage.to_ms.max(self.archived_ms),
+            ..coverage
+        })
+    }
+
+    /// Takes over what the archive holds. A full backup that is new counts as started at `now`.
+    pub fn absorb(&mut self, chain: &[Manifest], now: u64) {
+        let of = |kind| chain.iter().filter(move |m| m.part.kind == kind);
+        self.source.seen = chain.last().map_or(self.source.seen, |m| m.number);
+        self.coverage = Coverage::of(chain);
+        if let Some(base) = of(Kind::Base).rfind(|base| base.number > self.base_number) {
+            (self.base_number, self.base_ms, self.unverified) = (base.number, now, Some(now));
+        }
+        let log = of(Kind::Log).map(file).reduce(|before, next| BackupFile {
+            first: before.first,
+            bytes: before.bytes + next.bytes,
+            ..next
+        });
+        self.files = of(Kind::Base).map(file).chain(log).collect();
+    }
+
+    pub fn expire(&mut self) {
+        (self.is_expired, self.coverage, self.unverified) = (true, None, None);
+        self.files.clear();
+    }
+}
+
+fn file(manifest: &Manifest) -> BackupFile {
+    let part = &manifest.part;
+    BackupFile {
+        timeline: manifest.cluster.clone(),
+        number: manifest.number,
+        kind: <&str>::from(part.kind).into(),
+        first: part.first.index,
+        last: part.last.index,
+        time: stamp(part.last_time_ms),
+        bytes: part.len,
+    }
+}
+
+impl Record {
+    /// Brings the record in line with the spec, and with the cache's cluster if it has one.
+    pub fn follow(&mut self, spec: &CacheSpec, cluster: Option<&str>) {
+        if let (Some(backup), Ok(plan)) = (&spec.backup, spec.plan()) {
+            self.retention_days = spec.retention_days(plan);
+            let store = canonical(&backup.store);
+            let sources = self.timelines.iter_mut().map(|t| &mut t.source);
+            for source in sources.filter(|source| source.store == store) {
+                source.credentials_secret = backup.credentials_secret.clone();
+            }
+        }
+        let Some(cluster) = cluster.filter(|cluster| *cluster != self.cluster) else {
+            return;
+        };
+        // A cluster that continues with a node's volume does not come from the prepared restore.
+        let mut in_place = spec.restore_in_place.iter();
+        let is_recovered = in_place.any(|r| r.node.is_some() && r.cluster_id == self.cluster);
+        self.origin = self.prepared.take().filter(|_| !is_recovered);
+        self.cluster = cluster.into();
+    }
+
+    pub fn find(&self, source: &ArchiveSource) -> Option<&Timeline> {
+        self.timelines.iter().find(|t| t.is(source))
+    }
+
+    /// Changes the timeline of `source`, and drops the oldest files beyond `FILES_MAX`.
+    pub fn change(&mut self, source: &ArchiveSource, change: impl FnOnce(&mut Timeline)) {
+        if let Some(timeline) = self.timelines.iter_mut().find(|t| t.is(source)) {
+            change(timeline);
+        }
+        let mut room = FILES_MAX;
+        for files in self.timelines.iter_mut().rev().map(|t| &mut t.files) {
+            files.drain(..files.len().saturating_sub(room));
+            room -= files.len();
+        }
+    }
+
+    /// The timeline that backups are added to, if it has the store and key of `source`.
+    pub fn current(&self, source: &ArchiveSource) -> Option<&Timeline> {
+        let last = self.timelines.last().filter(|t| t.is(source));
+        last.filter(|t| t.source.master_key_secret == source.master_key_secret)
+    }
+
+    /// Makes `source` the current timeline. If it was not, a full backup is due.
+    pub fn begin(&mut self, source: &ArchiveSource) {
+        if self.current(source).is_some() {
+            return;
+        }
+        let known = self.timelines.iter().position(|t| t.is(source));
+        let mut timeline = match known {
+            Some(at) => self.timelines.remove(at),
+            None => Timeline {
+                source: source.clone(),
+                coverage: None,
+                archived_ms: 0,
+                base_ms: 0,
+                base_number: 0,
+                unverified: None,
+                is_expired: false,
+                files: Vec::new(),
+            },
+        };
+        timeline.source.master_key_secret = source.master_key_secret.clone();
+        timeline.base_ms = 0;
+        self.timelines.push(timeline);
+    }
+
+    pub fn forget(&mut self, source: &ArchiveSource) {
+        self.timelines.retain(|t| !t.is(source));
+    }
+
+    pub fn has_backups(&self) -> bool {
+        self.timelines.iter().any(|t| t.coverage.is_some())
+    }
+
+    /// The timelines that have a full backup, oldest first.
+    pub fn restorable(&self) -> impl DoubleEndedIterator<Item = (&Timeline, Coverage)> {
+        let timelines = self.timelines.iter();
+        timelines.filter_map(|timeline| Some((timeline, timeline.window()?)))
+    }
+
+    /// The timeline that reaches furthest in the log of `cluster`.
+    pub fn furthest(&self, cluster: &str) -> Option<(&Timeline, Coverage)> {
+        let own = self
+            .restorable()
+            .filter(|(t, _)| t.source.timeline == cluster);
+        own.max_by_key(|(_, window)| window.to_index)
+    }
+
+    /// Marks the timelines that have expired, and returns the earliest time that must stay
+    /// restorable. `None` if nothing may be deleted yet.
+    ///
+    /// The last full backup may be all that remains, so it replaces the others only once it has
+    /// been verified.
+    pub fn expire(&mut self, now: u64) -> Option<u64> {
+        let (current, older) = self.timelines.split_last_mut()?;
+        let is_verified = current.unverified.is_none();
+        let is_own = current.source.timeline == self.cluster && current.coverage.is_some();
+        if !is_own || !is_verified && self.retention_days == 0 {
+            return None;
+        }
+        let from = now.saturating_sub(u64::from(self.retention_days) * DAY_MS);
+        let excess = (older.len() + 1).saturating_sub(TIMELINES_MAX);
+        for (at, timeline) in older.iter_mut().enumerate() {
+            let is_old = |window: Coverage| is_verified && window.to_ms < from;
+            if at < excess || timeline.window().is_none_or(is_old) {
+                timeline.expire();
+            }
+        }
+        Some(from)
+    }
+}

@@ -1,0 +1,82 @@
+//! Derives `status.backup` and the Archiving condition from the record. No I/O.
+//!
+//! Always: neither changes with the time alone, except when archiving becomes late, so that a pass
+//! without news writes no status.
+
+use pontoon_backup::schedule::LOG_INTERVAL_MS;
+use pontoon_common::time::stamp;
+use pontoon_kube::status::{BackupReport, RecoveryWindow};
+
+use super::record::{Record, Timeline};
+
+/// Archiving is late when the log has not been archived for so long.
+const LATE_AFTER_MS: u64 = 3 * LOG_INTERVAL_MS;
+
+/// The Archiving condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Archiving {
+    /// Whether backups are being taken on schedule.
+    pub ok: bool,
+    /// The condition's reason.
+    pub reason: &'static str,
+    /// The condition's message.
+    pub message: String,
+}
+
+impl Archiving {
+    pub(super) fn off(reason: &'static str, message: impl Into<String>) -> Archiving {
+        Archiving {
+            ok: false,
+            reason,
+            message: message.into(),
+        }
+    }
+
+    /// The condition of a cache without failures, which has been running since `since_ms`.
+    pub(super) fn of(timeline: Option<&Timeline>, since_ms: u64, now: u64) -> Archiving {
+        let Some(window) = timeline.and_then(Timeline::window) else {
+            return Archiving::off("FirstBackupPending", "waiting for the first full backup");
+        };
+        if now.saturating_sub(window.to_ms.max(since_ms)) >= LATE_AFTER_MS {
+            let message = format!("the log was last archived at {}", stamp(window.to_ms));
+            return Archiving::off("ArchiveLate", message);
+        }
+        Archiving {
+            ok: true,
+            reason: "OnSchedule",
+            message: "the log is archived every five minutes".into(),
+        }
+    }
+}
+
+pub fn report(record: &Record, master_key_secret: String) -> BackupReport {
+    let time = |ms: u64| (ms > 0).then(|| stamp(ms));
+    let latest = |of: fn(&Timeline) -> u64| record.timelines.iter().map(of).max().and_then(time);
+    let files = record.timelines.iter().flat_map(|timeline| &timeline.files);
+    BackupReport {
+        recovery_window: window(record),
+        last_full_backup: latest(|timeline| timeline.base_ms),
+        last_archived: latest(|timeline| timeline.archived_ms),
+        last_verified: time(record.verified_ms),
+        master_key_secret,
+        files: files.cloned().collect(),
+        backup_request: record.backup_request.clone(),
+        archive_request: record.archive_request.clone(),
+    }
+}
+
+fn window(record: &Record) -> Option<RecoveryWindow> {
+    let windows = || record.restorable().map(|(_, window)| window);
+    let first = windows().min_by_key(|window| window.from_ms)?;
+    let last = windows().max_by_key(|window| window.to_ms)?;
+    let (from_ms, from_index) = match record.retention_days {
+        0 => (last.to_ms, last.to_index),
+        _ => (first.from_ms, first.from_index),
+    };
+    Some(RecoveryWindow {
+        from: stamp(from_ms),
+        to: stamp(last.to_ms),
+        from_index,
+        to_index: last.to_index,
+    })
+}

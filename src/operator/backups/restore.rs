@@ -1,0 +1,263 @@
+//! Prepares a restore: has the latest log archived, chooses the timeline, and checks in the store
+//! that the requested point can be reached. The restore itself runs in a node's pod.
+//!
+//! Always: a fork only reads the archive of its source, and every wait here has a limit.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Secret;
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, ResourceExt};
+use tokio::time::timeout;
+
+use pontoon_backup::{self as backup, check_restore_time, now_ms};
+use pontoon_common::time::stamp;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::{ArchiveSource, Restore, Target};
+use pontoon_kube::names::reason;
+use pontoon_kube::spec::{Point, RestoreFrom};
+
+use super::access::Access;
+use super::choose::{check_offered, check_reachable, choose, needs_log};
+use super::error::RestoreError::{Refused, Retry};
+use super::error::{Error, RestoreError};
+use super::forks;
+use super::job::{Job, Requests};
+use super::ledger::{self, BACKUPS_OF, Stored, destination};
+use super::record::RestorePoint;
+use super::rules::RulesCopy;
+use super::schedule::Base;
+use super::work::Work;
+use crate::context::Context;
+use crate::observe::Cluster;
+
+/// How long archiving the log may delay a restore in place.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long reading an archive's manifests may take.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Where the restore stops, once that point has passed.
+pub fn target_of(point: &Point) -> Result<Target, RestoreError> {
+    let target = point.target().map_err(Refused)?;
+    match target {
+        Target::Time(ms) if check_restore_time(ms).map_err(Refused)? > now_ms() => {
+            Err(Retry(format!("waiting until {}", stamp(ms))))
+        }
+        _ => Ok(target),
+    }
+}
+
+/// Refuses what needs no look at the store, so that such a request interrupts no backup.
+pub fn check_request(work: &Work, point: &Point) -> Result<(), RestoreError> {
+    let target = target_of(point)?;
+    let Some(stored) = work.shared.ledger.get(&work.ctx, &work.cache)? else {
+        return Err(no_backups(&work.cache.name_any()));
+    };
+    let mut record = stored.record.clone();
+    record.follow(&work.cache.spec, None);
+    check_offered(&record, target).map_err(Refused)
+}
+
+fn no_backups(name: &str) -> RestoreError {
+    Refused(format!(
+        "cache {name} has no backups; they are taken only with spec.backup, and kept for seven \
+         days after a cache is deleted"
+    ))
+}
+
+/// Prepares the replacement of `cluster`. No other job of the cache may be running.
+pub async fn in_place(
+    work: &Work,
+    cluster: &Cluster,
+    point: &Point,
+) -> Result<Restore, RestoreError> {
+    let target = target_of(point)?;
+    if cluster.topology.primary.is_some() && work.cache.spec.backup.is_some() {
+        let job = Job {
+            work: work.clone(),
+            cluster: cluster.clone(),
+            base: Base::Never,
+            requests: Requests::default(),
+        };
+        let done = timeout(ARCHIVE_TIMEOUT, job.run()).await;
+        if let Err(error) = done.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
+            let text = format!("cannot archive the latest log before the restore: {error}");
+            work.warn(reason::BACKUP_FAILED, text).await;
+        }
+    }
+    let rules = RulesCopy::read(cluster).await.ok().flatten();
+    let refresh = |stored: &mut Stored| {
+        stored.follow(&work.cache, Some(&cluster.id));
+        if let Some(rules) = &rules {
+            rules.store(stored);
+        }
+    };
+    let stored = work.update(refresh).await?;
+    let restore = from_record(&work.ctx, &work.cache, &stored, target, point).await?;
+    let prepared = RestorePoint {
+        cluster: restore.source.timeline.clone(),
+        target: restore.target,
+        shift_expiry: restore.shift_expiry,
+    };
+    let prepare = |stored: &mut Stored| stored.record.prepared = Some(prepared.clone());
+    work.update(prepare).await?;
+    Ok(restore)
+}
+
+/// The backup that a new cache is created from. A source that is running archives its log first.
+pub async fn source_of(
+    ctx: &Arc<Context>,
+    cache: &Cache,
+    from: &RestoreFrom,
+) -> Result<Restore, RestoreError> {
+    let target = target_of(&from.point)?;
+    match (&from.cache, &from.archive) {
+        (Some(name), None) => fork(ctx, cache, name, target, &from.point).await,
+        (None, Some(archive)) => {
+            let source = ArchiveSource {
+                store: archive.store.clone(),
+                credentials_secret: archive.credentials_secret.clone(),
+                master_key_secret: archive.master_key_secret.clone(),
+                timeline: archive.timeline.clone(),
+                seen: 0,
+            };
+            let access = Access {
+                secrets: ctx.api(cache),
+                own: None,
+            };
+            let chain = read_chain(&access, &source).await?;
+            check_reachable(&chain, target).map_err(Refused)?;
+            let seen = chain.last().map_or(0, |manifest| manifest.number);
+            Ok(Restore {
+                source: ArchiveSource { seen, ..source },
+                target,
+                shift_expiry: from.point.shift_expiry == Some(true),
+                rules_secret: None,
+            })
+        }
+        _ => Err(Refused(
+            "set either cache or archive in spec.restore".into(),
+        )),
+    }
+}
+
+async fn fork(
+    ctx: &Context,
+    cache: &Cache,
+    name: &str,
+    target: Target,
+    point: &Point,
+) -> Result<Restore, RestoreError> {
+    let live = live_cache(ctx, cache, name).filter(|live| live.uid() != cache.uid());
+    let mut failure = None;
+    if let Some(live) = &live
+        && live.spec.backup.is_some()
+        && live.spec.stopped != Some(true)
+        && ledger::watched(ctx, live)?.is_none_or(|stored| needs_log(&stored.record, target))
+    {
+        let waiting = || Retry(format!("waiting for cache {name} to archive its log"));
+        failure = forks::ask(ctx, cache, live).ok_or_else(waiting)?.err();
+    }
+    // The watch may not have the last update yet.
+    let api: Api<Secret> = ctx.api(cache);
+    let selector = kube::api::ListParams::default().labels(&format!("{BACKUPS_OF}={name}"));
+    let listed = api.list(&selector).await;
+    let listed = listed.map_err(|error| Error::api("list the backup records", &error))?;
+    let records: Result<Vec<Stored>, Error> = listed.into_iter().map(Stored::decode).collect();
+    let mut records = records?;
+    records.retain(|stored| Some(&stored.record.uid) != cache.metadata.uid.as_ref());
+    let live_uid = live.as_ref().and_then(|live| live.uid());
+    let stored = source_record(records, live_uid.as_deref(), target);
+    let stored = stored.ok_or_else(|| no_backups(name))?;
+    let restore = from_record(ctx, cache, &stored, target, point).await;
+    match (restore, failure) {
+        (Err(Refused(why)), Some(failure)) => {
+            // The point may be in the log that the next attempt archives.
+            forks::forget(cache);
+            Err(Retry(format!(
+                "{why}; the latest log could not be archived: {failure}"
+            )))
+        }
+        (Ok(restore), Some(failure)) => {
+            let text = format!(
+                "restoring what cache {name} archived earlier, because its latest log could not be \
+                 archived: {failure}"
+            );
+            ctx.warn(cache, reason::PROBLEM, text).await;
+            Ok(restore)
+        }
+        (restore, _) => restore,
+    }
+}
+
+fn live_cache(ctx: &Context, neighbor: &Cache, name: &str) -> Option<Arc<Cache>> {
+    let key = ObjectRef::new(name).within(&neighbor.namespace().unwrap_or_default());
+    ctx.stores.caches.get(&key)
+}
+
+/// Chooses among the caches that have had one name: the one whose backups cover a requested time,
+/// or else the one that exists, or else the last one that had backups.
+pub fn source_record(
+    mut records: Vec<Stored>,
+    live_uid: Option<&str>,
+    target: Target,
+) -> Option<Stored> {
+    records.sort_by_key(|stored| Reverse(stored.secret.creation_timestamp()));
+    let has_time = |stored: &Stored| {
+        matches!(target, Target::Time(_)) && choose(&stored.record, target, false).is_ok()
+    };
+    let is_default = |stored: &Stored| match live_uid {
+        Some(uid) => stored.record.uid == uid,
+        None => stored.record.has_backups(),
+    };
+    let at = records.iter().position(has_time);
+    let at = at.or_else(|| records.iter().position(is_default))?;
+    Some(records.swap_remove(at))
+}
+
+/// The restore of `target` from the backups in `stored`, for `cache`.
+async fn from_record(
+    ctx: &Context,
+    cache: &Cache,
+    stored: &Stored,
+    target: Target,
+    point: &Point,
+) -> Result<Restore, RestoreError> {
+    let access = Access {
+        secrets: ctx.api(cache),
+        own: Some(&stored.secret),
+    };
+    let mut record = stored.record.clone();
+    // An operator may have been killed after storing the first full backup.
+    if let Some(last) = record.timelines.last_mut().filter(|t| t.coverage.is_none())
+        && let Ok(chain) = read_chain(&access, &last.source).await
+    {
+        last.absorb(&chain, now_ms());
+    }
+    let shift_expiry = point.shift_expiry == Some(true);
+    let mut restore = choose(&record, target, shift_expiry).map_err(Refused)?;
+    let mut chain = read_chain(&access, &restore.source).await;
+    // Or after changing the archive's master key.
+    if matches!(chain, Err(Error::Archive(backup::Error::WrongKey(_))))
+        && let Some(owner) = live_cache(ctx, cache, &record.cache)
+        && let Some(wanted) = destination(&owner, &record.cluster)
+        && wanted.master_key_secret != restore.source.master_key_secret
+    {
+        restore.source.master_key_secret = wanted.master_key_secret;
+        chain = read_chain(&access, &restore.source).await.or(chain);
+    }
+    check_reachable(&chain?, restore.target).map_err(Refused)?;
+    restore.rules_secret = Some(stored.secret.name_any());
+    Ok(restore)
+}
+
+async fn read_chain(
+    access: &Access<'_>,
+    source: &ArchiveSource,
+) -> Result<Vec<backup::manifest::Manifest>, Error> {
+    let read = async { Ok(access.open(source).await?.chain(source.seen).await?) };
+    let late = |_| Error::Other(format!("the store {} did not answer in time", source.store));
+    timeout(READ_TIMEOUT, read).await.map_err(late)?
+}

@@ -1,0 +1,76 @@
+//! Copies a cache's users, allow-list and settings from its primary, so that a restore can start
+//! with the current ones.
+//!
+//! Always: a copy is never replaced by an older one of the same cluster.
+
+use std::time::Duration;
+
+use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_backup::rules::{FILE, SavedRules};
+use pontoon_resp::Value;
+
+use super::error::Error;
+use super::ledger::{Stored, value_of};
+use crate::observe::Cluster;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest copy, in bytes: half of what a Secret holds.
+const COPY_LEN_MAX: usize = 512 * 1024;
+
+/// The rules that were read from a primary.
+pub struct RulesCopy {
+    saved: SavedRules,
+    json: Vec<u8>,
+}
+
+impl RulesCopy {
+    pub fn new(saved: SavedRules) -> Result<RulesCopy, Error> {
+        let json = saved.to_json().map_err(|e| Error::Other(e.to_string()))?;
+        if json.len() > COPY_LEN_MAX {
+            return Err(Error::Other(format!(
+                "their copy exceeds {COPY_LEN_MAX} bytes; shorten the users' rules"
+            )));
+        }
+        Ok(RulesCopy { saved, json })
+    }
+
+    /// `None` if no primary answers. Then the rules cannot change either.
+    pub async fn read(cluster: &Cluster) -> Result<Option<RulesCopy>, Error> {
+        let ask = async {
+            let (id, _) = cluster.topology.primary?;
+            let addr = &cluster.topology.nodes.get(&id)?.address.peer;
+            let session = AdminSession::open(&cluster.credentials, addr, id, READ_TIMEOUT).await;
+            session.ok()?.ask(&["DEBUG", "RULES"]).await.ok()
+        };
+        match tokio::time::timeout(READ_TIMEOUT, ask).await.ok().flatten() {
+            Some(Value::Error(text)) if text.starts_with("ERR ") => Err(Error::Other(text)),
+            Some(Value::Error(_)) | None => Ok(None),
+            Some(reply) => {
+                let invalid = || Error::Other("invalid reply to DEBUG RULES".into());
+                RulesCopy::new(SavedRules::from_reply(&reply).ok_or_else(invalid)?).map(Some)
+            }
+        }
+    }
+
+    /// The stored copy, if it is readable and belongs to the same cluster.
+    fn previous(&self, stored: &Stored) -> Option<SavedRules> {
+        let saved = SavedRules::parse(value_of(&stored.secret, FILE)?).ok();
+        saved.filter(|saved| saved.cluster == self.saved.cluster)
+    }
+
+    /// Stores the copy even if only its log position is new. A restore prefers the rules in data
+    /// that reaches beyond that position, and they may have been changed and changed back.
+    pub fn store(&self, stored: &mut Stored) {
+        let previous = self.previous(stored);
+        if previous.is_none_or(|previous| previous.position() <= self.saved.position()) {
+            stored.set(FILE, self.json.clone());
+        }
+    }
+
+    pub fn store_if_changed(&self, stored: &mut Stored) {
+        let previous = self.previous(stored);
+        if previous.is_none_or(|previous| previous.rules != self.saved.rules) {
+            self.store(stored);
+        }
+    }
+}

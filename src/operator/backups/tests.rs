@@ -1,0 +1,407 @@
+//! Tests of the decisions about backups: what is due, restored, reported and deleted.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Pod, Secret};
+use serde_json::{Value, json};
+
+use pontoon_backup::manifest::{Kind, LogPosition, Manifest, Part};
+use pontoon_backup::rules::{FILE, Rules, SavedRules};
+use pontoon_backup::schedule::{DAY_MS, LOG_INTERVAL_MS};
+use pontoon_kube::launch::Target::{self, Index, Newest, Time};
+use pontoon_kube::launch::{ArchiveSource, Verified};
+use pontoon_kube::names::request;
+
+use super::choose::{check_reachable, choose, needs_log};
+use super::collect::{GRACE_MS, Step, step};
+use super::ledger::{secret_name, value_of};
+use super::record::{FILES_MAX, RestorePoint, VERSION, canonical};
+use super::*;
+
+const START: u64 = 20_000 * DAY_MS;
+
+/// The time at which the log entry `index` is written.
+fn time_of(index: u64) -> u64 {
+    START + index * 1000
+}
+
+/// A full backup for each empty range of indexes, and a file of the log for each other range.
+fn chain(ranges: &[(u64, u64)]) -> Vec<Manifest> {
+    let position = |index| LogPosition { term: 1, index };
+    let manifest = |(number, &(first, last))| Manifest {
+        number,
+        cluster: String::new(),
+        timeline: 1,
+        previous: String::new(),
+        part: Part {
+            name: String::new(),
+            kind: if first == last { Kind::Base } else { Kind::Log },
+            first: position(first),
+            last: position(last),
+            last_time_ms: time_of(last),
+            digest: None,
+            len: 10,
+            sha256: String::new(),
+        },
+    };
+    (1..).zip(ranges).map(manifest).collect()
+}
+
+fn cache(extra: Value) -> Cache {
+    let backup = json!({ "store": "s3://bucket/", "credentialsSecret": "store" });
+    let mut spec = json!({ "plan": "startup", "backup": backup });
+    let fields = extra.as_object().cloned().unwrap_or_default();
+    spec.as_object_mut().unwrap().extend(fields);
+    let mut cache = Cache::new("orders", serde_json::from_value(spec).unwrap());
+    cache.metadata.uid = Some("0123456789".into());
+    cache
+}
+
+fn source(cluster: &str) -> ArchiveSource {
+    destination(&cache(Value::Null), cluster).unwrap()
+}
+
+/// Makes `cluster` the cache's cluster, with verified backups.
+fn back_up(record: &mut Record, cluster: &str, ranges: &[(u64, u64)]) {
+    record.follow(&cache(Value::Null).spec, Some(cluster));
+    record.begin(&source(cluster));
+    record.change(&source(cluster), |timeline| {
+        timeline.absorb(&chain(ranges), START);
+        timeline.unverified = None;
+    });
+}
+
+/// The cluster `a`, with a full backup at index 10 and the log up to index 50.
+fn record() -> Record {
+    let mut record = Record {
+        version: VERSION,
+        cache: "orders".into(),
+        uid: "0123456789".into(),
+        ..Record::default()
+    };
+    back_up(&mut record, "a", &[(10, 10), (11, 30), (31, 50)]);
+    record
+}
+
+fn stored(record: Record) -> Stored {
+    let mut secret = Secret::default();
+    secret.metadata.name = Some(secret_name(&record.cache, &record.uid));
+    Stored { secret, record }
+}
+
+fn chosen(record: &Record, target: Target) -> Result<(String, Target), String> {
+    choose(record, target, false).map(|restore| (restore.source.timeline, restore.target))
+}
+
+fn prepare(record: &mut Record, target: Target) {
+    let (cluster, target) = chosen(record, target).unwrap();
+    record.prepared = Some(RestorePoint {
+        cluster,
+        target,
+        shift_expiry: false,
+    });
+}
+
+#[test]
+fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
+    let mut timeline = record().timelines.remove(0);
+    timeline.archived_ms = START;
+    let due = |timeline, after, change: fn(&mut Situation)| {
+        let mut situation = Situation {
+            now: START + after,
+            timeline,
+            finished_ms: START,
+            ..Situation::default()
+        };
+        change(&mut situation);
+        schedule::due(&situation)
+    };
+    let (begun, log) = (Some(&timeline), Some(Base::IfNeeded));
+    assert_eq!(due(None, 0, |_| ()), log);
+    assert_eq!(due(begun, LOG_INTERVAL_MS - 1, |_| ()), None);
+    assert_eq!(due(begun, LOG_INTERVAL_MS, |_| ()), log);
+    assert_eq!(due(begun, DAY_MS, |_| ()), Some(Base::Daily));
+    assert_eq!(due(begun, DAY_MS, |s| s.are_bases_busy = true), log);
+    assert_eq!(due(begun, PAUSE_MS, |s| s.segment_due = true), log);
+    assert_eq!(due(begun, PAUSE_MS - 1, |s| s.archive_due = true), None);
+    assert_eq!(due(begun, 0, |s| s.is_log_requested = true), log);
+    assert_eq!(due(begun, DAY_MS, |s| s.is_backing_off = true), None);
+    let urgent = |s: &mut Situation| (s.is_backing_off, s.archive_due) = (true, true);
+    assert_eq!(due(begun, DAY_MS, urgent), Some(Base::Never));
+    let asked = |s: &mut Situation| (s.is_backing_off, s.is_backup_requested) = (true, true);
+    assert_eq!(due(begun, 0, asked), None);
+    assert_eq!(due(begun, PAUSE_MS, asked), Some(Base::Requested));
+}
+
+#[test]
+fn a_failure_is_reported_once_and_a_transient_one_only_if_it_lasts() {
+    let mut trouble = Trouble::default();
+    let mut fail = |text: &str, is_transient| {
+        let news = trouble.fail(text.into(), is_transient, Duration::from_secs(60), 0);
+        (news.is_some(), trouble.is_backing_off(PAUSE_MS))
+    };
+    assert_eq!(fail("node 1 stopped", true), (false, false));
+    assert_eq!(fail("node 2 stopped", true), (false, false));
+    assert_eq!(fail("node 3 stopped", true), (true, true));
+    assert_eq!(fail("node 4 stopped", true), (false, true));
+    assert_eq!(fail("access denied", false), (true, true));
+}
+
+#[test]
+fn a_request_is_answered_once() {
+    let (mut cache, mut record) = (cache(Value::Null), record());
+    let mut annotate = |value: &str| {
+        let annotations = cache.annotations_mut();
+        annotations.insert(request::BACKUP.into(), value.into());
+        let requests = Requests::pending(&cache, &record);
+        requests.fail(&mut record, "failed");
+        (requests.backup, requests.archive)
+    };
+    assert_eq!(annotate("1"), (Some("1".into()), None));
+    assert_eq!(annotate("1"), (None, None));
+    let long = "é".repeat(1000);
+    assert!(annotate(&long).0.is_some());
+    assert_eq!(annotate(&long), (None, None));
+}
+
+#[test]
+fn a_point_is_restored_from_the_newest_timeline_that_covers_it() {
+    let mut record = record();
+    record.timelines[0].archived_ms = time_of(60);
+    back_up(&mut record, "b", &[(70, 70), (71, 90)]);
+    for (target, cluster) in [
+        (Newest, "b"),
+        (Index(50), "a"),
+        (Index(70), "b"),
+        (Time(time_of(60)), "a"),
+        (Time(time_of(80)), "b"),
+    ] {
+        assert_eq!(chosen(&record, target), Ok((cluster.into(), target)));
+    }
+    let times = [9, 61, 91].map(|index| Time(time_of(index)));
+    for target in times.into_iter().chain([Index(9), Index(91)]) {
+        let error = chosen(&record, target).unwrap_err();
+        assert!(error.contains("cover log index 70"), "{error}");
+    }
+    record.timelines[1].archived_ms = time_of(80);
+    let targets = [Newest, Index(91), Time(time_of(81)), Time(time_of(80))];
+    let needed = targets.map(|target| needs_log(&record, target));
+    assert_eq!(needed, [true, true, true, false]);
+}
+
+#[test]
+fn without_retention_the_error_names_the_plans() {
+    let mut record = record();
+    record.follow(&cache(json!({ "plan": "hobbyist" })).spec, None);
+    assert!(chosen(&record, Newest).is_ok());
+    let error = chosen(&record, Index(20)).unwrap_err();
+    assert!(
+        error.contains("plans startup, business, premium,"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_restored_cluster_without_a_backup_repeats_its_restore() {
+    let (mut record, spec) = (record(), cache(Value::Null).spec);
+    prepare(&mut record, Index(20));
+    // The restore failed, and the cache returned to its cluster.
+    record.follow(&spec, Some("a"));
+    assert_eq!(chosen(&record, Newest), Ok(("a".into(), Newest)));
+    for cluster in ["b", "c"] {
+        record.follow(&spec, Some(cluster));
+        assert_eq!(chosen(&record, Newest), Ok(("a".into(), Index(20))));
+        assert_eq!(record.expire(START + 9 * DAY_MS), None);
+        prepare(&mut record, Newest);
+    }
+    back_up(&mut record, "c", &[(22, 22)]);
+    assert_eq!(chosen(&record, Newest), Ok(("c".into(), Newest)));
+}
+
+#[test]
+fn a_recovered_cluster_without_a_backup_is_not_restored_from_its_predecessor() {
+    let mut record = record();
+    prepare(&mut record, Index(20));
+    let recovery = json!({ "restoreInPlace": { "clusterId": "a", "node": 2 } });
+    record.follow(&cache(recovery).spec, Some("b"));
+    let error = chosen(&record, Newest).unwrap_err();
+    assert!(error.contains("no full backup yet"), "{error}");
+    assert!(chosen(&record, Index(50)).is_ok());
+}
+
+#[test]
+fn a_change_of_store_or_key_keeps_the_backups_and_makes_a_full_one_due() {
+    let mut record = record();
+    let mut moved = source("a");
+    moved.store = "s3://other".into();
+    record.begin(&moved);
+    assert_eq!(choose(&record, Newest, false).unwrap().source.seen, 3);
+    let mut back = source("a");
+    back.master_key_secret = "new".into();
+    record.begin(&back);
+    let current = record.current(&back).unwrap();
+    assert_eq!((current.source.seen, current.base_ms), (3, 0));
+    assert_eq!(record.timelines.len(), 2);
+    assert_eq!(canonical("s3://bucket/./a/"), canonical("s3://bucket/a"));
+}
+
+#[test]
+fn a_gap_in_the_log_is_found_before_the_restore() {
+    let chain = chain(&[(10, 10), (11, 30), (60, 60), (61, 70)]);
+    let check = |target| check_reachable(&chain, target);
+    for target in [
+        Newest,
+        Index(30),
+        Index(65),
+        Time(time_of(20)),
+        Time(time_of(99)),
+    ] {
+        assert_eq!(check(target), Ok(()), "{target:?}");
+    }
+    for target in [Index(31), Time(time_of(45))] {
+        assert!(check(target).unwrap_err().contains("after index 30"));
+    }
+    for target in [Index(9), Index(71), Time(time_of(9))] {
+        assert!(check(target).unwrap_err().contains("the backups cover"));
+    }
+}
+
+#[test]
+fn an_old_timeline_expires_after_the_retention_period_and_a_verification() {
+    let expired = |days, unverified, now| {
+        let mut record = record();
+        back_up(&mut record, "b", &[(70, 70)]);
+        (record.retention_days, record.timelines[1].unverified) = (days, unverified);
+        let from = record.expire(now);
+        assert!(!record.timelines[1].is_expired);
+        (from, record.timelines[0].is_expired)
+    };
+    let end = time_of(50);
+    assert_eq!(expired(1, None, end + DAY_MS), (Some(end), false));
+    assert_eq!(expired(1, None, end + DAY_MS + 1), (Some(end + 1), true));
+    assert_eq!(
+        expired(1, Some(1), end + DAY_MS + 1),
+        (Some(end + 1), false)
+    );
+    assert_eq!(expired(0, Some(1), end + 1), (None, false));
+    assert_eq!(expired(0, None, end + 1), (Some(end + 1), true));
+}
+
+#[test]
+fn the_backups_of_a_deleted_cache_are_kept_for_seven_days() {
+    let mut record = record();
+    assert_eq!(step(&record, START), Some(Step::StartGrace));
+    record.gone_ms = Some(START);
+    assert_eq!(step(&record, START + GRACE_MS - 1), None);
+    assert_eq!(step(&record, START + GRACE_MS), Some(Step::Delete));
+    assert_eq!(step(&Record::default(), START), Some(Step::Delete));
+}
+
+#[test]
+fn a_fork_reads_a_deleted_namesake_only_if_that_is_what_it_asks_for() {
+    let live = Record {
+        uid: "live".into(),
+        ..Record::default()
+    };
+    let records = vec![stored(live), stored(record())];
+    let uid = |live_uid, target| {
+        let found = restore::source_record(records.clone(), live_uid, target);
+        found.map(|stored| stored.record.uid).unwrap_or_default()
+    };
+    assert_eq!(uid(Some("live"), Newest), "live");
+    assert_eq!(uid(Some("live"), Time(time_of(20))), "0123456789");
+    assert_eq!(uid(Some("without a record"), Newest), "");
+    assert_eq!(uid(None, Newest), "0123456789");
+}
+
+#[test]
+fn the_report_has_the_window_and_the_newest_files() {
+    let mut record = record();
+    let first = report::report(&record, String::new());
+    let files = first
+        .files
+        .iter()
+        .map(|f| (&*f.kind, f.first, f.last, f.bytes));
+    let expected = [("base", 10, 10, 10), ("log", 11, 50, 20)];
+    assert_eq!(files.collect::<Vec<_>>(), expected);
+    let bases: Vec<_> = (100..200).map(|index| (index, index)).collect();
+    back_up(&mut record, "b", &bases);
+    let second = report::report(&record, String::new());
+    assert_eq!(second.files.len(), FILES_MAX);
+    assert_eq!(second.files[FILES_MAX - 1].last, 199);
+    let window = second.recovery_window.unwrap();
+    assert_eq!((window.from_index, window.to_index), (10, 199));
+    let late = START + DAY_MS;
+    let reason = |timeline, since| Archiving::of(timeline, since, late).reason;
+    assert_eq!(reason(None, START), "FirstBackupPending");
+    assert_eq!(reason(record.timelines.last(), START), "ArchiveLate");
+    assert_eq!(reason(record.timelines.last(), late), "OnSchedule");
+}
+
+#[test]
+fn the_secret_keeps_its_key_and_a_newer_record_is_not_read() {
+    let (cache, mut stored) = (cache(Value::Null), stored(record()));
+    stored.follow(&cache, Some("a"));
+    let read = Stored::decode(stored.clone().encode().unwrap()).unwrap();
+    assert_eq!(read.record, stored.record);
+    assert_eq!(value_of(&read.secret, "master.key").unwrap().len(), 64);
+    let mut again = read.clone();
+    again.follow(&cache, Some("a"));
+    assert!(again == read);
+    stored.record.version += 1;
+    let error = Stored::decode(stored.encode().unwrap()).err().unwrap();
+    assert!(error.to_string().contains("newer release"), "{error}");
+}
+
+#[test]
+fn the_rules_are_written_when_they_change_and_never_go_back() {
+    let mut stored = stored(record());
+    let mut offer = |cluster: &str, index, timeout: &str, store: fn(&RulesCopy, &mut Stored)| {
+        let mut rules = Rules::default();
+        rules.settings.insert("timeout".into(), timeout.into());
+        let saved = SavedRules {
+            cluster: cluster.into(),
+            term: 1,
+            index,
+            rules,
+            report: None,
+        };
+        store(&RulesCopy::new(saved).unwrap(), &mut stored);
+        let text = value_of(&stored.secret, FILE).unwrap();
+        SavedRules::parse(text).unwrap().index
+    };
+    assert_eq!(offer("a", 5, "1", RulesCopy::store_if_changed), 5);
+    assert_eq!(offer("a", 6, "1", RulesCopy::store_if_changed), 5);
+    assert_eq!(offer("a", 7, "1", RulesCopy::store), 7);
+    assert_eq!(offer("a", 6, "2", RulesCopy::store_if_changed), 7);
+    assert_eq!(offer("a", 8, "2", RulesCopy::store_if_changed), 8);
+    assert_eq!(offer("b", 3, "2", RulesCopy::store_if_changed), 3);
+}
+
+#[test]
+fn a_verification_ends_with_its_pod() {
+    let outcome = |status: Value, minutes: u64| {
+        let pod = Pod {
+            status: serde_json::from_value(status).unwrap(),
+            ..Pod::default()
+        };
+        verify::outcome(Some(&pod), Duration::from_secs(minutes * 60))
+    };
+    let exited = |exit: Value| {
+        let status = json!({ "containerStatuses": [{ "state": { "terminated": exit } }] });
+        outcome(status, 0).unwrap()
+    };
+    let verified = exited(json!({ "exitCode": 0, "message": r#"{"index":7,"keys":3}"# }));
+    assert_eq!(verified, Ok(Verified { index: 7, keys: 3 }));
+    assert!(exited(json!({ "exitCode": 0 })).is_err());
+    let corrupt = exited(json!({ "exitCode": 1, "message": "corrupt\n" }));
+    assert_eq!(corrupt, Err("corrupt".into()));
+    let killed = exited(json!({ "exitCode": 137, "reason": "OOMKilled" }));
+    assert!(killed.unwrap_err().contains("OOMKilled"));
+    let pending = json!({ "phase": "Pending", "conditions": [{ "message": "no memory" }] });
+    assert_eq!(outcome(pending.clone(), 9), None);
+    let stuck = outcome(pending, 10).unwrap().unwrap_err();
+    assert!(stuck.ends_with("no memory"), "{stuck}");
+    assert_eq!(outcome(json!({ "phase": "Running" }), 60), None);
+    assert!(outcome(Value::Null, 1).unwrap().is_err());
+}

@@ -1,0 +1,159 @@
+//! Verifies a cache's newest full backup in a pod, because loading it takes as much memory as a
+//! node has.
+//!
+//! Always: a pod's name identifies its backup, so a restarted operator adopts the pod; and a pod is
+//! deleted only after its success has been recorded.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{DeleteParams, PostParams};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, ResourceExt};
+use tokio::sync::Semaphore;
+
+use pontoon_backup::now_ms;
+use pontoon_backup::schedule::VERIFY_TIMEOUT;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::{ArchiveSource, Verified};
+use pontoon_kube::names::{label, reason};
+
+use super::error::Error;
+use super::ledger::Stored;
+use super::record::Record;
+use super::work::Work;
+use crate::pods;
+
+/// How often the watched pod is inspected. This sends no request.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a new pod may take to appear in the watch.
+const APPEAR_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a pod may stay Pending.
+const START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The most characters of a pod's message that are reported.
+const MESSAGE_LEN_MAX: usize = 600;
+
+/// Limits the pods that run at once.
+static TURNS: Semaphore = Semaphore::const_new(2);
+
+/// A full backup that awaits its verification.
+pub struct Unverified {
+    source: ArchiveSource,
+    /// When it started, which identifies it.
+    pub started_ms: u64,
+}
+
+impl Unverified {
+    pub fn of(record: &Record) -> Option<Unverified> {
+        let timeline = record.timelines.last()?;
+        Some(Unverified {
+            source: timeline.source.clone(),
+            started_ms: timeline.unverified?,
+        })
+    }
+
+    fn pod_name(&self, cache: &Cache) -> String {
+        format!("{}-verify-{}", cache.name_any(), self.started_ms)
+    }
+}
+
+/// A verification pod of the cache that is no longer needed.
+pub fn leftover(work: &Work, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
+    let uid = work.cache.uid().unwrap_or_default();
+    let wanted = wanted.map(|backup| backup.pod_name(&work.cache));
+    work.ctx.stores.pods.find(|pod| {
+        pod.labels().contains_key(label::VERIFIES)
+            && pod.owner_references().iter().any(|owner| owner.uid == uid)
+            && pod.metadata.deletion_timestamp.is_none()
+            && pod.metadata.name != wanted
+    })
+}
+
+pub async fn delete_pod(work: &Work, name: &str) -> Result<(), Error> {
+    let api: Api<Pod> = work.ctx.api(&work.cache);
+    match api.delete(name, &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
+        Err(error) => Err(Error::api(&format!("delete the pod {name}"), &error)),
+        Ok(_) => Ok(()),
+    }
+}
+
+pub async fn verify(work: Work, backup: Unverified) -> Result<(), Error> {
+    let _turn = TURNS.acquire().await;
+    let name = backup.pod_name(&work.cache);
+    let outcome = run_pod(&work, &name, &backup.source).await;
+    let now = now_ms();
+    let finished = |stored: &mut Stored| {
+        let record = &mut stored.record;
+        record.is_prune_due = true;
+        if outcome.is_ok() {
+            record.verified_ms = now;
+            // A newer full backup may have been taken meanwhile.
+            record.change(&backup.source, |timeline| {
+                timeline.unverified.take_if(|ms| *ms == backup.started_ms);
+            });
+        }
+    };
+    work.update(finished).await?;
+    if let Ok(Verified { index, keys }) = &outcome {
+        let text = format!(
+            "verified the full backup at log index {index}: {keys} keys loaded, and the digest \
+             matches"
+        );
+        work.note(reason::VERIFIED, text).await;
+    }
+    outcome.and(delete_pod(&work, &name).await)
+}
+
+async fn run_pod(work: &Work, name: &str, source: &ArchiveSource) -> Result<Verified, Error> {
+    let api: Api<Pod> = work.ctx.api(&work.cache);
+    let pod = pods::verification(&work.ctx.options, &work.cache, name, source);
+    match api.create(&PostParams::default(), &pod).await {
+        Err(kube::Error::Api(status)) if status.is_already_exists() => {}
+        Err(error) => return Err(Error::api(&format!("create the pod {name}"), &error)),
+        Ok(_) => {}
+    }
+    let key = ObjectRef::new(name).within(&work.cache.namespace().unwrap_or_default());
+    let started = Instant::now();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let pod = work.ctx.stores.pods.get(&key);
+        if let Some(outcome) = outcome(pod.as_deref(), started.elapsed()) {
+            let shortened = |text: String| text.chars().take(MESSAGE_LEN_MAX).collect();
+            return outcome.map_err(|text| Error::Other(shortened(text)));
+        }
+    }
+}
+
+/// The result of a pod that was created `age` ago; `None` while it is at work.
+pub fn outcome(pod: Option<&Pod>, age: Duration) -> Option<Result<Verified, String>> {
+    let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else {
+        return (age >= APPEAR_TIMEOUT).then(|| Err("the pod was deleted".into()));
+    };
+    let mut containers = status.container_statuses.iter().flatten();
+    let state = containers.find_map(|container| container.state.as_ref());
+    if let Some(exit) = state.and_then(|state| state.terminated.as_ref()) {
+        let message = exit.message.as_deref().unwrap_or_default().trim();
+        return Some(match (exit.exit_code, message) {
+            (0, _) => serde_json::from_str(message).map_err(|_| "the pod gave no result".into()),
+            (code, "") => {
+                let reason = exit.reason.as_deref().unwrap_or("Error");
+                Err(format!("the pod exited with code {code} ({reason})"))
+            }
+            _ => Err(message.into()),
+        });
+    }
+    let waiting = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
+    let mut conditions = status.conditions.iter().flatten();
+    let why = status.message.clone().or(waiting);
+    let why = why.or_else(|| conditions.find_map(|condition| condition.message.clone()));
+    let why = why.unwrap_or_else(|| "no reason was given".into());
+    match status.phase.as_deref() {
+        Some("Failed") => Some(Err(format!("the pod failed: {why}"))),
+        Some("Pending") if age >= START_TIMEOUT => {
+            Some(Err(format!("the pod did not start: {why}")))
+        }
+        _ => (age >= VERIFY_TIMEOUT).then(|| Err("the pod timed out".into())),
+    }
+}

@@ -1,0 +1,77 @@
+//! What the background tasks of one cache share.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
+
+use pontoon_backup::ManifestCache;
+use pontoon_kube::Cache;
+use pontoon_kube::launch::ArchiveSource;
+
+use super::access::Access;
+use super::error::Error;
+use super::ledger::{Ledger, Stored};
+use crate::context::Context;
+
+/// The part that lives as long as the operator tends the cache.
+#[derive(Default)]
+pub struct Shared {
+    pub ledger: Ledger,
+    /// The files that an earlier operator left unfinished have been removed.
+    pub is_swept: AtomicBool,
+    /// The manifests of the archive that was used last, with its store and cluster.
+    manifests: Mutex<((String, String), Arc<ManifestCache>)>,
+}
+
+impl Shared {
+    pub fn manifests(&self, source: &ArchiveSource) -> Arc<ManifestCache> {
+        let archive = (source.store.clone(), source.timeline.clone());
+        let mut known = self.manifests.lock();
+        if known.0 != archive {
+            *known = (archive, Arc::default());
+        }
+        known.1.clone()
+    }
+
+    /// Makes the next job read and authenticate every manifest again.
+    pub fn forget_manifests(&self) {
+        self.manifests.lock().1 = Arc::default();
+    }
+}
+
+/// A cache as it was when a task started.
+#[derive(Clone)]
+pub struct Work {
+    pub ctx: Arc<Context>,
+    pub cache: Arc<Cache>,
+    pub shared: Arc<Shared>,
+}
+
+impl Work {
+    pub async fn update(&self, change: impl Fn(&mut Stored)) -> Result<Arc<Stored>, Error> {
+        let ledger = &self.shared.ledger;
+        ledger.update(&self.ctx, &self.cache, change).await
+    }
+
+    pub fn access<'a>(&self, stored: &'a Stored) -> Access<'a> {
+        Access {
+            secrets: self.ctx.api(&self.cache),
+            own: Some(&stored.secret),
+        }
+    }
+
+    /// A function that requests a pass over the cache.
+    pub fn waker(&self) -> impl FnOnce() + Send + use<> {
+        let (ctx, cache) = (self.ctx.clone(), self.cache.clone());
+        move || ctx.wake(&cache)
+    }
+
+    pub async fn note(&self, reason: &str, text: String) {
+        self.ctx.note(&self.cache, reason, text).await;
+    }
+
+    pub async fn warn(&self, reason: &str, text: String) {
+        self.ctx.warn(&self.cache, reason, text).await;
+    }
+}
