@@ -11,7 +11,7 @@ spec:
       store: s3://my-bucket/pontoon
       credentialsSecret: backup-store
       masterKeySecret: backup-key
-      timeline: c-0123456789
+      timeline: c-0123456789ab
   backup:
     store: s3://my-bucket/pontoon
     credentialsSecret: backup-store

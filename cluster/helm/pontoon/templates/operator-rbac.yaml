@@ -37,14 +37,11 @@
   verbs: [get, list, watch, create, patch]
 # Without `escalate` and `bind`, the operator can grant only rights that it has itself.
 - apiGroups: [rbac.authorization.k8s.io]
-  resources: [roles]
+  resources: [roles, rolebindings]
   verbs: [get, list, watch, create, patch]
-- apiGroups: [rbac.authorization.k8s.io]
-  resources: [rolebindings]
-  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [events.k8s.io]
   resources: [events]
-  verbs: [create, patch]
+  verbs: [create]
 {{- end }}
 
 {{- define "pontoon.machineRules" }}

@@ -15,9 +15,12 @@ spec:
   template:
     metadata:
       labels: {{- include "pontoon.labelsWith" (append $component $operator.podLabels) | nindent 8 }}
-      {{- with $operator.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      annotations:
+        # Otherwise the emptyDir would keep the autoscaler from removing the machine.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
+        {{- with $operator.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       serviceAccountName: {{ $name }}
       {{- include "pontoon.pod" (list . $operator) | nindent 6 }}
