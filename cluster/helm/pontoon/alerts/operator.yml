@@ -23,7 +23,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The cache {{ $labels.namespace }}/{{ $labels.cache }} is unavailable"
-          description: "See `kubectl -n {{ $labels.namespace }} describe cache {{ $labels.cache }}`."
+          description: "Its status names the cause. See `kubectl describe cache`."
       - alert: PontoonCacheDegraded
         expr: max by (namespace, cache) (pontoon_cache_degraded) == 1
         for: 10m

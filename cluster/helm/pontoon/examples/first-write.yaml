@@ -1,5 +1,5 @@
-# Writes and reads a key in the cache `sessions`, knowing only its Secret. Pontoon's own image has no
-# Redis client, so this sends the commands as text through openssl.
+# Writes and reads a key in the cache `sessions`, knowing only its Secret. Pontoon's own image has
+# no Redis client, so this sends the commands as text through openssl.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -36,7 +36,7 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 {{ merge (include "pontoon.labels" (initial .) | fromYaml) (last . | default dict) | toYaml }}
 {{- end }}
 
-{{/* Helm reads a tag of digits as a floating-point number, which it would print with an exponent. */}}
+{{/* Helm reads a tag of digits as a float, which it would print with an exponent. */}}
 {{- define "pontoon.tag" -}}
 {{- $tag := .Values.image.tag -}}
 {{- ternary (int64 $tag) $tag (kindIs "float64" $tag) | toString | default .Chart.AppVersion -}}

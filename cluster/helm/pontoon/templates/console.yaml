@@ -1,4 +1,4 @@
-{{- /* The optional console: one pod with a volume, whose catalog has this cluster as its region. */}}
+{{- /* The optional console: one pod with a volume, and this cluster as its region. */}}
 
 {{- define "pontoon.consoleNamespace" }}
 {{- $watched := .Values.watchNamespace }}

@@ -1,4 +1,4 @@
-{{- /* The operator's service account and rights. Every verb here is one that the operator uses. */}}
+{{- /* The operator's service account and rights. The operator uses every verb here. */}}
 
 {{- define "pontoon.operatorRules" }}
 - apiGroups: [pontoon.dev]
