@@ -130,7 +130,8 @@ def test_each_plan_has_its_nodes_within_their_limits(kube, namespace):
 @pytest.mark.long
 def test_a_node_may_touch_only_the_slices_of_its_cache(kube, namespace):
     cache = namespace.new_cache("mine", "hobbyist")
-    account = cache.pods()[cache.wait_ready()["primary"]]["spec"]["serviceAccountName"]
+    primary = cache.wait_ready()["primary"]
+    account = cache.pods()[primary]["spec"]["serviceAccountName"]
 
     def may(verb, resource, name="", where=namespace.name):
         resource, _, group = resource.partition(".")

@@ -216,7 +216,9 @@ def test_a_stopped_cache_keeps_its_data(namespace):
     cache.change(stopped=True)
     wait_for("the stop", lambda: cache.status()["phase"] == "Stopped" and not cache.pods())
     assert len(namespace.list("persistentvolumeclaims")) == 3
-    assert not cache.slice().get("endpoints")
+    # Other pods will get the addresses.
+    slices = ("", "-replica")
+    wait_for("empty Services", lambda: not any(cache.slice(s).get("endpoints") for s in slices), 60)
     cache.change(stopped=False)
     after = cache.wait_ready()
     assert (after["clusterId"], column(after, "id")) == (before["clusterId"], column(before, "id"))

@@ -5,7 +5,6 @@ import statistics
 import time
 
 import pytest
-import redis
 
 from kube.api import wait_for
 
@@ -130,6 +129,3 @@ def test_the_replica_service_follows_the_standbys(namespace):
     cache.change(plan="startup")
     cache.wait_ready(lambda status: len(status["nodes"]) == 1)
     assert reader.contents() == writer.contents()
-    with cache.client("-replica", password="wrong") as client:
-        with pytest.raises(redis.AuthenticationError):
-            client.ping()

@@ -119,7 +119,7 @@ def is_ours(item):
 
 
 def is_backup_record(kind, name):
-    return kind == "secrets" and "-backup" in name
+    return kind == "secrets" and "-backups-" in name
 
 
 def event_time(event):

@@ -26,6 +26,8 @@ def client_pod(name, command, secret, machine=None):
         "name": "client",
         "image": CLIENT,
         "command": command,
+        # Without a request, it would get no CPU on a busy machine and measure its own delays.
+        "resources": {"requests": {"cpu": "200m"}},
         "volumeMounts": [{"name": "connection", "mountPath": str(SECRET)}],
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
     }
