@@ -11,7 +11,8 @@ pub fn sharing<'a>(nodes: impl Iterator<Item = (u64, &'a str)>) -> Vec<String> {
     hosts.retain(|_, ids| ids.len() > 1);
     let mut all = Vec::new();
     for (host, ids) in hosts {
-        let ids = ids.join(" and ");
+        let (others, last) = ids.split_at(ids.len() - 1);
+        let ids = format!("{} and {}", others.join(", "), last[0]);
         all.push(format!(
             "nodes {ids} share the host {host}: if it goes down, so do they"
         ));
@@ -28,6 +29,8 @@ mod tests {
         let said = sharing([(1, "a"), (2, "b"), (3, "a")].into_iter());
         let text = "nodes 1 and 3 share the host a: if it goes down, so do they";
         assert_eq!(said, [text]);
+        let all = sharing([(1, "a"), (2, "a"), (3, "a")].into_iter());
+        assert!(all[0].starts_with("nodes 1, 2 and 3 share"), "{all:?}");
         assert!(sharing([(1, "a"), (2, "b")].into_iter()).is_empty());
     }
 }

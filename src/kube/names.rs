@@ -61,6 +61,9 @@ pub mod slice {
     pub const TERM: &str = "pontoon.dev/term";
     /// The ID of that primary.
     pub const PRIMARY: &str = "pontoon.dev/primary";
+    /// A standby that is about to leave the cluster, and that the primary leaves out of the replica
+    /// slice. The operator sets this.
+    pub const RETIRING: &str = "pontoon.dev/retiring";
     /// The progress of a restore, as text.
     pub const PROGRESS: &str = "pontoon.dev/progress";
     /// The [`Restored`](crate::launch::Restored) point, as JSON.

@@ -7,17 +7,19 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, ensure};
+use serde_json::json;
 
 use pontoon_admin_client::grpc;
 use pontoon_control::model::DesiredState;
 use pontoon_control::planner::{self, Action, ServiceSpec};
 use pontoon_kube::launch::Origin;
-use pontoon_kube::names::reason;
+use pontoon_kube::names::{reason, slice};
 use pontoon_kube::spec::REPLACE_AFTER_SECONDS;
 use pontoon_proto::{AddRequest, NodeRequest, PromoteRequest, ReplaceRequest};
 
 use crate::context::names;
 use crate::observe::CONNECT_TIMEOUT;
+use crate::owned::Kind;
 use crate::reconcile::Pass;
 use crate::{limits, machines};
 
@@ -27,6 +29,8 @@ const CATCH_UP_TIMEOUT_MS: u64 = 1000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The least time between two replacements of lost nodes, in case storage fails again and again.
 const REPLACEMENT_COOLDOWN: Duration = Duration::from_secs(20);
+/// How long the primary and kube-proxy get to stop routing clients to a node that is leaving.
+const RETIRE_DELAY: Duration = Duration::from_secs(3);
 /// How long a move off a shared machine may wait for a place, and when it is tried again.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(120);
 const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
@@ -35,6 +39,7 @@ const SPREAD_RETRY_DELAY: Duration = Duration::from_secs(3600);
 #[derive(Default)]
 pub struct History {
     replaced_at: Option<Instant>,
+    retiring: Option<(u64, Instant)>,
     spread_blocked_since: Option<Instant>,
     spread_abandoned_at: Option<Instant>,
     /// The primary that was asked to hand over.
@@ -83,7 +88,9 @@ impl Pass<'_> {
             restore: self.restore_request().is_some(),
         };
         self.observe_archive();
-        let Some(action) = planner::next(&spec, &self.seen.service) else {
+        let action = planner::next(&spec, &self.seen.service);
+        let has_clients = self.retire(action.as_ref()).await?;
+        let Some(action) = action else {
             return Ok(());
         };
         if !matches!(action, Action::Alarm(_)) {
@@ -103,8 +110,10 @@ impl Pass<'_> {
             Action::HandOver(to) => self.hand_over(to).await,
             Action::AddNode { witness, lost } => self.add_node(witness, lost).await,
             Action::Join(id) => self.join(id).await,
+            Action::Replace { .. } if has_clients => Ok(()),
             Action::Replace { old, new } => self.replace(old, new).await,
             Action::Restart(id) => self.restart(id).await,
+            Action::Leave(_) if has_clients => Ok(()),
             Action::Leave(id) => {
                 let mut primary = self.primary().await?;
                 reply(primary.remove(NodeRequest { id }))
@@ -126,6 +135,31 @@ impl Pass<'_> {
             // follow the spec.
             Action::Delete | Action::SetPlan | Action::Revive(_) => Ok(()),
         }
+    }
+
+    /// Takes a healthy node that `action` removes out of the replica Service. True while a Service
+    /// may still route clients to it.
+    async fn retire(&mut self, action: Option<&Action>) -> anyhow::Result<bool> {
+        let answers = |id: &u64| self.seen.answer(*id).is_some();
+        let leaving = match action {
+            Some(Action::Leave(id)) => Some(*id),
+            Some(Action::Replace { old, new }) if answers(new) => Some(*old),
+            _ => None,
+        };
+        let leaving = leaving.filter(answers);
+        let text = leaving.map(|id| id.to_string());
+        if text != self.endpoints.retiring {
+            let patch = json!({ "metadata": { "annotations": { slice::RETIRING: text } } });
+            let name = names(self.cache).replica();
+            self.ctx
+                .patch(self.cache, Kind::EndpointSlice, &name, patch)
+                .await?;
+        }
+        let retiring = &mut self.memory.history.retiring;
+        if retiring.map(|(id, _)| id) != leaving {
+            *retiring = leaving.map(|id| (id, Instant::now()));
+        }
+        Ok(retiring.is_some_and(|(_, since)| since.elapsed() < RETIRE_DELAY))
     }
 
     async fn primary(&self) -> anyhow::Result<grpc::Client> {
@@ -173,12 +207,15 @@ impl Pass<'_> {
         let what = if witness { "witness" } else { "node" };
         let volume = self.volume();
         let Some(old) = old.and_then(|old| nodes.iter().find(|node| node.id == old)) else {
-            // A node of the kind that the new plan has too many of will leave.
+            // A node of the kind that the new plan has too many of will leave, and so will a
+            // single node that is outdated.
             let (data, witnesses) = self.plan.shape();
             let others = nodes.iter().filter(|node| node.witness != witness);
             let surplus = others.clone().count() > if witness { data } else { witnesses };
             let standbys = others.filter(|node| Some(node.id) != self.seen.service.primary);
             let leaving = standbys.map(|node| node.id).max().filter(|_| surplus);
+            let outdated = nodes.iter().find(|node| node.outdated && data == 1);
+            let leaving = leaving.or(outdated.map(|node| node.id));
             let id = self.state.add_node(witness, Origin::Join, &volume, leaving);
             return self
                 .commit(reason::NODES_CHANGED, format!("adding {what} {id}"))

@@ -104,6 +104,18 @@ impl Pass<'_> {
 
     /// Works out which nodes have lost their data, and which differ from the spec.
     pub async fn diagnose_nodes(&mut self) -> anyhow::Result<()> {
+        let volume = self.volume();
+        // The store needs as much space again while it compacts.
+        let needed_mib = self.seen.primary().map_or(0, |s| (s.used_memory >> 20) * 2);
+        let is_too_small =
+            |node: &NodeRecord| volume.disk_mib < node.volume.disk_mib.min(needed_mib);
+        if self.state.nodes.iter().any(is_too_small) {
+            self.problems.push(format!(
+                "a volume of {} MiB is less than twice the data, so the nodes keep their volumes \
+                 until you delete data or raise spec.disk",
+                volume.disk_mib
+            ));
+        }
         for node in self.state.nodes.clone() {
             let mut placed = self.seen.placed[&node.id].clone();
             if self.seen.answer(node.id).is_none() {
@@ -117,7 +129,8 @@ impl Pass<'_> {
             }
             let digest = self.template(&node).digest();
             placed.needs_restart = placed.annotation(DIGEST).is_some_and(|d| *d != digest);
-            placed.needs_move = node.volume != self.volume() || placed.claim_is_terminating();
+            placed.needs_move =
+                node.volume != volume && !is_too_small(&node) || placed.claim_is_terminating();
             self.seen.placed.insert(node.id, placed);
         }
         Ok(())
@@ -170,10 +183,11 @@ impl Pass<'_> {
 
     /// Creates what each node lacks, and deletes pods that will never run as they are.
     pub async fn ensure_nodes(&self) -> anyhow::Result<()> {
+        let mut result = Ok(());
         for node in &self.state.nodes {
-            self.ensure_node(node, &self.seen.placed[&node.id]).await?;
+            result = result.and(self.ensure_node(node, &self.seen.placed[&node.id]).await);
         }
-        Ok(())
+        result
     }
 
     async fn ensure_node(&self, node: &NodeRecord, placed: &Placed) -> anyhow::Result<()> {

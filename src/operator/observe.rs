@@ -255,8 +255,13 @@ fn lasted(since: &mut HashMap<u64, Instant>, id: u64, holds: bool, now: Instant)
 }
 
 impl Seen {
-    /// Asks every running node for its status.
-    pub async fn poll(&mut self, cluster: &str, credentials: Arc<Credentials>) {
+    /// Asks every running node for its status. `published_term` is that of the Service's primary.
+    pub async fn poll(
+        &mut self,
+        cluster: &str,
+        credentials: Arc<Credentials>,
+        published_term: u64,
+    ) {
         let ask = async |(id, address): (u64, Address)| {
             let asked = async {
                 let connected =
@@ -286,6 +291,17 @@ impl Seen {
             topology.nodes.insert(id, node);
         }
         topology.settle(now);
+        // A deposed primary may not know it yet, and its list of members may be outdated.
+        let answers = topology
+            .nodes
+            .values()
+            .filter_map(|node| node.status.as_ref());
+        let terms = answers.filter(|s| s.leader != 0).map(|s| s.term);
+        let newest = terms.fold(published_term, u64::max);
+        let term_of = |id: u64| topology.nodes[&id].status.as_ref().map(|s| s.term);
+        topology.primary = topology
+            .primary
+            .filter(|(id, _)| term_of(*id) == Some(newest));
         self.cluster = Some(Cluster {
             id: cluster.into(),
             credentials,

@@ -53,6 +53,7 @@ pub struct Memory {
     pub timers: Timers,
     pub history: History,
     pub majority_lost_since: Option<Instant>,
+    pub unready_since: Option<Instant>,
     pub backups: Backups,
     /// The status as last written, and when.
     pub status: Option<(CacheStatus, Instant)>,
@@ -151,7 +152,8 @@ impl Pass<'_> {
             && Passwords::read(&keys).is_applied_to(&self.state.cluster);
 
         self.find_nodes().await?;
-        self.seen.poll(&self.state.cluster, credentials).await;
+        let (cluster, term) = (&self.state.cluster, self.endpoints.term);
+        self.seen.poll(cluster, credentials, term).await;
         self.note_primary().await?;
         if self.undo_failed_restore().await? || self.restart_creation().await? {
             self.seen = Seen::default();

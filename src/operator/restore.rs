@@ -40,7 +40,10 @@ impl Pass<'_> {
                 (self.doing, self.is_busy) = (Some(why), true);
                 return Ok(false);
             }
-            Err(RestoreError::Refused(why)) => bail!("cannot restore spec.restore: {why}"),
+            Err(RestoreError::Refused(why)) => {
+                self.report_restore(Some(why.clone()));
+                bail!("cannot restore from spec.restore: {why}");
+            }
         };
         let text = describe(&restore);
         self.report_restore(None);

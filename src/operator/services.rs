@@ -25,6 +25,8 @@ pub struct Endpoints {
     pub external_replica: Option<String>,
     /// The node that the Service leads to, once the cluster has had a primary.
     pub primary: Option<u64>,
+    pub term: u64,
+    pub retiring: Option<String>,
     pub progress: Option<String>,
     pub restored: Option<Restored>,
 }
@@ -44,7 +46,7 @@ fn port(name: &str, port: u16) -> Value {
 
 impl Pass<'_> {
     /// Creates the Services and their slices.
-    pub async fn ensure_services(&self) -> anyhow::Result<Endpoints> {
+    pub async fn ensure_services(&mut self) -> anyhow::Result<Endpoints> {
         let (ctx, cache, names) = (self.ctx, &**self.cache, names(self.cache));
         let primary = self.exposed_service(&names.primary(), false).await?;
         let replica = self.exposed_service(&names.replica(), true).await?;
@@ -69,20 +71,23 @@ impl Pass<'_> {
         });
         ctx.apply(cache, Kind::Service, headless).await?;
 
-        self.ensure_slice(&replica).await?;
+        let standbys = self.ensure_slice(&replica).await?;
         let published = self.ensure_slice(&primary).await?;
         let annotation = |key: &str| published.annotations().get(key);
-        let has_served = annotation(slice::TERM).is_some_and(|term| term != "0");
+        let term = annotation(slice::TERM).and_then(|term| term.parse().ok());
+        let term = term.unwrap_or(0);
         let address = |service: &DynamicObject| {
             let ingress = &service.data["status"]["loadBalancer"]["ingress"][0];
             let address = ingress["hostname"].as_str().or(ingress["ip"].as_str());
             address.map(String::from)
         };
-        let primary_id = annotation(slice::PRIMARY).filter(|_| has_served);
+        let primary_id = annotation(slice::PRIMARY).filter(|_| term > 0);
         Ok(Endpoints {
             external: address(&primary),
             external_replica: address(&replica),
             primary: primary_id.and_then(|id| id.parse().ok()),
+            term,
+            retiring: standbys.annotations().get(slice::RETIRING).cloned(),
             progress: annotation(slice::PROGRESS).cloned(),
             restored: annotation(slice::RESTORED).and_then(|text| serde_json::from_str(text).ok()),
         })
@@ -90,14 +95,14 @@ impl Pass<'_> {
 
     /// A Service without a selector, exposed as the spec says.
     async fn exposed_service(
-        &self,
+        &mut self,
         name: &str,
         is_replica: bool,
     ) -> anyhow::Result<Arc<DynamicObject>> {
         let options = self.cache.spec.service.clone().unwrap_or_default();
         let chosen = options.kind.unwrap_or_default();
-        let external = ["NodePort", "LoadBalancer"].into_iter();
-        let external = { external }.find(|kind| kind.eq_ignore_ascii_case(&chosen));
+        let mut kinds = ["NodePort", "LoadBalancer"].into_iter();
+        let external = kinds.find(|kind| kind.eq_ignore_ascii_case(&chosen));
         let mut annotations = options.annotations.unwrap_or_default();
         annotations.extend(
             options
@@ -124,7 +129,15 @@ impl Pass<'_> {
                 "ports": [port(names::CLIENT_PORT_NAME, names::CLIENT_PORT)],
             },
         });
-        self.ctx.apply(self.cache, Kind::Service, service).await
+        let applied = self.ctx.apply(self.cache, Kind::Service, service).await;
+        match (applied, self.ctx.watched(self.cache, Kind::Service, name)) {
+            // A rejected change, such as an invalid annotation, must not block repairs.
+            (Err(error), Some(current)) if self.state.has_served => {
+                self.problems.push(format!("{error:#}"));
+                Ok(current)
+            }
+            (applied, _) => applied,
+        }
     }
 
     /// Gives a Service an empty slice for the current cluster, unless it has one for that cluster.
@@ -214,7 +227,11 @@ impl Pass<'_> {
         };
         let nodes = self.state.nodes.iter();
         let least = min_available(nodes.filter(|n| counts(n.id, n.has_data())).count());
-        let unhealthy = if least == 0 {
+        // Without a majority to protect, pods that are not ready must not block a drain.
+        let service = &self.seen.service;
+        let has_no_majority =
+            !self.state.has_served || service.has_lost_majority() || service.is_cut_off();
+        let unhealthy = if least == 0 || has_no_majority {
             "AlwaysAllow"
         } else {
             "IfHealthyBudget"

@@ -26,6 +26,9 @@ use crate::reconcile::Pass;
 /// The least time between two writes that differ only in the nodes' lag.
 const LAG_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How long a cache may be without a primary before it is reported as down.
+const ELECTION_GRACE: Duration = Duration::from_secs(3);
+
 /// Whether a condition holds, its reason and its message.
 type Verdict = (bool, &'static str, String);
 
@@ -52,7 +55,14 @@ impl Pass<'_> {
         self.problems
             .extend(error.map(|error| format!("{error:#}")));
         let mut status = self.describe(&old, (archiving.ok, archiving.reason, archiving.message));
+        if error.is_some() && self.seen.service.nodes.is_empty() && !old.nodes.is_empty() {
+            status = Self::unobserved(&old, status);
+        }
         status.backup = backup;
+        if self.is_changing_primary(&old, &status) {
+            self.is_busy = true;
+            return Ok(());
+        }
         ctx.metrics.report(names(cache), Some(&status));
         let is_due = |(_, at): &(CacheStatus, Instant)| at.elapsed() >= LAG_INTERVAL;
         let may_write_lag = self.memory.status.as_ref().is_some_and(is_due);
@@ -80,6 +90,32 @@ impl Pass<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The status after a pass that failed before it saw the nodes, which says nothing about them.
+    fn unobserved(old: &CacheStatus, new: CacheStatus) -> CacheStatus {
+        let mut status = old.clone();
+        let is_degraded = |c: &Condition| c.type_ == condition::DEGRADED;
+        let degraded = new.conditions.into_iter().find(is_degraded);
+        if let (Some(old), Some(new)) = (
+            status.conditions.iter_mut().find(|c| is_degraded(c)),
+            degraded,
+        ) {
+            *old = new;
+        }
+        status.message = new.message;
+        status
+    }
+
+    /// Whether a cache that was ready is probably between two primaries. An election or a
+    /// switchover should not make the condition flap.
+    fn is_changing_primary(&mut self, old: &CacheStatus, new: &CacheStatus) -> bool {
+        if !old.is(condition::READY) || new.phase != "Down" {
+            self.memory.unready_since = None;
+            return false;
+        }
+        let since = self.memory.unready_since.get_or_insert_with(Instant::now);
+        since.elapsed() < ELECTION_GRACE
     }
 
     fn node_report(&self, node: &NodeStatus) -> NodeReport {
@@ -161,11 +197,13 @@ impl Pass<'_> {
         let is_hurt = service.nodes.iter().any(|node| {
             node.lost || node.voter && (node.silent || node.away || !node.answers && !is_changing)
         });
-        let is_starting = !state.has_served || state.primary.is_none() || primary.is_some();
+        let was_starting = ["", "Starting", "Restoring", "Stopped"].contains(&old.phase.as_str());
+        let is_starting =
+            !state.has_served || was_starting && (primary.is_some() || state.primary.is_none());
         let phase = match () {
             () if state.stopped => "Stopped",
             () if state.is_restoring() => "Restoring",
-            () if !is_ready && is_starting && !is_hurt && old.phase != "Running" => "Starting",
+            () if !is_ready && is_starting && !is_hurt => "Starting",
             () if !is_ready => "Down",
             () if is_hurt => "Degraded",
             () if is_changing => "Changing",

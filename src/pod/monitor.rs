@@ -127,7 +127,11 @@ impl Standbys {
 async fn publish_standbys(shared: &Shared, group: &Group, term: u64) {
     let mut standbys = Standbys::default();
     loop {
-        let members = group.members().into_iter();
+        let retiring = shared.slices.retiring();
+        let members = group
+            .members()
+            .into_iter()
+            .filter(|m| Some(m.id) != retiring);
         let ids = members.filter(|m| m.id != group.id && m.is_voter && m.has_data);
         let results = join_all(ids.map(|m| async move { (m.id, probe(shared, m.id).await) }));
         standbys.update(results.await, Instant::now());

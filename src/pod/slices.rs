@@ -76,6 +76,11 @@ impl Slices {
         self.both().into_iter().any(lists)
     }
 
+    /// The standby that the operator is about to remove.
+    pub fn retiring(&self) -> Option<u64> {
+        self.replica.observed.borrow().and_then(|o| o.retiring)
+    }
+
     pub fn claim_for_restore(&self, progress: String) {
         let progress = Some(progress);
         self.primary.set(Claim::Restoring { progress });

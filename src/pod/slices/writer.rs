@@ -40,6 +40,7 @@ pub struct Observed {
     /// The term for this pod's cluster; 0 if the slice is missing or belongs to another cluster.
     pub term: u64,
     pub lists_this_pod: bool,
+    pub retiring: Option<u64>,
 }
 
 pub struct Writer {
@@ -167,6 +168,13 @@ impl Writer {
         self.observed.send_replace(Some(Observed {
             term: term.unwrap_or(0),
             lists_this_pod: known.is_some_and(|slice| decision::lists(slice, &self.pod)),
+            retiring: known.and_then(|known| {
+                let annotations = known.metadata.annotations.as_ref()?;
+                annotations
+                    .get(pontoon_kube::names::slice::RETIRING)?
+                    .parse()
+                    .ok()
+            }),
         }));
         self.slice = slice;
     }
