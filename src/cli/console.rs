@@ -17,7 +17,7 @@ use pontoon_console::backups::{Archives, MASTER_KEY};
 use pontoon_console::dns::{self, Dns};
 use pontoon_console::provider::Local;
 use pontoon_console::webhooks::Hooks;
-use pontoon_console::{Console, acme, auth, web};
+use pontoon_console::{CATALOG, Console, acme, auth, web};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
 use pontoon_net::tls::client::Certificate;
 use pontoon_net::tls::files::{self, Pair};
@@ -31,8 +31,8 @@ use super::cluster::EndpointArgs;
 /// Run the console: a web UI and REST API that create, monitor and repair services
 ///
 /// The first start creates the directory with a CA, a certificate, the operator's password and an
-/// API token. Services run as local processes or as containers. They keep running when the console
-/// stops, and it resumes managing them at its next start.
+/// API token. Services run as local processes, as containers or in Kubernetes. They keep running
+/// when the console stops, and it resumes managing them at its next start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -62,6 +62,9 @@ pub struct Args {
     /// Host name or IP address that browsers use, besides localhost, 127.0.0.1 and ::1 (repeatable)
     #[arg(long = "name", value_name = "NAME", value_parser = parse_name)]
     names: Vec<String>,
+    /// Catalog of plans, regions and releases [default: DIR/catalog.toml, or else the built-in one]
+    #[arg(long, value_name = "FILE", env = "PONTOON_CATALOG")]
+    catalog: Option<PathBuf>,
     /// Backup store: a directory, s3://bucket/path, az://container/path or gs://bucket/path
     /// [default: DIR/archive]
     #[arg(long, value_name = "URL", env = "PONTOON_BACKUP_STORE", value_parser = parse_store)]
@@ -228,6 +231,9 @@ fn default_bind(has_names: bool) -> IpAddr {
 /// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     ensure_no_cluster(&args.dir)?;
+    if let Some(path) = args.catalog.as_ref().filter(|path| !path.is_file()) {
+        bail!("--catalog {} is not a file", path.display());
+    }
     // Before the log, which may be within it.
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -321,8 +327,12 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         let engines = args.engines.map(std::path::absolute).transpose()?;
         let provider = Arc::new(Local::new(dir.join("services"), bind, endpoint)?);
         let engines = engines.as_deref();
+        let (catalog, dns) = (
+            args.catalog.unwrap_or_else(|| dir.join(CATALOG)),
+            names.clone(),
+        );
         let console =
-            Console::with_provider(&dir, archives, hooks, names.clone(), engines, provider)?;
+            Console::with_catalog(&dir, &catalog, archives, hooks, dns, engines, provider)?;
         let dns = match &names {
             Some(options) => Some(Dns::start(options, &console).await?),
             None => None,

@@ -393,10 +393,7 @@ struct Client(reqwest::Client);
 
 impl Client {
     fn new(options: &Options) -> anyhow::Result<Client> {
-        // What speaks TLS here takes the process's default; that there is one already is fine.
-        let _ = rustls::crypto::CryptoProvider::install_default(
-            (*pontoon_net::tls::provider()).clone(),
-        );
+        crate::install_crypto_provider();
         let mut client = reqwest::Client::builder()
             .timeout(REQUEST_TIMEOUT)
             .https_only(true);

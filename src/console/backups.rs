@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use pontoon_backup::key::MasterKey;
-use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::manifest::{Coverage, Kind, Manifest};
+use pontoon_backup::schedule::{VERIFY_TIMEOUT, ranked_sources};
 use pontoon_backup::{self as backup, ManifestCache, Repository};
 use pontoon_common::time::stamp;
 use pontoon_control::model::{DesiredState, Node, RecoveryOption, Service};
@@ -27,7 +28,7 @@ use pontoon_supervisor::self_exec::ours;
 
 use super::db::ARCHIVED;
 use super::provider::{Deployment, DiscoveredService, RestoreRequest, RestoreTo};
-use super::{Console, Error, alerts, now_ms, reconciler};
+use super::{Console, Error, now_ms, reconciler};
 use crate::limits;
 
 pub(crate) use schedule::Troubles;
@@ -40,8 +41,6 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 24 * 3600 * 1000;
 /// How long the backups of a deleted service are kept, milliseconds.
 pub const GRACE_MS: i64 = 7 * DAY_MS;
-/// How long a proof may take.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The file of the master key.
 pub const MASTER_KEY: &str = "master.key";
 /// The settings, of each service, that say when its newest timeline began by a restore or the choice of a disk, and that its
@@ -267,6 +266,9 @@ impl Console {
     /// # Errors
     /// When an archive cannot be read or is not what was written.
     pub(super) async fn backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
+        if let Some(remote) = self.kubernetes.of(id) {
+            return remote.backups();
+        }
         let mut all = Vec::new();
         for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
             let chain = self.chain(id, &cluster, seen).await?;
@@ -278,6 +280,9 @@ impl Console {
     /// The same as the archive was when it was last read, which is not asked again until more is in it. For whom a page is
     /// enough: that it was tampered with since is found by the next backup, or a day later by who reads all of it again.
     pub(super) async fn known_backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
+        if let Some(remote) = self.kubernetes.of(id) {
+            return remote.backups();
+        }
         let mut all = Vec::new();
         for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
             let mut chain = self.read.of(&cluster).chain().await;
@@ -301,47 +306,39 @@ impl Console {
         moment: &PointInTime,
     ) -> Result<((String, u64), u64), Error> {
         let all = self.store.timelines(id)?;
-        let mut oldest = None;
-        let mut end = (0, 0);
+        let mut covered: Option<Coverage> = None;
         let restored = self.store.setting(&format!("{RESTORED}/{id}"))?;
         let restored = restored.and_then(|at| at.parse::<u64>().ok());
         let now = self.cluster_of(id);
         for (cluster, seen) in all {
             // What it held between its last restore and the first base after that is in no older timeline.
             if let PointInTime::Time(_, ms) = moment
-                && (oldest.is_some() || now.as_ref().is_some_and(|now| *now != cluster))
+                && (covered.is_some() || now.as_ref().is_some_and(|now| *now != cluster))
                 && restored.is_some_and(|at| at <= *ms)
             {
                 break;
             }
             let chain = self.chain(id, &cluster, seen).await?;
-            let bases = chain.iter().filter(|m| m.part.kind == Kind::Base);
-            let Some(base) = bases.min_by_key(|m| m.part.last) else {
+            let Some(own) = Coverage::of(&chain) else {
                 continue;
             };
-            let last = chain
-                .iter()
-                .map(|m| (m.part.last.index, m.part.last_time_ms));
-            let last = last.max().unwrap_or_default();
             let reached = match moment {
                 PointInTime::Newest => true,
-                PointInTime::Index(index) => (base.part.last.index..=last.0).contains(index),
-                PointInTime::Time(_, ms) => base.part.last_time_ms <= *ms,
+                PointInTime::Index(index) => own.has_index(*index),
+                PointInTime::Time(_, ms) => own.has_time(*ms),
             };
             if reached {
-                return Ok(((cluster, seen), last.0));
+                return Ok(((cluster, seen), own.to_index));
             }
-            oldest = Some((base.part.last.index, base.part.last_time_ms));
-            end = end.max(last);
+            let end = covered.filter(|c| c.to_index > own.to_index).unwrap_or(own);
+            covered = Some(Coverage {
+                to_index: end.to_index,
+                to_ms: end.to_ms,
+                ..own
+            });
         }
-        Err(Error::Conflict(match oldest {
-            Some((index, ms)) => format!(
-                "the backups cover log index {index} ({}) up to log index {} ({}); choose a point \
-                 in that range",
-                stamp(ms),
-                end.0,
-                stamp(end.1)
-            ),
+        Err(Error::Conflict(match covered {
+            Some(covered) => format!("the backups cover {covered}; choose a point in that range"),
             None => "the service has no backups yet".into(),
         }))
     }
@@ -402,18 +399,18 @@ impl Console {
     ) -> Result<(), Error> {
         let id = service.id.as_str();
         self.offered(service, &aim.moment)?;
-        if service.wanted != DesiredState::On {
-            return Err(Error::Conflict(format!(
-                "service {} is not running; power it on first",
-                service.name
-            )));
+        ensure_on(service)?;
+        if let Some(remote) = self.kubernetes.of(id) {
+            remote.check_reach(&aim.moment).await?;
+            remote.confirm_restore(self)?;
+        } else {
+            // What it holds now can be asked for afterwards.
+            if let Err(error) = self.back_up(id, Base::No).await {
+                let text = format!("cannot archive the latest log before the restore: {error}");
+                self.note(Some(id), "problem", &text);
+            }
+            self.timeline(id, &aim.moment).await?;
         }
-        // What it holds now can be asked for afterwards.
-        if let Err(error) = self.back_up(id, Base::No).await {
-            let text = format!("cannot archive the latest log before the restore: {error}");
-            self.note(Some(id), "problem", &text);
-        }
-        self.timeline(id, &aim.moment).await?;
         self.store.set_restore(id, &aim.name())?;
         self.board.ring(id);
         Ok(())
@@ -507,14 +504,12 @@ impl Console {
     /// # Errors
     /// When no node answers, or node or archive fail.
     pub(super) async fn back_up(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
-        let _one = self.backing_up.of(id).await;
-        let service = self.service(id)?;
-        if service.wanted != DesiredState::On {
-            return Err(Error::Conflict(format!(
-                "service {} is not running; power it on first",
-                service.name
-            )));
+        if let Some(remote) = self.kubernetes.of(id) {
+            ensure_on(&self.service(id)?)?;
+            return remote.back_up(base == Base::Now).await;
         }
+        let _one = self.backing_up.of(id).await;
+        ensure_on(&self.service(id)?)?;
         let place = self.placed(id)?;
         let archiving = self.backing_up.logs.acquire().await;
         // A base may take long, and what is logged meanwhile is due when it would be without.
@@ -636,6 +631,15 @@ impl Console {
         Ok(own.unwrap_or_else(|| self.archives.url.clone()))
     }
 
+    /// The stores that regions have of their own, each with the IDs of its cloud and region. Those
+    /// of Kubernetes regions are left out: only their operators have credentials for them.
+    fn region_stores(&self) -> impl Iterator<Item = (&String, (&String, &String))> {
+        let clouds = self.catalog.clouds.iter();
+        let regions = clouds.flat_map(|c| c.regions.iter().map(move |region| (&c.id, region)));
+        let local = regions.filter(|(cloud, r)| !self.kubernetes.has_region(cloud, &r.id));
+        local.filter_map(|(cloud, r)| Some((r.backup_store.as_ref()?, (cloud, &r.id))))
+    }
+
     /// Removes what is older than the plan keeps, and timelines that ended before that.
     async fn prune(&self, service: &Service) -> Result<(), Error> {
         let id = service.id.as_str();
@@ -728,12 +732,20 @@ impl Console {
     }
 }
 
+fn ensure_on(service: &Service) -> Result<(), Error> {
+    if service.wanted == DesiredState::On {
+        return Ok(());
+    }
+    Err(Error::Conflict(format!(
+        "service {} is not running; power it on first",
+        service.name
+    )))
+}
+
 /// The nodes that a backup may be taken from, the first choice first: standbys that answer, then the primary, and last what is far behind.
 fn ranked(nodes: &[Node]) -> Vec<u64> {
-    let of = |role| nodes.iter().filter(move |n| n.role == role && n.answers);
-    let nodes = of("standby").chain(of("primary"));
-    let (late, near): (Vec<_>, Vec<_>) = nodes.partition(|n| n.lag > alerts::LAG_MAX);
-    near.into_iter().chain(late).map(|n| n.id).collect()
+    let reachable = nodes.iter().filter(|n| n.answers);
+    ranked_sources(reachable.map(|n| (n.id, n.role.as_str(), n.lag)))
 }
 
 /// What a proof says that works in a folder of its own below `scratch`. Nothing stays there: one that was killed, for want of memory say,
@@ -759,12 +771,7 @@ fn failed(error: backup::Error) -> Error {
 
 /// Looks for what is archived of a service that was taken over. Where a region's own store has it, the service is of that region.
 pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
-    let clouds = console.catalog.clouds.iter();
-    let regions = clouds.flat_map(|cloud| cloud.regions.iter().map(move |region| (cloud, region)));
-    let own = regions.filter_map(|(cloud, region)| {
-        let url = region.backup_store.as_ref()?;
-        Some((url, Some((&cloud.id, &region.id))))
-    });
+    let own = console.region_stores().map(|(url, at)| (url, Some(at)));
     // What the console's own has may be from before the region got one.
     let stores: Vec<_> = own.chain([(&console.archives.url, None)]).collect();
     let mut failed = None;
@@ -859,7 +866,7 @@ mod tests {
         };
         let mut nodes = vec![
             node(1, "primary", true, 0),
-            node(2, "standby", true, alerts::LAG_MAX + 1),
+            node(2, "standby", true, crate::alerts::LAG_MAX + 1),
             node(3, "standby", true, 7),
             node(4, "witness", true, 0),
             node(5, "standby", false, 0),

@@ -1,20 +1,22 @@
 //! The catalog: the plans, clouds, regions and releases that a service can use. An operator can
 //! replace the default with a file.
 //!
-//! A region can have Docker hosts, on which its services run as containers. Otherwise clouds and
-//! regions are only labels.
+//! A region can have Docker hosts, on which its services run as containers, or a Kubernetes cluster.
+//! Otherwise clouds and regions are only labels.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
+use toml::de::{DeTable, Deserializer};
 use utoipa::ToSchema;
 
 use pontoon_control::model::Service;
 use pontoon_control::plan;
 
 use super::Error;
+use super::kubernetes::{self, Regions};
 use super::provider::Deployment;
 
 /// The default one.
@@ -44,10 +46,10 @@ pub struct Release {
     pub id: String,
     /// Display name.
     pub name: String,
-    /// Absolute path of the release's binary on the console's machine.
-    #[serde(skip_serializing)]
+    /// Absolute path of the release's binary on the console's machine; empty if there is none.
+    #[serde(skip_serializing, default)]
     pub program: String,
-    /// The release's image, for regions with Docker hosts; empty if there is none.
+    /// The release's image, for regions with Docker hosts or Kubernetes; empty if there is none.
     #[serde(skip_serializing, default)]
     pub image: String,
 }
@@ -141,8 +143,23 @@ impl Release {
 
     /// Whether it can be had there: the console's own is the engines' default image.
     pub fn is_for(&self, containers: bool) -> bool {
-        !containers || self.id == OWN || !self.image.is_empty()
+        self.id == OWN || !self.begins(containers).is_empty()
     }
+}
+
+/// Reads a catalog. Without plans of its own, it has the default ones.
+fn parse(text: &str) -> anyhow::Result<(Catalog, Regions)> {
+    let mut document = DeTable::parse(text)?;
+    let regions = kubernetes::take_regions(document.get_mut(), text)?;
+    if !document.get_ref().contains_key("plan") {
+        let plans = DeTable::parse(DEFAULT)?.get_mut().remove_entry("plan");
+        document.get_mut().extend(plans);
+    }
+    let catalog = Catalog::deserialize(Deserializer::from(document)).map_err(|mut error| {
+        error.set_input(Some(text));
+        error
+    })?;
+    Ok((catalog, regions))
 }
 
 impl Catalog {
@@ -151,12 +168,16 @@ impl Catalog {
     /// # Errors
     /// When it cannot be read, names a plan that no node knows, or has a price for a plan that it has not.
     pub fn open(path: &Path, engines: Option<&Path>) -> anyhow::Result<Catalog> {
+        Catalog::read(path, engines).map(|(catalog, _)| catalog)
+    }
+
+    /// The same, with the regions that are in Kubernetes.
+    pub(crate) fn read(path: &Path, engines: Option<&Path>) -> anyhow::Result<(Catalog, Regions)> {
         let text = match std::fs::read_to_string(path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => DEFAULT.to_string(),
             read => read.with_context(|| path.display().to_string())?,
         };
-        let mut catalog: Catalog =
-            toml::from_str(&text).with_context(|| path.display().to_string())?;
+        let (mut catalog, regions) = parse(&text).with_context(|| path.display().to_string())?;
         for plan in &catalog.plans {
             ensure!(
                 plan::Plan::NAMES.contains(&plan.id.as_str()),
@@ -191,10 +212,11 @@ impl Catalog {
         }
         for release in &catalog.releases {
             let program = Path::new(&release.program);
+            let is_image_only = release.program.is_empty() && !release.image.is_empty();
             ensure!(
-                program.is_absolute() && program.is_file() && release.id != OWN,
+                (is_image_only || program.is_absolute() && program.is_file()) && release.id != OWN,
                 "{}: invalid release {:?} with program = {:?}; program must be the absolute path \
-                 of a file, and the ID {OWN:?} is reserved",
+                 of a file, or omitted if there is an image, and the ID {OWN:?} is reserved",
                 path.display(),
                 release.id,
                 release.program
@@ -225,7 +247,7 @@ impl Catalog {
             "{}: the catalog needs at least one plan and one region",
             path.display()
         );
-        Ok(catalog)
+        Ok((catalog, regions))
     }
 
     /// The plan of that id.
@@ -327,6 +349,23 @@ mod tests {
         let error = catalog.located("aws", "fra1").unwrap_err().to_string();
         assert!(error.contains("aws (us-east-1, eu-central-1)"), "{error}");
         assert_eq!(catalog.releases[0].id, OWN);
+    }
+
+    #[test]
+    fn a_kubernetes_region_needs_neither_plans_nor_binaries() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("catalog.toml");
+        let text = r#"
+            release = [{ id = "2", name = "2", image = "pontoon:2" }]
+            [[cloud]]
+            id = "own"
+            name = "Own"
+            region = [{ id = "a", name = "A", kubernetes = { namespace = "caches" } }]
+        "#;
+        std::fs::write(&path, text).unwrap();
+        let (catalog, regions) = Catalog::read(&path, None).unwrap();
+        assert_eq!((catalog.plans.len(), regions.len()), (4, 1));
+        assert!(catalog.releases[0].is_for(true) && !catalog.releases[0].is_for(false));
     }
 
     #[test]

@@ -15,11 +15,13 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, Row, params};
 
 use pontoon_control::model::{Create, Day, DesiredState, Event, Service, Window};
+use pontoon_kube::names::CLIENT_PORT;
 
 use super::provider::DiscoveredService;
 use crate::limits;
 
 mod accounts;
+mod kubernetes;
 
 pub use accounts::Denied;
 
@@ -171,7 +173,7 @@ impl Store {
         let step = db.transaction()?;
         let taken: Vec<u16> = step
             .prepare("SELECT port FROM services")?
-            .query_map([], |row| row.get(0))?
+            .query_map([], port_of)?
             .collect::<Result<_, _>>()?;
         ensure!(
             taken.len() < limits::SERVICES_MAX,
@@ -487,6 +489,11 @@ impl Store {
     }
 }
 
+/// A service in Kubernetes has a negative number in this column.
+fn port_of(row: &Row<'_>) -> rusqlite::Result<u16> {
+    Ok(u16::try_from(row.get::<_, i64>("port")?).unwrap_or(CLIENT_PORT))
+}
+
 fn service(row: &Row<'_>) -> rusqlite::Result<Service> {
     let wanted: String = row.get("wanted")?;
     let day: String = row.get("window_day")?;
@@ -496,7 +503,7 @@ fn service(row: &Row<'_>) -> rusqlite::Result<Service> {
         cloud: row.get("cloud")?,
         region: row.get("region")?,
         plan: row.get("plan")?,
-        port: row.get("port")?,
+        port: port_of(row)?,
         // Written by `DesiredState::name` alone; an unknown one is left alone.
         wanted: DesiredState::of(&wanted).unwrap_or(DesiredState::Off),
         created_ms: row.get("created_ms")?,

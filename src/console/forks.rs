@@ -15,7 +15,7 @@ use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
 use super::backups::{Base, ForkRequest, Forked, PointInTime, RestoreTarget};
 use super::db::NewEvent;
 use super::provider::{DiscoveredService, ForkOptions, RestorePoint};
-use super::{Console, Error, checked_name, dns, new_id, now_ms, reconciler};
+use super::{Console, Error, checked_name, dns, kubernetes, new_id, now_ms, reconciler};
 use crate::limits;
 
 /// How the names of the settings begin that say what is being made: the new service's id follows.
@@ -74,6 +74,16 @@ impl Console {
         };
         self.offered(source, &aim.moment)?;
         self.has_room()?;
+        if self.kubernetes.of(&source.id).is_some() {
+            kubernetes::check_plan(plan)?;
+            // These do not wait for a turn, so that a cluster that is down blocks no other fork.
+            if self.forks_of(&source.id).len() >= limits::FORKS_MADE_MAX {
+                return Err(Error::Conflict(format!(
+                    "{} forks of this service are being created; try again when one has finished",
+                    limits::FORKS_MADE_MAX
+                )));
+            }
+        }
         let asked = Asked {
             source: source.id.clone(),
             new: Create {
@@ -131,12 +141,18 @@ impl Console {
         Ok(true)
     }
 
+    /// Whether a fork with this ID has been requested and is not finished.
+    pub(super) fn is_being_forked(&self, id: &str) -> anyhow::Result<bool> {
+        Ok(self.store.setting(&setting(id))?.is_some())
+    }
+
     /// The services that are being forked from one, and how far each is.
     pub(super) fn forks_of(&self, id: &str) -> Vec<PendingFork> {
         let mut all = self.forks.all.lock().clone();
         all.retain(|_, (source, _)| *source == id);
         let far = |new: &str| {
             let far = self.provider.restored_so_far(new);
+            let far = far.or_else(|| self.kubernetes.progress(new));
             far.unwrap_or_else(|| "starting".into())
         };
         let making = |(new, (_, name)): (String, (String, String))| PendingFork {
@@ -175,6 +191,11 @@ impl Console {
         let plan = self.catalog.chosen(&asked.new.plan)?;
         let aim = RestoreTarget::named(&asked.aim)?;
         let _shown = Shown::new(self, new, id, &asked.new.name);
+        if let Some(remote) = self.kubernetes.of(id) {
+            let details = (&asked.new, plan.memory_mib, asked.release.as_str());
+            let fork = kubernetes::new_service(new, &asked.org, details);
+            return remote.fork(self, fork, &aim).await;
+        }
         let timeline = match &asked.timeline {
             Some(cluster) => {
                 let all = self.store.timelines(id)?;

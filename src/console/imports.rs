@@ -131,10 +131,14 @@ impl Console {
     ) -> Result<(), Error> {
         let id = service.id.clone();
         let shown = shown(source)?;
-        let place = self.provider.place(&id)?;
+        let place = self.place(&id)?;
         let connection = place.and_then(|p| p.connection);
-        let connection =
+        let mut connection =
             connection.ok_or_else(|| Error::Conflict("the service has not started yet".into()))?;
+        let tunnel = match self.kubernetes.of(&id) {
+            Some(remote) => remote.tunnel(&mut connection)?,
+            None => None,
+        };
         let mut all = self.imports.0.lock();
         may_begin(&all, &id)?;
         // Before it changes anything, so that the next console knows of it.
@@ -160,7 +164,7 @@ impl Console {
         let console = self.clone();
         tokio::spawn(async move {
             let done = console.follow(&id, child).await;
-            drop(ca);
+            drop((ca, tunnel));
             console.end_import(&id, done);
         });
         Ok(())

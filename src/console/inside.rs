@@ -36,6 +36,13 @@ impl Console {
             AdminSession::open(&credentials, &node.address.peer, node.id, CONNECT_TIMEOUT).await;
         talk.map_err(|e| Error::Conflict(e.to_string()))
     }
+
+    /// Updates the copy of a service's users and settings. In Kubernetes, the operator keeps it.
+    async fn update_rules_copy(&self, id: &str) {
+        if self.kubernetes.of(id).is_none() {
+            self.rules_changed(id).await;
+        }
+    }
 }
 
 /// Why a command sent to the primary failed.

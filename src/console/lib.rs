@@ -2,6 +2,7 @@
 //!
 //! - `db` stores the desired state, `provider` runs the services, and `reconciler` carries out the
 //!   planner's steps.
+//! - `kubernetes` takes the place of those two for services that an operator runs.
 //! - `backups`, `forks` and `quorum_loss` archive, restore, fork and recover services.
 //! - `inside` and `imports` inspect and change what a service holds.
 //! - `alerts`, `metrics_history` and `webhooks` report on services.
@@ -21,6 +22,7 @@ pub mod dns;
 pub mod forks;
 pub mod imports;
 pub mod inside;
+mod kubernetes;
 pub mod limits;
 pub mod metrics_history;
 pub mod operations;
@@ -45,8 +47,12 @@ use pontoon_control::model::{DesiredState, Health, Overview, Service};
 use backups::Archives;
 use catalog::Catalog;
 use db::{NewEvent, Store};
+use kubernetes::Kubernetes;
 use provider::{DeployedNode, Deployment, Provider};
 use reconciler::CachedStatus;
+
+/// The name of the catalog in the console's directory.
+pub const CATALOG: &str = "catalog.toml";
 
 /// What was asked for cannot be.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +94,7 @@ pub struct Console {
     store: Store,
     catalog: Catalog,
     provider: Arc<dyn Provider>,
+    kubernetes: Kubernetes,
     board: reconciler::StatusCache,
     changed: reconciler::Changed,
     guard: auth::LoginThrottle,
@@ -148,12 +155,31 @@ impl Console {
         engines: Option<&Path>,
         provider: Arc<dyn Provider>,
     ) -> anyhow::Result<Arc<Console>> {
+        let catalog = dir.join(CATALOG);
+        Console::with_catalog(dir, &catalog, archives, hooks, dns, engines, provider)
+    }
+
+    /// Like [`Console::with_provider`], with the catalog in the file `catalog`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn with_catalog(
+        dir: &Path,
+        catalog: &Path,
+        archives: Archives,
+        hooks: webhooks::Hooks,
+        dns: Option<dns::Options>,
+        engines: Option<&Path>,
+        provider: Arc<dyn Provider>,
+    ) -> anyhow::Result<Arc<Console>> {
         let store = Store::open(&dir.join("console.db"))?;
         auth::prepare(&store, dir)?;
+        let (catalog, regions) = Catalog::read(catalog, engines)?;
         let console = Arc::new(Console {
             store,
-            catalog: Catalog::open(&dir.join("catalog.toml"), engines)?,
+            catalog,
             provider,
+            kubernetes: Kubernetes::new(dir.join("kubernetes"), regions),
             board: reconciler::StatusCache::default(),
             changed: watch::Sender::new(0),
             guard: auth::LoginThrottle::new()?,
@@ -171,6 +197,10 @@ impl Console {
         });
         console.adopt()?;
         for mut service in console.store.services()? {
+            if console.store.is_in_kubernetes(&service.id)? {
+                kubernetes::keep(&console, service);
+                continue;
+            }
             // Made before a service had a memory of its own.
             if service.memory_mib == 0
                 && let Some(plan) = console.catalog.plan(&service.plan)
@@ -182,6 +212,7 @@ impl Console {
             reconciler::keep(console.clone(), service);
         }
         console.resume_forks()?;
+        console.kubernetes.start(&console);
         tokio::spawn(backups::schedule(console.clone()));
         Ok(console)
     }
@@ -302,18 +333,15 @@ impl Console {
                     ..seen
                 }
             }
-            None => Overview {
-                service,
-                health: Health::Starting,
-                doing: String::new(),
-                connection: None,
-                nodes: Vec::new(),
-                limits: Vec::new(),
-                left: Vec::new(),
-                forks: Vec::new(),
-                archive_due: false,
-                segment_due: false,
-            },
+            None => unobserved(service),
+        }
+    }
+
+    /// The nodes and connection details of a service, wherever it runs.
+    fn place(&self, id: &str) -> anyhow::Result<Option<Deployment>> {
+        match self.kubernetes.of(id) {
+            Some(remote) => Ok(remote.deployment()),
+            None => self.provider.place(id),
         }
     }
 
@@ -328,7 +356,7 @@ impl Console {
         let primary = seen.nodes.iter().find(|n| n.role == "primary");
         let primary =
             primary.ok_or_else(|| Error::Conflict("the service has no primary".into()))?;
-        let place = self.provider.place(id)?;
+        let place = self.place(id)?;
         let found = place.and_then(|place| {
             let node = place.nodes.iter().find(|n| n.id == primary.id)?.clone();
             Some((place, node))
@@ -383,6 +411,11 @@ impl Console {
 
     /// Notes an event. One that cannot be noted is logged.
     fn noted(&self, note: NewEvent<'_>) {
+        self.noted_at(now_ms(), note);
+    }
+
+    /// The same for an event that happened at another time.
+    fn noted_at(&self, at_ms: i64, note: NewEvent<'_>) {
         let text = pontoon_common::secret::redact(note.text);
         let note = NewEvent {
             text: &text,
@@ -403,12 +436,34 @@ impl Console {
         };
         let kind = (note.org.to_string(), note.kind.to_string());
         *self.noted.lock().entry(kind).or_default() += 1;
-        self.hooks.tell(now_ms(), &note);
-        if let Err(error) = self.store.note(now_ms(), note) {
+        self.hooks.tell(at_ms, &note);
+        if let Err(error) = self.store.note(at_ms, note) {
             tracing::error!(%error, "cannot record an event");
         }
         self.changed.send_modify(|n| *n += 1);
     }
+}
+
+/// The overview of a service of which nothing is known yet.
+fn unobserved(service: Service) -> Overview {
+    Overview {
+        service,
+        health: Health::Starting,
+        doing: String::new(),
+        connection: None,
+        nodes: Vec::new(),
+        limits: Vec::new(),
+        left: Vec::new(),
+        forks: Vec::new(),
+        archive_due: false,
+        segment_due: false,
+    }
+}
+
+/// Sets the process's default for TLS, which HTTP clients use. An existing default is kept.
+fn install_crypto_provider() {
+    let _ =
+        rustls::crypto::CryptoProvider::install_default((*pontoon_net::tls::provider()).clone());
 }
 
 fn new_id() -> String {

@@ -66,3 +66,14 @@ pub const IMPORT_LINE_LEN_MAX: u64 = 4 * 1024;
 pub const IMPORT_REPORT_LEN_MAX: u64 = 16 * 1024 * 1024;
 /// Events waiting for delivery to webhooks. Newer ones are not delivered.
 pub const HOOKS_QUEUED_MAX: usize = 256;
+/// Caches of one Kubernetes region whose state and events are mirrored. Further ones are polled,
+/// and are not adopted.
+pub const CACHES_MIRRORED_MAX: usize = 4 * SERVICES_MAX;
+/// Kubernetes events mirrored per cache. The oldest are dropped.
+pub const CACHE_EVENTS_MAX: usize = 256;
+/// Connections forwarded to one pod at once. Further ones are closed at once.
+pub const TUNNEL_CONNECTIONS_MAX: usize = 64;
+/// Lines read from the end of a pod's log. Earlier ones are not shown.
+pub const POD_LOG_LINES_MAX: usize = 500;
+/// Bytes read of those lines. The rest is not shown.
+pub const POD_LOG_LEN_MAX: usize = 1024 * 1024;

@@ -27,7 +27,7 @@ use super::db::NewEvent;
 use super::imports::Import;
 use super::inside::{Keys, Preset, Set, Slow, User};
 use super::metrics_history::Sample;
-use super::{Console, Error, catalog, checked_name, new_id, now_ms, reconciler};
+use super::{Console, Error, catalog, checked_name, kubernetes, new_id, now_ms, reconciler};
 
 /// The longest time that an old password is valid beside a new one.
 const OVERLAP_MAX: Duration = Duration::from_secs(30 * 86400);
@@ -37,6 +37,8 @@ const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const FORK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the board may take to show that a node was begun anew.
 const STATUS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same in Kubernetes, where the node is signalled after the request has returned.
+const EVICTION_UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Console operations, authorized for one caller.
 pub struct Operations {
@@ -113,18 +115,30 @@ impl Operations {
         let port = |taken: &[u16]| console.free_port(taken, |_, _| {});
         let memory = plan.memory_mib;
         let (store, org) = (&console.store, &self.who.org);
-        let containers = region.engines.is_some();
+        let in_kubernetes = console.kubernetes.has_region(&wish.cloud, &wish.region);
+        let containers = in_kubernetes || region.engines.is_some();
         let mut releases = console.catalog.releases.iter();
         let release = releases.find(|r| r.is_for(containers));
         let release = release.map_or(catalog::OWN, |r| &r.id);
-        let service = store.create(&new_id(), org, (&wish, memory, release), now_ms(), port)?;
+        let service = if in_kubernetes {
+            kubernetes::check_plan(plan)?;
+            let service = kubernetes::new_service(&new_id(), org, (&wish, memory, release));
+            store.add_kubernetes(&service, false)?;
+            service
+        } else {
+            store.create(&new_id(), org, (&wish, memory, release), now_ms(), port)?
+        };
         let (cloud, region) = (&service.cloud, &service.region);
         let text = format!(
             "service {} created with plan {} in {cloud}, {region}",
             service.name, service.plan
         );
         self.note(Some(&service.id), "create", &text);
-        reconciler::keep(console.clone(), service.clone());
+        if in_kubernetes {
+            kubernetes::keep(console, service.clone());
+        } else {
+            reconciler::keep(console.clone(), service.clone());
+        }
         Ok(service)
     }
 
@@ -235,8 +249,14 @@ impl Operations {
             self.hand_over(id, None).await?;
         }
         let mut changes = self.console.changes();
-        let restarted = self.console.provider.restart_node(id, node).await;
-        restarted.map_err(|e| Error::Conflict(format!("{e:#}")))?;
+        let update_timeout = if let Some(remote) = self.console.kubernetes.of(id) {
+            remote.restart_node(node).await?;
+            EVICTION_UPDATE_TIMEOUT
+        } else {
+            let restarted = self.console.provider.restart_node(id, node).await;
+            restarted.map_err(|e| Error::Conflict(format!("{e:#}")))?;
+            STATUS_UPDATE_TIMEOUT
+        };
         self.note(Some(id), "restart", &format!("node {node} restarted"));
         self.console.board.ring(id);
         // Who asks for another one is not to find this one as it was before.
@@ -244,7 +264,7 @@ impl Operations {
         let away = async {
             while self.console.overview(id).is_ok_and(answers) && changes.changed().await.is_ok() {}
         };
-        let _ = tokio::time::timeout(STATUS_UPDATE_TIMEOUT, away).await;
+        let _ = tokio::time::timeout(update_timeout, away).await;
         Ok(())
     }
 
@@ -450,7 +470,7 @@ impl Operations {
     /// Where there is no such service.
     pub fn connection(&self, id: &str) -> Result<Option<Connection>, Error> {
         self.changing(id)?;
-        let place = self.console.provider.place(id)?;
+        let place = self.console.place(id)?;
         Ok(place.and_then(|p| p.connection))
     }
 
@@ -594,18 +614,36 @@ impl Operations {
         Ok(self.console.board.samples(id))
     }
 
-    /// The end of a node's log.
+    /// The end of a node's log, wherever the service runs.
     ///
     /// # Errors
-    /// Where there is none.
+    /// When there is no such node, or its log cannot be read.
+    pub async fn node_log(&self, id: &str, node: u64) -> Result<String, Error> {
+        let Some(remote) = self.console.kubernetes.of(id) else {
+            return self.log(id, node);
+        };
+        self.looking_at(id, node)?;
+        let log = remote.log(node).await;
+        log.map_err(|e| Error::Conflict(format!("cannot read the log of node {node}: {e}")))
+    }
+
+    /// Like [`Operations::node_log`], for a service that is not in Kubernetes.
+    ///
+    /// # Errors
+    /// The same.
     pub fn log(&self, id: &str, node: u64) -> Result<String, Error> {
+        self.looking_at(id, node)?;
+        let log = self.console.provider.log(id, node);
+        log.map_err(|e| Error::Missing(format!("cannot read the log of node {node}: {e:#}")))
+    }
+
+    fn looking_at(&self, id: &str, node: u64) -> Result<(), Error> {
         self.looking(id)?;
         let nodes = self.console.overview(id)?.nodes;
         if nodes.iter().all(|n| n.id != node) {
             return Err(Error::Missing(format!("service {id} has no node {node}")));
         }
-        let log = self.console.provider.log(id, node);
-        log.map_err(|e| Error::Missing(format!("cannot read the log of node {node}: {e:#}")))
+        Ok(())
     }
 
     /// What a service holds is for those who may also change it.

@@ -105,6 +105,10 @@ pub trait Provider: Send + Sync {
     fn rules_file(&self, _id: &str) -> Option<PathBuf> {
         None
     }
+    /// The state of the service's supervisor and gateways; `None` if it has none.
+    fn liveness(&self, _id: &str) -> Option<pontoon_supervisor::Liveness> {
+        None
+    }
     /// The services that are there, whoever made them.
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>>;
     /// Whether something else begins and ends the processes of a service.

@@ -5,10 +5,11 @@
 //! stopped. Services keep running and fail over without the loop.
 
 mod liveness;
-mod observe;
+pub mod observe;
+mod outages;
 mod reasons;
 mod restore_backoff;
-mod status;
+pub mod status;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -103,6 +104,11 @@ impl StatusCache {
         one.try_lock_owned().ok()
     }
 
+    /// The bell that [`StatusCache::ring`] rings for a service.
+    pub fn register(&self, id: &str) -> Arc<Notify> {
+        self.bells.write().entry(id.into()).or_default().clone()
+    }
+
     /// Has a service looked at now.
     pub fn ring(&self, id: &str) {
         if let Some(bell) = self.bells.read().get(id) {
@@ -113,9 +119,8 @@ impl StatusCache {
 
 /// Begins to keep a service.
 pub fn keep(console: Arc<Console>, service: Service) {
-    let bell = Arc::new(Notify::new());
     let id = service.id.clone();
-    console.board.bells.write().insert(id.clone(), bell.clone());
+    let bell = console.board.register(&id);
     tokio::spawn(backups::keep(console.clone(), id));
     tokio::spawn(async move {
         let id = service.id.clone();
@@ -139,14 +144,103 @@ pub fn keep(console: Arc<Console>, service: Service) {
             hangs: liveness::Record::default(),
             rest: restore_backoff::RestoreBackoff::default(),
             restarting: None,
+            outages: outages::Monitor::default(),
         };
         keeper.run().await;
-        console.board.bells.write().remove(&id);
-        console.board.overviews.write().remove(&id);
-        console.board.samples.write().remove(&id);
-        console.board.restarts.lock().remove(&id);
-        console.changed.send_modify(|n| *n += 1);
+        console.withdraw(&id);
     });
+}
+
+/// Waits until `time` has passed, the bell rings, or a node reports a change.
+pub async fn wait(bell: &Notify, watcher: Option<&Watcher>, time: Duration) {
+    let changed = async {
+        match watcher.map(Watcher::view) {
+            Some(mut view) => {
+                view.mark_unchanged();
+                drop(view.changed().await);
+                // Several reports of one change come together.
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        () = tokio::time::sleep(time) => {}
+        () = bell.notified() => {}
+        () = changed => {}
+    }
+}
+
+// The steps that the loops of local services and of those in Kubernetes have in common.
+impl Console {
+    /// Makes a service's status visible to pages and the API.
+    pub(crate) fn publish(&self, status: CachedStatus) {
+        let (id, health) = (&status.overview.service.id, status.overview.health);
+        let previous = self
+            .board
+            .overviews
+            .write()
+            .insert(id.clone(), status.clone());
+        if let Some(from) = previous.as_ref().map(|p| p.overview.health)
+            && from != health
+        {
+            let (from, to) = (from.name(), health.name());
+            tracing::info!(service = id, from, to, "service health changed");
+        }
+        if previous != Some(status) {
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Removes a deleted service from the status cache.
+    pub(crate) fn withdraw(&self, id: &str) {
+        self.board.bells.write().remove(id);
+        self.board.overviews.write().remove(id);
+        self.board.samples.write().remove(id);
+        self.board.restarts.lock().remove(id);
+        self.changed.send_modify(|n| *n += 1);
+    }
+
+    /// Starts a scheduled upgrade if the maintenance window is open.
+    pub(crate) fn take_release(&self, service: &mut Service) -> anyhow::Result<()> {
+        let open = service.window.is_open(now_ms());
+        if service.next_release.is_empty() || !open || service.wanted != DesiredState::On {
+            return Ok(());
+        }
+        self.store
+            .set_release(&service.id, &service.next_release, true)?;
+        let to = std::mem::take(&mut service.next_release);
+        let from = &service.release;
+        let text = format!("upgrading from release {from} to {to} in the maintenance window");
+        self.note(Some(&service.id), "upgrade", &text);
+        service.release = to;
+        Ok(())
+    }
+
+    /// Samples the primary's metrics, if that is due.
+    pub(crate) async fn sample(
+        &self,
+        id: &str,
+        sampler: &mut metrics_history::Sampler,
+        place: Option<&Deployment>,
+        observed: &ServiceStatus,
+    ) {
+        let primary = place.and_then(|p| {
+            let node = p.nodes.iter().find(|n| Some(n.id) == observed.primary)?;
+            Some((p, node))
+        });
+        let Some((place, node)) = primary else {
+            return;
+        };
+        let lags = observed.nodes.iter().filter(|n| !n.witness && n.voter);
+        let lag = lags.map(|n| n.lag).max().unwrap_or(0);
+        if let Some(sample) = sampler.take(place, node, lag).await {
+            self.board.sample(id, sample);
+        }
+        for text in sampler.unapplied.take_events() {
+            self.note(Some(id), "problem", &text);
+        }
+    }
 }
 
 struct Reconciler {
@@ -181,6 +275,7 @@ struct Reconciler {
     rest: restore_backoff::RestoreBackoff,
     /// Held from when a node is begun anew until the board shows how it is.
     restarting: Option<OwnedMutexGuard<()>>,
+    outages: outages::Monitor,
 }
 
 impl Reconciler {
@@ -200,23 +295,7 @@ impl Reconciler {
     }
 
     async fn wait(&mut self, time: Duration) {
-        let mut view = self.watch.as_ref().map(|(_, w)| w.view());
-        let changed = async {
-            match &mut view {
-                Some(view) => {
-                    view.mark_unchanged();
-                    drop(view.changed().await);
-                    // Several reports of one change come together.
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = tokio::time::sleep(time) => {}
-            () = self.bell.notified() => {}
-            () = changed => {}
-        }
+        wait(&self.bell, self.watch.as_ref().map(|(_, w)| w), time).await;
     }
 
     /// One look and one step. True once the service is gone.
@@ -224,7 +303,7 @@ impl Reconciler {
         let id = self.service.id.clone();
         let stored = self.console.store.service(&id)?;
         self.service = stored.context("the service is no longer in the database")?;
-        self.take_release()?;
+        self.console.take_release(&mut self.service)?;
         if self.service.wanted != DesiredState::On {
             self.stand_in = None;
         }
@@ -305,6 +384,7 @@ impl Reconciler {
         {
             action = Some(Action::Alarm(why));
         }
+        self.note_outages(&view, action.as_ref());
         self.show(place.as_ref(), &view, &observed, action.as_ref());
         // What was begun anew is on the board as it is now.
         self.restarting = None;
@@ -318,7 +398,9 @@ impl Reconciler {
             }
             self.debug_once("cannot apply the password or resume the import yet", ready);
         }
-        self.sample(place.as_ref(), &observed).await;
+        self.console
+            .sample(&id, &mut self.sampler, place.as_ref(), &observed)
+            .await;
         let Some(action) = action else {
             self.said.clear();
             return Ok(false);
@@ -356,26 +438,6 @@ impl Reconciler {
         }
     }
 
-    /// In its maintenance window the release that waits is the service's.
-    fn take_release(&mut self) -> anyhow::Result<()> {
-        let next = self.service.next_release.clone();
-        let open = self.service.window.is_open(now_ms());
-        if next.is_empty() || !open || self.service.wanted != DesiredState::On {
-            return Ok(());
-        }
-        self.console
-            .store
-            .set_release(&self.service.id, &next, true)?;
-        let from = std::mem::replace(&mut self.service.release, next);
-        self.service.next_release.clear();
-        let to = &self.service.release;
-        self.note(
-            "upgrade",
-            format!("upgrading from release {from} to {to} in the maintenance window"),
-        );
-        Ok(())
-    }
-
     /// Follows the nodes of a place by what they say.
     fn follow(&mut self, place: Option<&Deployment>) -> anyhow::Result<()> {
         let place = place.filter(|p| p.supervised && !p.nodes.is_empty() && !p.cluster.is_empty());
@@ -391,25 +453,6 @@ impl Reconciler {
             self.watch = Some((place.cluster.clone(), watch));
         }
         Ok(())
-    }
-
-    /// Asks the primary for its figures, now and then.
-    async fn sample(&mut self, place: Option<&Deployment>, observed: &ServiceStatus) {
-        let primary = place.and_then(|p| {
-            let node = p.nodes.iter().find(|n| Some(n.id) == observed.primary)?;
-            Some((p, node))
-        });
-        let Some((place, node)) = primary else {
-            return;
-        };
-        let lags = observed.nodes.iter().filter(|n| !n.witness && n.voter);
-        let lag = lags.map(|n| n.lag).max().unwrap_or(0);
-        if let Some(sample) = self.sampler.take(place, node, lag).await {
-            self.console.board.sample(&self.service.id, sample);
-        }
-        for text in self.sampler.unapplied.take_events() {
-            self.note("problem", text);
-        }
     }
 
     fn note_primary(
@@ -683,7 +726,8 @@ impl Reconciler {
         action: Option<&Action>,
     ) {
         let (data, witnesses) = planner::shape_of(&self.service.plan);
-        let sound = observed.nodes.iter().all(|n| n.answers && !n.lost);
+        let sound =
+            observed.nodes.iter().all(|n| n.answers && !n.lost) && !self.outages.is_endpoint_down();
         let whole = observed.planned
             && observed.nodes.iter().filter(|n| !n.witness).count() == data
             && observed.nodes.iter().filter(|n| n.witness).count() == witnesses
@@ -733,26 +777,10 @@ impl Reconciler {
             archive_due: says(view, |s| s.archive_due),
             segment_due: says(view, |s| s.segment_due),
         };
-        let status = CachedStatus {
+        self.console.publish(CachedStatus {
             overview,
             is_restoring: action == Some(&Action::Restore),
-        };
-        let id = &self.service.id;
-        let previous = self
-            .console
-            .board
-            .overviews
-            .write()
-            .insert(id.clone(), status.clone());
-        if let Some(from) = previous.as_ref().map(|p| p.overview.health)
-            && from != health
-        {
-            let (from, to) = (from.name(), health.name());
-            tracing::info!(service = id, from, to, "service health changed");
-        }
-        if previous != Some(status) {
-            self.console.changed.send_modify(|n| *n += 1);
-        }
+        });
     }
 }
 

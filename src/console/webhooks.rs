@@ -61,10 +61,7 @@ impl Hooks {
         if urls.is_empty() {
             return Ok(Hooks(Vec::new()));
         }
-        // What speaks TLS here takes the process's default; that there is one already is fine.
-        let _ = rustls::crypto::CryptoProvider::install_default(
-            (*pontoon_net::tls::provider()).clone(),
-        );
+        crate::install_crypto_provider();
         let client = reqwest::Client::builder()
             .timeout(DELIVERY_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())

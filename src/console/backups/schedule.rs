@@ -12,24 +12,17 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 
 use pontoon_backup::Repository;
+use pontoon_backup::schedule::{
+    LOG_INTERVAL_MS, gist, is_base_due, retry_delay, verify_retry_delay,
+};
 use pontoon_control::model::{DesiredState, Overview, Service};
 
-use super::{DAY_MS, UNPROVEN, failed};
+use super::{UNPROVEN, failed};
 use crate::limits;
 use crate::{Console, Error, now_ms};
 
 /// How often the schedule is looked at.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The log is archived when it was not for this long, milliseconds.
-const LOG_EVERY_MS: i64 = 5 * 60 * 1000;
-/// What fails rests for so many times as long as it took, at least for so long, and until the next log is due at the latest.
-const RETRY_DELAY_FACTOR: u32 = 10;
-const RETRY_DELAY_MIN: Duration = Duration::from_secs(60);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(5 * 60);
-/// A proof that failed rests for so long at least: it reads a whole base.
-const VERIFY_RETRY_DELAY_MIN: Duration = Duration::from_secs(10 * 60);
-/// A base is taken when the newest is this old, milliseconds.
-const BASE_EVERY_MS: i64 = DAY_MS;
 
 /// Whether a backup is to have a base, and not only the log since the last part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,21 +192,12 @@ async fn look(
             }
             // A base costs the nodes and the archive's disk as much each time. One whose node stopped is taken from another.
             let rest = match error {
-                Error::Failed(_) => {
-                    (begun.elapsed() * RETRY_DELAY_FACTOR).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
-                }
+                Error::Failed(_) => retry_delay(begun.elapsed()),
                 _ => Duration::ZERO,
             };
             *complained = Some((gist, Instant::now() + rest));
         }
     }
-}
-
-/// What an error says each time: names of parts, times and counts have digits.
-fn gist(why: &str) -> String {
-    let words = why.split_whitespace();
-    let same = words.filter(|word| !word.contains(|c: char| c.is_ascii_digit()));
-    same.collect::<Vec<_>>().join(" ")
 }
 
 /// A base that could not be proven. It may be sound: the store was out of reach, say, or there was no room to unpack it.
@@ -285,19 +269,8 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     if known.is_none_or(|told| told.base != base || told.gist != gist) {
         console.note(Some(id), "problem", &text);
     }
-    let rest = (begun.elapsed() * RETRY_DELAY_FACTOR).max(VERIFY_RETRY_DELAY_MIN);
-    let until = Instant::now() + rest;
+    let until = Instant::now() + verify_retry_delay(begun.elapsed());
     *doubt = Some(Doubt { base, gist, until });
-}
-
-/// Whether a base is to be taken where the last one was begun at `last`, 0 where there is none: each day, in the hour that was chosen.
-fn is_base_due(hour: Option<u8>, last: i64, now: i64) -> bool {
-    let Some(hour) = hour else {
-        return now - last >= BASE_EVERY_MS;
-    };
-    // Once in that hour, and at once where there is none yet, or none for too long.
-    let here = now / 3_600_000 % 24 == i64::from(hour);
-    here && now - last >= BASE_EVERY_MS / 12 || now - last >= BASE_EVERY_MS * 2 || last == 0
 }
 
 /// `due`: a node says that its log is to be archived now. `rests`: no base is taken, and what else fails is told after the rest.
@@ -313,10 +286,14 @@ async fn by_schedule(
         Ok(text.and_then(|t| t.parse().ok()).unwrap_or(0))
     };
     let now = now_ms();
-    let base = is_base_due(service.backup_hour, at("base")?, now);
+    let base = is_base_due(
+        service.backup_hour,
+        at("base")?.cast_unsigned(),
+        now.cast_unsigned(),
+    );
     // While others take theirs, its log is archived when that is due, and no sooner.
     let base = base && !rests && console.backing_up.bases.available_permits() > 0;
-    if !base && !due && now - at("archived")? < LOG_EVERY_MS {
+    if !base && !due && now - at("archived")? < LOG_INTERVAL_MS.cast_signed() {
         return Ok(());
     }
     let wanted = match (base, rests) {
@@ -334,7 +311,7 @@ async fn by_schedule(
 /// Removes the archives of services that are gone for long enough.
 async fn bury(console: &Console) -> Result<(), Error> {
     // Of which region one was is not known any more.
-    let stores = console.catalog.backup_stores();
+    let stores = console.region_stores().map(|(url, _)| url);
     let mut stores: Vec<&String> = stores.chain([&console.archives.url]).collect();
     let mut done = Ok(());
     for id in console.store.graves(now_ms())? {
@@ -368,23 +345,6 @@ mod tests {
 
     use super::*;
     use crate::forks::tests::console_with_one;
-
-    #[test]
-    fn a_base_is_taken_each_day_and_in_the_hour_that_was_chosen() {
-        const HOUR: i64 = 3_600_000;
-        // A midnight.
-        let day = DAY_MS * 20_000;
-        assert!(is_base_due(None, 0, day) && is_base_due(None, day, day + DAY_MS));
-        assert!(!is_base_due(None, day, day + DAY_MS - 1));
-        let three = |last, now| is_base_due(Some(3), last, now);
-        assert!(three(0, day), "there is none yet");
-        let first = day + 3 * HOUR;
-        assert!(three(day, first) && !three(day, first - 1));
-        assert!(!three(first, first + HOUR - 1), "once in that hour");
-        assert!(!three(first, first + DAY_MS - 1) && three(first, first + DAY_MS));
-        let late = first + 2 * DAY_MS + 5 * HOUR;
-        assert!(three(first, late), "it failed in that hour");
-    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_base_that_the_last_console_did_not_prove_is_and_a_proof_that_fails_is_told() {
@@ -430,10 +390,10 @@ mod tests {
         let doubt = Doubt {
             base: "c-one 1".into(),
             gist: String::new(),
-            until: now + VERIFY_RETRY_DELAY_MIN,
+            until: now + verify_retry_delay(Duration::ZERO),
         };
         assert!(doubt.rests("c-one 1", now));
-        assert!(!doubt.rests("c-one 1", now + VERIFY_RETRY_DELAY_MIN));
+        assert!(!doubt.rests("c-one 1", now + verify_retry_delay(Duration::ZERO)));
         assert!(!doubt.rests("c-one 5", now));
     }
 

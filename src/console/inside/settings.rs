@@ -142,7 +142,7 @@ impl Console {
         }
         let mut talk = self.talk(id).await?;
         execute(&mut talk, &words).await?;
-        self.rules_changed(id).await;
+        self.update_rules_copy(id).await;
         Ok(())
     }
 }

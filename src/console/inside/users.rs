@@ -79,6 +79,9 @@ impl Console {
     /// Makes a new password of the user that the URI has; the old one is valid until `overlap` has passed.
     pub(crate) async fn rotate(&self, service: &Service, overlap: Duration) -> Result<(), Error> {
         let id = service.id.as_str();
+        if let Some(remote) = self.kubernetes.of(id) {
+            return remote.rotate(self, overlap).await;
+        }
         let place = self.provider.place(id)?;
         let connection = place.and_then(|p| p.connection);
         let old =
@@ -204,7 +207,7 @@ impl Console {
         words.extend(preset.rules());
         let mut talk = self.talk(id).await?;
         execute(&mut talk, &words).await?;
-        self.rules_changed(id).await;
+        self.update_rules_copy(id).await;
         Ok(password)
     }
 
@@ -217,7 +220,7 @@ impl Console {
         {
             Some(0) => Err(Error::Missing(format!("user {name:?} not found"))),
             _ => {
-                self.rules_changed(id).await;
+                self.update_rules_copy(id).await;
                 Ok(())
             }
         }

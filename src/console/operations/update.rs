@@ -13,7 +13,7 @@ use pontoon_control::model::{Change, DesiredState, Power, RecoveryOption, Servic
 use super::Operations;
 use crate::backups::RestoreTarget;
 use crate::catalog::Release;
-use crate::{Error, checked_name, quorum_loss};
+use crate::{Error, checked_name, kubernetes, quorum_loss};
 
 /// How long a service that is being started has to say how much it holds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,6 +66,9 @@ impl Operations {
     pub async fn change_plan(&self, id: &str, plan: &str) -> Result<(), Error> {
         let service = self.changing(id)?;
         let new = self.console.catalog.chosen(plan)?;
+        if self.console.kubernetes.of(id).is_some() {
+            kubernetes::check_plan(new)?;
+        }
         if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
@@ -128,6 +131,9 @@ impl Operations {
             Some(_) => chosen.confirm.clone(),
             None => RestoreTarget::NEWEST.name(),
         };
+        if let Some(remote) = self.console.kubernetes.of(id) {
+            remote.confirm_restore(&self.console)?;
+        }
         self.console.store.set_restore(id, &wish)?;
         let others = left
             .iter()
@@ -194,7 +200,8 @@ impl Operations {
 
     fn may_run(&self, service: &Service, release: &str) -> Result<(), Error> {
         let place = self.console.provider.place(&service.id)?;
-        let containers = self.console.catalog.has_containers(service, place.as_ref());
+        let containers = self.console.kubernetes.of(&service.id).is_some()
+            || self.console.catalog.has_containers(service, place.as_ref());
         let has = |r: &&Release| r.is_for(containers);
         let found = self.console.catalog.release(release);
         if found.filter(has).is_none() {

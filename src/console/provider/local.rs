@@ -401,6 +401,10 @@ impl Provider for Local {
         Some(self.folder(id).join(rules::FILE))
     }
 
+    fn liveness(&self, id: &str) -> Option<pontoon_supervisor::Liveness> {
+        pontoon_supervisor::Liveness::of(&self.folder(id)).ok()
+    }
+
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>> {
         let mut all = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {

@@ -18,7 +18,7 @@ use super::layout::{
 };
 use super::user::SessionUser;
 use super::{inside, members, service, sign_in};
-use crate::catalog::{Catalog, Plan};
+use crate::catalog::{Catalog, Cloud, Plan, Region};
 use crate::operations::Operations;
 use crate::{Console, Error};
 
@@ -118,8 +118,11 @@ pub fn place(console: &Console, seen: &Overview) -> String {
 
 async fn new(person: SessionUser, State(console): Shared) -> Html<String> {
     let catalog = console.catalog();
-    let mut regions = catalog.clouds.iter().flat_map(|c| &c.regions);
-    let has_containers = regions.any(|r| r.engines.is_some());
+    let is_real = |cloud: &Cloud, region: &Region| {
+        region.engines.is_some() || console.kubernetes.has_region(&cloud.id, &region.id)
+    };
+    let mut clouds = catalog.clouds.iter();
+    let has_containers = clouds.any(|c| c.regions.iter().any(|r| is_real(c, r)));
     let body = html! {
         h1 { "Create a service" }
         form method="post" action="/new" {
@@ -137,7 +140,7 @@ async fn new(person: SessionUser, State(console): Shared) -> Html<String> {
                         }
                     }
                 }
-                @if let Some(hint) = labels(catalog) { p.hint { (hint) } }
+                @if let Some(hint) = labels(catalog, is_real) { p.hint { (hint) } }
             }
             fieldset {
                 legend { "Plan" }
@@ -164,14 +167,15 @@ async fn new(person: SessionUser, State(console): Shared) -> Html<String> {
     page("Create a service", Some(&person), &body)
 }
 
-/// Which clouds and regions are names alone; none where each has engines.
-fn labels(catalog: &Catalog) -> Option<String> {
+/// Says which regions are only labels. `is_real` selects those with Docker hosts or Kubernetes.
+fn labels(catalog: &Catalog, is_real: impl Fn(&Cloud, &Region) -> bool) -> Option<String> {
     let (mut boxed, mut has_labels) = (Vec::new(), false);
     for cloud in &catalog.clouds {
         for region in &cloud.regions {
-            match region.engines {
-                Some(_) => boxed.push(format!("{}, {}", cloud.name, region.name)),
-                None => has_labels = true,
+            if is_real(cloud, region) {
+                boxed.push(format!("{}, {}", cloud.name, region.name));
+            } else {
+                has_labels = true;
             }
         }
     }
@@ -245,6 +249,7 @@ mod tests {
     #[test]
     fn a_cloud_that_is_a_label_is_said_to_be_one() {
         let mut catalog = Catalog::open(std::path::Path::new("no such file"), None).unwrap();
+        let labels = |catalog: &Catalog| labels(catalog, |_, region| region.engines.is_some());
         let all = labels(&catalog).unwrap();
         assert!(all.starts_with("Services run as processes"), "{all}");
         let engines = std::path::PathBuf::from("engines.toml");

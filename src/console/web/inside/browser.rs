@@ -85,7 +85,7 @@ async fn log(
     TokenUser(desk): TokenUser,
     Path((id, node)): Path<(String, u64)>,
 ) -> Result<Json<String>, Problem> {
-    Ok(Json(desk.log(&id, node)?))
+    Ok(Json(desk.node_log(&id, node).await?))
 }
 
 /// Returns a service's metrics for the last 30 minutes, oldest first.
@@ -236,10 +236,9 @@ pub async fn data_page(
 pub async fn logs_page(person: SessionUser, Path(id): Path<String>) -> Answer {
     let fail = |e: Error| failed(Some(&person), &e);
     let nodes = person.desk.overview(&id).map_err(fail)?.nodes;
-    let logs: Vec<(u64, Result<String, Error>)> = nodes
-        .iter()
-        .map(|n| (n.id, person.desk.log(&id, n.id)))
-        .collect();
+    let (desk, service) = (&person.desk, &id);
+    let log = |node: u64| async move { (node, desk.node_log(service, node).await) };
+    let logs = futures_util::future::join_all(nodes.iter().map(|n| n.id).map(log)).await;
     let body = html! {
         @for (node, log) in &logs {
             section.card {

@@ -1,0 +1,343 @@
+//! Requests to the API server of one region. This is the only file that uses the `kube` client.
+//!
+//! Objects are passed as JSON, so fields that the console does not know are never written back.
+//! Always: every request has a timeout, and no error quotes the kubeconfig or a credential.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::http::{Method, Request, header};
+use futures_util::StreamExt;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::api::{ApiResource, DynamicObject, Portforwarder};
+use kube::client::AuthError;
+use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
+use kube::runtime::watcher;
+use kube::{Client, Config, Resource as _};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::io::DuplexStream;
+use tokio::time::timeout;
+
+use pontoon_kube::Cache;
+
+use super::config::RegionConfig;
+use super::manifest::{LABEL, Resource};
+use crate::Error;
+use crate::limits::{POD_LOG_LEN_MAX, POD_LOG_LINES_MAX};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request, or one page of a list, may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// The query of a request that writes a `Cache`. Without it, a misspelled field would be dropped.
+const WRITE_QUERY: &str = "fieldManager=pontoon-console&fieldValidation=Strict";
+
+/// Why a request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiError {
+    #[error("the Kubernetes API refused a request: {message}")]
+    Refused { code: u16, message: String },
+    #[error("cannot reach the Kubernetes API: {0}")]
+    Unreachable(String),
+}
+
+impl ApiError {
+    pub fn has_code(&self, expected: u16) -> bool {
+        matches!(self, ApiError::Refused { code, .. } if *code == expected)
+    }
+
+    fn timed_out() -> ApiError {
+        ApiError::Unreachable(format!("timed out after {} s", REQUEST_TIMEOUT.as_secs()))
+    }
+
+    fn invalid_reply() -> ApiError {
+        ApiError::Unreachable("the reply is not the expected object".into())
+    }
+
+    /// The innermost cause. The outer errors of the client only name its layers.
+    fn of(error: &(dyn std::error::Error + 'static)) -> ApiError {
+        if let Some(kube::Error::Api(status)) = error.downcast_ref() {
+            return ApiError::Refused {
+                code: status.code,
+                message: status.message.trim().into(),
+            };
+        }
+        // These two quote the kubeconfig, or the environment and output of a credential plugin.
+        if error.is::<AuthError>() {
+            let why = "cannot obtain credentials; test the region's context with kubectl";
+            return ApiError::Unreachable(why.into());
+        }
+        if let Some(KubeconfigError::Parse(_)) = error.downcast_ref() {
+            return ApiError::Unreachable("the kubeconfig is not valid YAML".into());
+        }
+        let innermost = || ApiError::Unreachable(error.to_string());
+        error.source().map_or_else(innermost, ApiError::of)
+    }
+}
+
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Error {
+        Error::Conflict(error.to_string())
+    }
+}
+
+/// What can be watched.
+#[derive(Debug, Clone, Copy)]
+pub enum Watched {
+    /// The caches that a console created.
+    Caches,
+    /// The events about any `Cache`.
+    Events,
+}
+
+/// A report of a watch.
+pub enum Change {
+    /// An object exists or has changed.
+    Applied(Value),
+    Deleted(Value),
+    /// Every object that existed at the start has been reported.
+    Listed,
+}
+
+/// A connection to a port of a pod.
+pub struct Forward {
+    pub stream: DuplexStream,
+    forwarder: Portforwarder,
+}
+
+impl Drop for Forward {
+    fn drop(&mut self) {
+        self.forwarder.abort();
+    }
+}
+
+/// The API server of one region, limited to its namespace.
+pub struct Api {
+    pub config: RegionConfig,
+    /// Built on first use, and again after a failure, so that a changed kubeconfig is read.
+    client: tokio::sync::Mutex<Option<Client>>,
+}
+
+impl Api {
+    pub fn new(config: RegionConfig) -> Api {
+        Api {
+            config,
+            client: tokio::sync::Mutex::default(),
+        }
+    }
+
+    async fn client(&self) -> Result<Client, ApiError> {
+        let mut slot = self.client.lock().await;
+        if let Some(client) = &*slot {
+            return Ok(client.clone());
+        }
+        let mut config = self.load_config().await?;
+        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        // Callers retry, and a refused eviction must be reported.
+        config.default_retry = false;
+        crate::install_crypto_provider();
+        // This runs the credential plugin, if there is one.
+        let built = tokio::task::spawn_blocking(|| Client::try_from(config).map_err(Box::new));
+        let built = built.await.map_err(|error| ApiError::of(&error))?;
+        let client = built.map_err(|error| ApiError::of(&*error))?;
+        Ok(slot.insert(client).clone())
+    }
+
+    async fn load_config(&self) -> Result<Config, ApiError> {
+        let options = KubeConfigOptions {
+            context: self.config.context.clone(),
+            ..KubeConfigOptions::default()
+        };
+        let file = match &self.config.kubeconfig {
+            Some(path) => Kubeconfig::read_from(path),
+            None => Kubeconfig::read(),
+        };
+        let may_use_pod = self.config.kubeconfig.is_none() && options.context.is_none();
+        let loaded = match file {
+            Ok(file) => Config::from_custom_kubeconfig(file, &options).await,
+            Err(error) if may_use_pod => Config::incluster().map_err(|_| error),
+            Err(error) => Err(error),
+        };
+        loaded.map_err(|error| match error {
+            KubeconfigError::Parse(_) => ApiError::of(&error),
+            _ => ApiError::Unreachable(error.to_string()),
+        })
+    }
+
+    /// Passes an error through, and discards the client if its credentials may be the cause.
+    fn failed(&self, error: ApiError) -> ApiError {
+        let is_suspect = error.has_code(401) || matches!(error, ApiError::Unreachable(_));
+        if is_suspect && let Ok(mut slot) = self.client.try_lock() {
+            *slot = None;
+        }
+        error
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        url: &str,
+        body: Option<&Value>,
+    ) -> Result<String, ApiError> {
+        let content_type = match method {
+            Method::PATCH => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(url)
+            .header(header::CONTENT_TYPE, content_type)
+            .body(body.map_or_else(Vec::new, |body| body.to_string().into_bytes()))
+            .map_err(|error| ApiError::of(&error))?;
+        let sent = async {
+            let reply = self.client().await?.request_text(request).await;
+            reply.map_err(|error| ApiError::of(&error))
+        };
+        let reply = timeout(REQUEST_TIMEOUT, sent).await;
+        let reply = reply.unwrap_or_else(|_| Err(ApiError::timed_out()));
+        reply.map_err(|error| self.failed(error))
+    }
+
+    /// Like `send`, with `None` for an object that does not exist.
+    async fn send_optional(&self, method: Method, url: &str) -> Result<Option<String>, ApiError> {
+        match self.send(method, url, None).await {
+            Err(error) if error.has_code(404) => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
+    fn caches_url(&self) -> String {
+        Cache::url_path(&(), Some(&self.config.namespace))
+    }
+
+    fn core_url(&self, path: std::fmt::Arguments<'_>) -> String {
+        format!("/api/v1/namespaces/{}/{path}", self.config.namespace)
+    }
+
+    pub async fn cache(&self, name: &str) -> Result<Option<Resource>, ApiError> {
+        let url = format!("{}/{name}", self.caches_url());
+        let reply = self.send_optional(Method::GET, &url).await?;
+        reply.as_deref().map(parse_cache).transpose()
+    }
+
+    pub async fn create_cache(&self, manifest: &Value) -> Result<Resource, ApiError> {
+        let url = format!("{}?{WRITE_QUERY}", self.caches_url());
+        match self.send(Method::POST, &url, Some(manifest)).await {
+            Err(ApiError::Refused { code: 404, message }) => Err(ApiError::Refused {
+                code: 404,
+                message: format!(
+                    "{message}; check that Pontoon's Helm chart is installed and that the \
+                     namespace {} exists",
+                    self.config.namespace
+                ),
+            }),
+            reply => parse_cache(&reply?),
+        }
+    }
+
+    /// Applies a JSON merge patch.
+    pub async fn patch_cache(&self, name: &str, patch: &Value) -> Result<Resource, ApiError> {
+        let url = format!("{}/{name}?{WRITE_QUERY}", self.caches_url());
+        parse_cache(&self.send(Method::PATCH, &url, Some(patch)).await?)
+    }
+
+    /// Kubernetes then deletes the objects that the `Cache` owns.
+    pub async fn delete_cache(&self, name: &str) -> Result<(), ApiError> {
+        let url = format!("{}/{name}", self.caches_url());
+        self.send_optional(Method::DELETE, &url).await.map(drop)
+    }
+
+    /// The entries of a Secret; none if it does not exist.
+    pub async fn secret(&self, name: &str) -> Result<BTreeMap<String, String>, ApiError> {
+        #[derive(Deserialize)]
+        struct Secret {
+            #[serde(default)]
+            data: BTreeMap<String, ByteString>,
+        }
+        let url = self.core_url(format_args!("secrets/{name}"));
+        let Some(reply) = self.send_optional(Method::GET, &url).await? else {
+            return Ok(BTreeMap::new());
+        };
+        let secret: Secret = serde_json::from_str(&reply).map_err(|_| ApiError::invalid_reply())?;
+        let text = |value: ByteString| String::from_utf8_lossy(&value.0).into_owned();
+        Ok(secret.data.into_iter().map(|(k, v)| (k, text(v))).collect())
+    }
+
+    /// The last lines of a pod's log.
+    pub async fn log(&self, pod: &str) -> Result<String, ApiError> {
+        let url = self.core_url(format_args!(
+            "pods/{pod}/log?container=pontoon&tailLines={POD_LOG_LINES_MAX}\
+             &limitBytes={POD_LOG_LEN_MAX}"
+        ));
+        self.send(Method::GET, &url, None).await
+    }
+
+    /// Fails with the code 429 while the disruption budget forbids it.
+    pub async fn evict(&self, pod: &str) -> Result<(), ApiError> {
+        let url = self.core_url(format_args!("pods/{pod}/eviction"));
+        let eviction =
+            json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
+        let reply = self.send(Method::POST, &url, Some(&eviction)).await;
+        reply.map(drop)
+    }
+
+    pub async fn forward(&self, pod: &str, port: u16) -> Result<Forward, ApiError> {
+        let opened = async {
+            let pods = kube::Api::<Pod>::namespaced(self.client().await?, &self.config.namespace);
+            let forwarder = pods.portforward(pod, &[port]).await;
+            forwarder.map_err(|error| ApiError::of(&error))
+        };
+        let opened = timeout(REQUEST_TIMEOUT, opened).await;
+        let mut forwarder = opened.map_err(|_| ApiError::timed_out())??;
+        let stream = forwarder.take_stream(port).expect("the port was requested");
+        Ok(Forward { stream, forwarder })
+    }
+
+    /// Reports all objects and then their changes, until the first error, which it returns.
+    pub async fn watch(&self, what: Watched, report: &mut (dyn FnMut(Change) + Send)) -> ApiError {
+        let client = match timeout(REQUEST_TIMEOUT, self.client()).await {
+            Ok(Ok(client)) => client,
+            Ok(Err(error)) => return error,
+            Err(_) => return ApiError::timed_out(),
+        };
+        let all = watcher::Config::default();
+        let (resource, config) = match what {
+            Watched::Caches => (ApiResource::erase::<Cache>(&()), all.labels(LABEL)),
+            Watched::Events => (
+                ApiResource::erase::<Event>(&()),
+                all.fields("involvedObject.kind=Cache"),
+            ),
+        };
+        let namespace = &self.config.namespace;
+        let api = kube::Api::<DynamicObject>::namespaced_with(client, namespace, &resource);
+        let mut events = watcher(api, config).boxed();
+        let mut time_limit = REQUEST_TIMEOUT;
+        let error = loop {
+            let event = match timeout(time_limit, events.next()).await {
+                Ok(Some(Ok(event))) => event,
+                Ok(Some(Err(error))) => break ApiError::of(&error),
+                Ok(None) | Err(_) => break ApiError::timed_out(),
+            };
+            match event {
+                watcher::Event::Init => {}
+                watcher::Event::InitApply(object) | watcher::Event::Apply(object) => {
+                    report(Change::Applied(json!(object)));
+                }
+                watcher::Event::Delete(object) => report(Change::Deleted(json!(object))),
+                watcher::Event::InitDone => {
+                    // From here on, silence means that nothing has changed.
+                    time_limit = Duration::MAX;
+                    report(Change::Listed);
+                }
+            }
+        };
+        self.failed(error)
+    }
+}
+
+fn parse_cache(reply: &str) -> Result<Resource, ApiError> {
+    let value = serde_json::from_str(reply).ok();
+    let cache = value.and_then(Resource::parse);
+    cache.ok_or_else(ApiError::invalid_reply)
+}

@@ -1,0 +1,232 @@
+//! One Kubernetes region: a mirror of its caches and their events, kept current by two watches, and
+//! the adoption of caches that the database does not have.
+//!
+//! Always: the mirror answers only while its watch works. Otherwise callers ask the API server, and
+//! so learn why it cannot be reached.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use pontoon_common::backoff::doubling;
+
+use super::api::{Api, ApiError, Change, Watched};
+use super::config::RegionConfig;
+use super::events::{self, CacheEvent};
+use super::manifest::{self, Resource};
+use crate::limits::{CACHE_EVENTS_MAX, CACHES_MIRRORED_MAX};
+use crate::{Console, auth};
+
+/// The delay before a watch is restarted. It doubles while the watch keeps failing.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
+
+pub struct Cluster {
+    pub cloud: String,
+    pub region: String,
+    pub api: Api,
+    caches: Mutex<Mirror<Arc<Resource>>>,
+    /// The events of each cache, by their UIDs.
+    events: Mutex<Mirror<BTreeMap<String, CacheEvent>>>,
+    /// Notified when the caches have been listed.
+    listed: Notify,
+}
+
+/// Values by the name of their cache.
+struct Mirror<T> {
+    is_complete: bool,
+    items: HashMap<String, T>,
+}
+
+impl<T> Default for Mirror<T> {
+    fn default() -> Self {
+        Mirror {
+            is_complete: false,
+            items: HashMap::new(),
+        }
+    }
+}
+
+impl<T> Mirror<T> {
+    fn has_room_for(&self, name: &str) -> bool {
+        self.items.len() < CACHES_MIRRORED_MAX || self.items.contains_key(name)
+    }
+}
+
+impl Cluster {
+    pub fn new(cloud: String, region: String, config: RegionConfig) -> Cluster {
+        Cluster {
+            cloud,
+            region,
+            api: Api::new(config),
+            caches: Mutex::default(),
+            events: Mutex::default(),
+            listed: Notify::new(),
+        }
+    }
+
+    pub fn config(&self) -> &RegionConfig {
+        &self.api.config
+    }
+
+    /// The mirror's copy of a `Cache`. It may be slightly out of date.
+    pub fn cache(&self, name: &str) -> Option<Arc<Resource>> {
+        self.caches.lock().items.get(name).cloned()
+    }
+
+    /// A `Cache` of at least this generation: from the mirror, or else from the API server.
+    pub async fn read(
+        &self,
+        name: &str,
+        generation: i64,
+    ) -> Result<Option<Arc<Resource>>, ApiError> {
+        match self.cache(name) {
+            Some(cache) if cache.generation >= generation => Ok(Some(cache)),
+            _ => Ok(self.api.cache(name).await?.map(Arc::new)),
+        }
+    }
+
+    /// All events about a `Cache`, oldest first; `None` while they are not known.
+    pub fn events(&self, name: &str) -> Option<Vec<CacheEvent>> {
+        let mirror = self.events.lock();
+        let own = mirror.items.get(name).into_iter().flat_map(|e| e.values());
+        let mut events: Vec<CacheEvent> = own.cloned().collect();
+        events.sort_by_key(CacheEvent::order);
+        mirror.is_complete.then_some(events)
+    }
+
+    /// Runs for as long as the console does.
+    pub async fn run(self: Arc<Self>, console: Arc<Console>) {
+        tokio::join!(
+            self.keep_watching(&console, Watched::Caches),
+            self.keep_watching(&console, Watched::Events),
+            self.keep_adopting(&console),
+        );
+    }
+
+    async fn keep_watching(&self, console: &Console, what: Watched) {
+        let mut failures = 0;
+        loop {
+            let started = Instant::now();
+            let mut report = |change| {
+                let changed = match what {
+                    Watched::Caches => self.cache_changed(change),
+                    Watched::Events => self.event_changed(change),
+                };
+                if let Some(name) = changed {
+                    console.board.ring(&name);
+                }
+            };
+            let error = self.api.watch(what, &mut report).await;
+            match what {
+                Watched::Caches => *self.caches.lock() = Mirror::default(),
+                Watched::Events => *self.events.lock() = Mirror::default(),
+            }
+            // A watch that worked ends now and then, when its position has expired.
+            let has_worked = started.elapsed() > RETRY_DELAY_MAX * 2;
+            failures = if has_worked { 0 } else { failures + 1 };
+            if failures == 1 {
+                let (cloud, region) = (&self.cloud, &self.region);
+                tracing::warn!(cloud, region, ?what, %error, "cannot watch the region");
+            }
+            tokio::time::sleep(doubling(RETRY_DELAY, RETRY_DELAY_MAX, failures)).await;
+        }
+    }
+
+    /// Returns the name of the cache that changed.
+    fn cache_changed(&self, change: Change) -> Option<String> {
+        let name_of = |object: &Value| object["metadata"]["name"].as_str().map(String::from);
+        let mut mirror = self.caches.lock();
+        match change {
+            Change::Listed => {
+                mirror.is_complete = true;
+                self.listed.notify_one();
+                None
+            }
+            Change::Deleted(object) => {
+                let name = name_of(&object)?;
+                mirror.items.remove(&name);
+                Some(name)
+            }
+            Change::Applied(object) => {
+                let name = name_of(&object).filter(|name| mirror.has_room_for(name))?;
+                match Resource::parse(object) {
+                    Some(cache) => mirror.items.insert(name.clone(), Arc::new(cache)),
+                    None => mirror.items.remove(&name),
+                };
+                Some(name)
+            }
+        }
+    }
+
+    /// Returns the name of the cache that has a new event.
+    fn event_changed(&self, change: Change) -> Option<String> {
+        let mut mirror = self.events.lock();
+        match change {
+            Change::Listed => {
+                mirror.is_complete = true;
+                None
+            }
+            Change::Deleted(object) => {
+                let (name, event) = events::parse(&object)?;
+                let own = mirror.items.get_mut(&name)?;
+                own.remove(&event.uid);
+                if own.is_empty() {
+                    mirror.items.remove(&name);
+                }
+                None
+            }
+            Change::Applied(object) => {
+                let (name, event) = events::parse(&object)?;
+                if !mirror.has_room_for(&name) {
+                    return None;
+                }
+                let own = mirror.items.entry(name.clone()).or_default();
+                own.insert(event.uid.clone(), event);
+                if own.len() > CACHE_EVENTS_MAX {
+                    let oldest = own.values().min_by_key(|event| event.order())?.uid.clone();
+                    own.remove(&oldest);
+                }
+                Some(name)
+            }
+        }
+    }
+
+    async fn keep_adopting(&self, console: &Arc<Console>) {
+        loop {
+            self.listed.notified().await;
+            let caches: Vec<_> = self.caches.lock().items.values().cloned().collect();
+            let place = (self.cloud.as_str(), self.region.as_str());
+            for cache in caches.iter().filter(|cache| cache.place() == place) {
+                if let Err(error) = self.adopt(console, &cache.name).await {
+                    tracing::error!(service = cache.name, "cannot adopt the service: {error:#}");
+                }
+            }
+        }
+    }
+
+    async fn adopt(&self, console: &Arc<Console>, id: &str) -> anyhow::Result<()> {
+        // In this order: a fork enters the database before its request is forgotten, and a Cache is
+        // deleted before its service or its fork request is.
+        if console.is_being_forked(id)? || console.store.service(id)?.is_some() {
+            return Ok(());
+        }
+        let Some(cache) = self.api.cache(id).await? else {
+            return Ok(());
+        };
+        let mut service = manifest::service_of(&cache)?;
+        let organizations = console.store.organizations()?;
+        if organizations.iter().all(|org| org.id != service.org) {
+            service.org = auth::MAIN.into();
+        }
+        console.store.add_kubernetes(&service, true)?;
+        let text = format!("adopted the existing service {id}");
+        console.note(Some(id), "adopted", &text);
+        super::keep(console, service);
+        Ok(())
+    }
+}

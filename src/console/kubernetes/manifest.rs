@@ -1,0 +1,376 @@
+//! Translates between a service and its `Cache`. These functions send no requests.
+//!
+//! Always: a patch contains only fields that the console manages and that differ. What the catalog
+//! says about volumes, Services and scheduling is written at creation only, so that editing the
+//! catalog never replaces the nodes or the address of a running service.
+
+use std::collections::BTreeMap;
+
+use anyhow::anyhow;
+use kube::Resource as _;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use pontoon_common::time::millis;
+use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
+use pontoon_kube::quantity::Quantity;
+use pontoon_kube::{Cache, CacheSpec, CacheStatus};
+
+use super::config::{HOST, RegionConfig};
+use crate::catalog::{self, Catalog, Plan};
+use crate::{Error, checked_name};
+
+/// The label of every `Cache` that a console created.
+pub const LABEL: &str = "pontoon.dev/console";
+
+// Annotations with everything else that is needed to adopt the service.
+const NAME: &str = "console.pontoon.dev/name";
+const ORGANIZATION: &str = "console.pontoon.dev/organization";
+const CLOUD: &str = "console.pontoon.dev/cloud";
+const REGION: &str = "console.pontoon.dev/region";
+const RELEASE: &str = "console.pontoon.dev/release";
+const NEXT_RELEASE: &str = "console.pontoon.dev/next-release";
+const WINDOW: &str = "console.pontoon.dev/window";
+
+/// A `Cache` as it was read.
+#[derive(Debug, Clone, Default)]
+pub struct Resource {
+    pub name: String,
+    pub generation: i64,
+    pub created_ms: i64,
+    pub annotations: Value,
+    pub spec: Value,
+    pub status: CacheStatus,
+}
+
+impl Resource {
+    pub fn parse(mut object: Value) -> Option<Resource> {
+        let mut metadata = object.get_mut("metadata")?.take();
+        let created = millis(metadata["creationTimestamp"].as_str()?).ok()?;
+        Some(Resource {
+            name: metadata["name"].as_str()?.into(),
+            generation: metadata["generation"].as_i64()?,
+            created_ms: created.cast_signed(),
+            annotations: metadata["annotations"].take(),
+            spec: object["spec"].take(),
+            status: Option::deserialize(&object["status"])
+                .ok()?
+                .unwrap_or_default(),
+        })
+    }
+
+    /// Empty if there is none.
+    pub fn annotation(&self, key: &str) -> &str {
+        self.annotations[key].as_str().unwrap_or_default()
+    }
+
+    /// The IDs of the cloud and the region in which it was created.
+    pub fn place(&self) -> (&str, &str) {
+        (self.annotation(CLOUD), self.annotation(REGION))
+    }
+
+    /// Whether the status describes the current spec.
+    pub fn is_observed(&self) -> bool {
+        self.status.observed_generation >= Some(self.generation)
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.spec["stopped"] == true
+    }
+
+    pub fn has_backups(&self) -> bool {
+        self.spec["backup"].is_object()
+    }
+
+    fn plan(&self) -> String {
+        let plan = self.spec["plan"].as_str();
+        plan.unwrap_or_default().to_ascii_lowercase()
+    }
+
+    fn memory(&self) -> Option<Quantity> {
+        Quantity::deserialize(&self.spec["memory"]).ok()
+    }
+}
+
+/// Refuses a plan that the resource definition would not admit.
+pub fn check_plan(plan: &Plan) -> Result<(), Error> {
+    let need = if plan.memory_mib < 128 {
+        "memory_mib must be at least 128"
+    } else if (1..10).contains(&plan.cpu_percent) {
+        "cpu_percent must be 0 or at least 10"
+    } else if (1..1024).contains(&plan.disk_mib) {
+        "disk_mib must be 0 or at least 1024"
+    } else if plan.history_days > 35 {
+        "history_days must be at most 35"
+    } else {
+        return Ok(());
+    };
+    Err(Error::Invalid(format!(
+        "plan {} is not available in a Kubernetes region: in the catalog, its {need}",
+        plan.id
+    )))
+}
+
+/// The tag of an image reference.
+fn tag_of(image: &str) -> &str {
+    let name = image.split('@').next().unwrap_or(image);
+    let last = name.rsplit('/').next().unwrap_or(name);
+    last.split_once(':').map_or("latest", |(_, tag)| tag)
+}
+
+/// The members of `wanted` that `actual` does not have. A null removes a member.
+fn differences(actual: &Value, wanted: Value) -> Map<String, Value> {
+    let Value::Object(mut wanted) = wanted else {
+        return Map::new();
+    };
+    wanted.retain(|key, value| actual[key] != *value);
+    wanted
+}
+
+/// The merge patch that brings `cache` in line with `service`, if it needs one.
+pub fn patch(
+    catalog: &Catalog,
+    config: &RegionConfig,
+    service: &Service,
+    cache: &Resource,
+) -> Option<Value> {
+    // A plan or release that was removed from the catalog leaves its fields as they are.
+    let plan = catalog.plan(&service.plan);
+    let mut spec = json!({});
+    let memory_mib = u64::from(service.memory_mib);
+    if cache.plan() != service.plan || cache.memory().and_then(|m| m.mib()) != Some(memory_mib) {
+        spec["plan"] = json!(service.plan);
+        spec["memory"] = json!(Quantity::from_mib(memory_mib));
+        if let Some(plan) = plan {
+            let limit = |value: u64| Some(value).filter(|value| *value > 0);
+            let cpu_millis = limit(plan.cpu_percent.saturating_mul(10));
+            spec["cpu"] = json!(cpu_millis.map(Quantity::from_millis));
+            spec["disk"] = json!(limit(plan.disk_mib).map(Quantity::from_mib));
+        }
+    }
+    match catalog.release(&service.release) {
+        Some(release) if release.id == catalog::OWN => spec["version"] = Value::Null,
+        Some(release) if release.is_for(true) => spec["version"] = json!(tag_of(&release.image)),
+        _ => {}
+    }
+    spec["stopped"] = json!((service.wanted == DesiredState::Off).then_some(true));
+    let mut spec = differences(&cache.spec, spec);
+
+    let mut backup = json!({ "hour": service.backup_hour });
+    if let Some(plan) = plan {
+        backup["retentionDays"] = json!(plan.history_days);
+    }
+    if !cache.has_backups() {
+        backup["store"] = json!(config.backup_store);
+        backup["credentialsSecret"] = json!(config.backup_credentials_secret);
+        backup["masterKeySecret"] = json!(config.backup_master_key_secret);
+    }
+    let backup = differences(&cache.spec["backup"], backup);
+    if !backup.is_empty() && (cache.has_backups() || config.backup_store.is_some()) {
+        spec.insert("backup".into(), backup.into());
+    }
+
+    let window = service.window;
+    let annotations = json!({
+        NAME: service.name,
+        ORGANIZATION: service.org,
+        CLOUD: service.cloud,
+        REGION: service.region,
+        RELEASE: service.release,
+        NEXT_RELEASE: Some(&service.next_release).filter(|release| !release.is_empty()),
+        WINDOW: format!("{} {}", window.day.name(), window.hour),
+    });
+    let annotations = differences(&cache.annotations, annotations);
+    let is_needed = !spec.is_empty() || !annotations.is_empty();
+    is_needed.then(|| json!({ "metadata": { "annotations": annotations }, "spec": spec }))
+}
+
+/// The `Cache` of a new service.
+pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
+    let mut cache = patch(catalog, config, service, &Resource::default()).unwrap_or_default();
+    cache["apiVersion"] = json!(Cache::api_version(&()));
+    cache["kind"] = json!(Cache::kind(&()));
+    cache["metadata"]["name"] = json!(service.id);
+    cache["metadata"]["labels"] = json!({ LABEL: "true" });
+
+    let host = |suffix: &str| {
+        Some(format!(
+            "{}{suffix}.{}",
+            service.id,
+            config.domain.as_ref()?
+        ))
+    };
+    let annotations = |suffix: &str| {
+        let host = host(suffix).unwrap_or_default();
+        let all = config.service_annotations.iter();
+        let all: BTreeMap<_, _> = all.map(|(k, v)| (k, v.replace(HOST, &host))).collect();
+        Some(all).filter(|all| !all.is_empty())
+    };
+    let replica_annotations = annotations("-replica").filter(|_| config.domain.is_some());
+    let options = json!({
+        "type": config.service_type,
+        "annotations": annotations(""),
+        "replicaAnnotations": replica_annotations,
+        "host": host(""),
+        "replicaHost": host("-replica"),
+    });
+    let options = differences(&Value::Null, options);
+    let fixed = json!({
+        "storageClassName": config.storage_class,
+        "service": Some(options).filter(|options| !options.is_empty()),
+        "scheduling": config.scheduling,
+    });
+    for (field, value) in differences(&Value::Null, fixed) {
+        cache["spec"][field] = value;
+    }
+    cache
+}
+
+/// The service that a `Cache` was created for.
+///
+/// # Errors
+/// When its plan is unknown.
+pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
+    let spec = CacheSpec {
+        plan: cache.plan(),
+        memory: cache.memory(),
+        ..CacheSpec::default()
+    };
+    let memory_mib = spec
+        .size(spec.plan().map_err(|why| anyhow!(why))?)
+        .memory_mib;
+    let create = Create {
+        name: checked_name(cache.annotation(NAME)).unwrap_or_else(|_| cache.name.clone()),
+        cloud: cache.annotation(CLOUD).into(),
+        region: cache.annotation(REGION).into(),
+        plan: spec.plan,
+    };
+    let details = (
+        &create,
+        u32::try_from(memory_mib)?,
+        cache.annotation(RELEASE),
+    );
+    let new = super::new_service(&cache.name, cache.annotation(ORGANIZATION), details);
+    let window = cache.annotation(WINDOW).split_once(' ');
+    let window = window.and_then(|(day, hour)| {
+        let (day, hour) = (Day::of(day)?, hour.parse().ok().filter(|hour| *hour < 24)?);
+        Some(Window { day, hour })
+    });
+    Ok(Service {
+        wanted: if cache.is_stopped() {
+            DesiredState::Off
+        } else {
+            DesiredState::On
+        },
+        created_ms: cache.created_ms,
+        next_release: cache.annotation(NEXT_RELEASE).into(),
+        window: window.unwrap_or(new.window),
+        backup_hour: u8::deserialize(&cache.spec["backup"]["hour"]).ok(),
+        ..new
+    })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    pub fn service() -> Service {
+        let create = Create {
+            name: "Sessions".into(),
+            cloud: "aws".into(),
+            region: "us-east-1".into(),
+            plan: "business".into(),
+        };
+        let new = crate::kubernetes::new_service("s-1", "o-1", (&create, 1024, catalog::OWN));
+        Service {
+            created_ms: 1000,
+            ..new
+        }
+    }
+
+    fn catalog() -> Catalog {
+        Catalog::open(Path::new("no such file"), None).unwrap()
+    }
+
+    fn config() -> RegionConfig {
+        RegionConfig {
+            domain: Some("cache.test".into()),
+            service_annotations: [("dns".into(), HOST.into())].into(),
+            storage_class: Some("fast".into()),
+            backup_store: Some("s3://b/p".into()),
+            backup_credentials_secret: Some("s3".into()),
+            ..RegionConfig::default()
+        }
+    }
+
+    fn stored(config: &RegionConfig, service: &Service) -> Resource {
+        let mut object = new_cache(&catalog(), config, service);
+        object["metadata"]["generation"] = json!(1);
+        object["metadata"]["creationTimestamp"] = json!("1970-01-01T00:00:01Z");
+        Resource::parse(object).unwrap()
+    }
+
+    #[test]
+    fn a_new_cache_has_the_plan_and_the_regions_options() {
+        let expected = json!({
+            "plan": "business", "memory": "1024Mi", "cpu": "2000m", "disk": "16384Mi",
+            "storageClassName": "fast",
+            "backup": { "store": "s3://b/p", "credentialsSecret": "s3", "retentionDays": 3 },
+            "service": {
+                "host": "s-1.cache.test",
+                "annotations": { "dns": "s-1.cache.test" },
+                "replicaHost": "s-1-replica.cache.test",
+                "replicaAnnotations": { "dns": "s-1-replica.cache.test" },
+            },
+        });
+        assert_eq!(stored(&config(), &service()).spec, expected);
+        let bare = stored(&RegionConfig::default(), &service());
+        assert_eq!(bare.spec.as_object().unwrap().len(), 4);
+    }
+
+    #[test]
+    fn an_adopted_service_equals_the_original_and_needs_no_patch() {
+        let original = Service {
+            wanted: DesiredState::Off,
+            next_release: "2".into(),
+            backup_hour: Some(4),
+            window: Window {
+                day: Day::Monday,
+                hour: 23,
+            },
+            ..service()
+        };
+        let cache = stored(&config(), &original);
+        assert_eq!(service_of(&cache).unwrap(), original);
+        assert_eq!(patch(&catalog(), &config(), &original, &cache), None);
+    }
+
+    #[test]
+    fn a_patch_leaves_other_fields_alone() {
+        let mut cache = stored(&config(), &service());
+        cache.spec["memory"] = json!("1Gi");
+        cache.spec["disk"] = json!("50Gi");
+        cache.spec["storageClassName"] = json!("slow");
+        cache.spec["backup"]["store"] = json!("s3://other");
+        assert_eq!(patch(&catalog(), &config(), &service(), &cache), None);
+        cache.spec["stopped"] = json!(true);
+        let premium = Service {
+            plan: "premium".into(),
+            ..service()
+        };
+        let expected = json!({
+            "plan": "premium", "memory": "1024Mi", "disk": "16384Mi", "stopped": null,
+            "backup": { "retentionDays": 13 },
+        });
+        let patch = patch(&catalog(), &config(), &premium, &cache).unwrap();
+        assert_eq!(patch["spec"], expected);
+    }
+
+    #[test]
+    fn the_version_is_the_tag_of_the_image() {
+        let images = ["a:1", "host:5000/a:1", "a:1@sha256:ab", "host:5000/a"];
+        assert_eq!(images.map(tag_of), ["1", "1", "1", "latest"]);
+    }
+}

@@ -1,0 +1,445 @@
+//! The loop of one service in Kubernetes: it writes the desired state to the `Cache`, copies its
+//! events, samples its metrics, raises alerts and publishes its status.
+//!
+//! Always: a `Cache` is created once. If it disappears later, an empty one does not take its place.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use tokio::sync::Notify;
+
+use pontoon_admin_client::Topology;
+use pontoon_backup::schedule::gist;
+use pontoon_common::backoff::doubling;
+use pontoon_common::time::millis;
+use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
+use pontoon_control::planner::ServiceStatus;
+
+use super::cluster::Cluster;
+use super::manifest::{self, Resource};
+use super::nodes::Nodes;
+use super::{Observed, Remote, events, health, restore};
+use crate::alerts::{self, Kind};
+use crate::backups::GRACE_MS;
+use crate::db::ARCHIVED;
+use crate::metrics_history::Sampler;
+use crate::provider::{DeployedNode, Deployment};
+use crate::reconciler::observe::{committed, node_of, observe, role_of, sick};
+use crate::reconciler::status::shared;
+use crate::reconciler::{self, CachedStatus};
+use crate::{Console, now_ms};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after a failed request. It doubles with each further failure.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
+/// How often the Secrets are read without a sign that they have changed.
+const SECRETS_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while no node answers. This is how an unreachable API server is noticed.
+const SECRETS_INTERVAL_UNREACHABLE: Duration = Duration::from_secs(5);
+/// How long a problem lasts before it becomes an event.
+const PROBLEM_DELAY: Duration = Duration::from_secs(5);
+/// How long the operator may take to notice a change of the spec.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(60);
+
+type Troubles = BTreeMap<u64, BTreeMap<Kind, String>>;
+
+/// What keeps the console from reading or changing the `Cache`.
+struct Problem {
+    text: String,
+    since: Instant,
+    failures: u32,
+    retry_at: Instant,
+    /// The gist of the event that reported it.
+    reported: Option<String>,
+}
+
+pub struct Monitor {
+    console: Arc<Console>,
+    remote: Arc<Remote>,
+    service: Service,
+    bell: Arc<Notify>,
+    /// The newest copy of the `Cache`.
+    cache: Option<Arc<Resource>>,
+    /// The `Cache` existed and no longer does.
+    is_missing: bool,
+    nodes: Nodes,
+    secrets_read: Instant,
+    problem: Option<Problem>,
+    /// Since when the status has been behind the spec.
+    unobserved_since: Option<Instant>,
+    alerts: alerts::Record,
+    sampler: Sampler,
+    /// The import that ran when the last console stopped has been dealt with.
+    has_resumed_import: bool,
+}
+
+impl Monitor {
+    pub fn new(console: Arc<Console>, remote: Arc<Remote>, service: Service) -> Monitor {
+        Monitor {
+            bell: console.board.register(&service.id),
+            nodes: Nodes::new(console.kubernetes.dir.join(&service.id)),
+            console,
+            remote,
+            service,
+            cache: None,
+            is_missing: false,
+            secrets_read: Instant::now(),
+            problem: None,
+            unobserved_since: None,
+            alerts: alerts::Record::default(),
+            sampler: Sampler::default(),
+            has_resumed_import: false,
+        }
+    }
+
+    /// Runs until the service is deleted.
+    pub async fn run(mut self) {
+        loop {
+            let now = Instant::now();
+            if self.problem.as_ref().is_none_or(|p| p.retry_at <= now) {
+                match self.synchronize().await {
+                    Ok(true) => break,
+                    done => self.track(done.err()),
+                }
+            }
+            self.report().await;
+            reconciler::wait(&self.bell, self.nodes.watcher(), POLL_INTERVAL).await;
+        }
+        self.nodes.clear();
+        self.remote.observed.send_replace(Observed::default());
+        let (console, id) = (&self.console, &self.service.id);
+        console.kubernetes.services.write().remove(id);
+        console.withdraw(id);
+    }
+
+    fn note(&self, kind: &str, text: &str) {
+        self.console.note(Some(&self.service.id), kind, text);
+    }
+
+    /// Returns true once the service is deleted.
+    async fn synchronize(&mut self) -> anyhow::Result<bool> {
+        let console = self.console.clone();
+        let id = self.service.id.clone();
+        let stored = console.store.service(&id)?;
+        let stored = stored.context("the service is no longer in the database")?;
+        if stored.wanted != self.service.wanted && stored.wanted != DesiredState::On {
+            let _ = console.stop_import(&id);
+        }
+        self.service = stored;
+        if self.service.wanted == DesiredState::Gone {
+            return self.delete().await.map(|()| true);
+        }
+        console.take_release(&mut self.service)?;
+        let cluster = self.remote.cluster()?.clone();
+        let mut has_news = match cluster.events(&id) {
+            Some(all) => events::copy(&console, &id, &all)?,
+            None => false,
+        };
+        let cache = self.read_or_create(&cluster).await?;
+        let summary = |c: &Resource| (c.status.cluster_id.clone(), c.status.phase.clone());
+        has_news |= self.cache.as_deref().map(summary) != Some(summary(&cache));
+        self.note_archiving(&cache)?;
+        self.cache = Some(cache.clone());
+        if has_news {
+            self.remote.secrets_are_stale.store(true, Ordering::Relaxed);
+        }
+        // A change that is refused must not keep the console from showing the service.
+        let written = self.write(&cluster, cache.clone()).await;
+        self.read_secrets(&cluster, &cache).await?;
+        self.nodes.follow(&cluster, &cache).await?;
+        written.and_then(|()| self.check_operator()).map(|()| false)
+    }
+
+    async fn read_or_create(&mut self, cluster: &Cluster) -> anyhow::Result<Arc<Resource>> {
+        let (store, id) = (&self.console.store, &self.service.id);
+        let generation = self.cache.as_ref().map_or(0, |cache| cache.generation);
+        let found = cluster.read(id, generation).await?;
+        let was_created = store.has_cache(id)?;
+        self.is_missing = was_created && found.is_none();
+        let cache = match found {
+            Some(cache) => cache,
+            None if was_created => {
+                self.cache = None;
+                self.nodes.clear();
+                bail!(
+                    "the Cache {id} no longer exists in the namespace {}; create a new service \
+                     from its backups with `pontoon service fork` within seven days, or delete \
+                     this one",
+                    cluster.config().namespace
+                );
+            }
+            None => {
+                let new =
+                    manifest::new_cache(&self.console.catalog, cluster.config(), &self.service);
+                Arc::new(cluster.api.create_cache(&new).await?)
+            }
+        };
+        if !was_created {
+            store.set_has_cache(id)?;
+        }
+        Ok(cache)
+    }
+
+    async fn write(&mut self, cluster: &Cluster, mut cache: Arc<Resource>) -> anyhow::Result<()> {
+        let (console, service) = (&self.console, &self.service);
+        if let Some(patch) = manifest::patch(&console.catalog, cluster.config(), service, &cache) {
+            cache = Arc::new(cluster.api.patch_cache(&service.id, &patch).await?);
+            self.cache = Some(cache.clone());
+        }
+        if let Some(cache) = restore::advance(console, cluster, service, &cache).await? {
+            self.cache = Some(Arc::new(cache));
+        }
+        Ok(())
+    }
+
+    async fn read_secrets(&mut self, cluster: &Cluster, cache: &Resource) -> anyhow::Result<()> {
+        let view = self.nodes.view();
+        let is_reached = view.nodes.values().any(|node| node.answers(Instant::now()));
+        let interval = if is_reached || cache.is_stopped() {
+            SECRETS_INTERVAL
+        } else {
+            SECRETS_INTERVAL_UNREACHABLE
+        };
+        let stale = &self.remote.secrets_are_stale;
+        if stale.swap(false, Ordering::Relaxed) || self.secrets_read.elapsed() >= interval {
+            let read = self.nodes.read_secrets(cluster, cache).await;
+            read.inspect_err(|_| stale.store(true, Ordering::Relaxed))?;
+            self.secrets_read = Instant::now();
+        }
+        Ok(())
+    }
+
+    fn check_operator(&mut self) -> anyhow::Result<()> {
+        if self.cache.as_ref().is_none_or(|cache| cache.is_observed()) {
+            self.unobserved_since = None;
+        } else if self
+            .unobserved_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            > OPERATOR_TIMEOUT
+        {
+            bail!(
+                "the operator has not acted on the Cache {}; check that it is running and watches \
+                 this namespace",
+                self.service.id
+            );
+        }
+        Ok(())
+    }
+
+    /// Records when the log was archived, for the alert, the metric and the event log.
+    fn note_archiving(&self, cache: &Resource) -> anyhow::Result<()> {
+        let id = &self.service.id;
+        let backup = cache.status.backup.as_ref();
+        let at_ms = backup.and_then(|b| millis(b.last_archived.as_ref()?).ok());
+        if let Some(at_ms) = at_ms.map(u64::cast_signed)
+            && self.console.archived_ms(id)? != Some(at_ms)
+        {
+            let store = &self.console.store;
+            store.set(&format!("archived/{id}"), &at_ms.to_string())?;
+        }
+        let end = |cache: &Resource| {
+            let files = &cache.status.backup.as_ref()?.files;
+            let mut own = files
+                .iter()
+                .filter(|f| f.timeline == cache.status.cluster_id);
+            own.rfind(|file| file.kind == "log").map(|file| file.last)
+        };
+        if let (Some(before), Some(last)) = (&self.cache, end(cache))
+            && end(before) != Some(last)
+        {
+            self.note(ARCHIVED, &format!("archived the log up to index {last}"));
+        }
+        Ok(())
+    }
+
+    async fn delete(&mut self) -> anyhow::Result<()> {
+        let (id, name) = (&self.service.id, &self.service.name);
+        let text = match &self.remote.cluster {
+            Some(cluster) => {
+                cluster.api.delete_cache(id).await?;
+                let kept = match self.cache.as_ref().filter(|cache| cache.has_backups()) {
+                    Some(_) => format!("; its backups are kept for seven days under the name {id}"),
+                    None => String::new(),
+                };
+                format!("deleted {name} and its data{kept}")
+            }
+            None => format!(
+                "removed {name} from the console; the catalog no longer names its cluster, so \
+                 delete the Cache {id} there with kubectl"
+            ),
+        };
+        self.note("delete", &text);
+        self.console.store.forget(id, now_ms() + GRACE_MS)
+    }
+
+    /// Schedules the next attempt, and reports a problem once it has lasted and when it is over.
+    fn track(&mut self, error: Option<anyhow::Error>) {
+        let (before, now) = (self.problem.take(), Instant::now());
+        let Some(error) = error else {
+            if let Some(problem) = before.filter(|problem| problem.reported.is_some()) {
+                self.note("problem", &format!("resolved: {}", problem.text));
+            }
+            return;
+        };
+        let (since, failures, mut reported) = before.map_or((now, 0, None), |p| {
+            (p.since, p.failures.saturating_add(1), p.reported)
+        });
+        let text = format!("{error:#}");
+        if now - since >= PROBLEM_DELAY && reported != Some(gist(&text)) {
+            self.note("problem", &text);
+            reported = Some(gist(&text));
+        }
+        self.problem = Some(Problem {
+            text,
+            since,
+            failures,
+            retry_at: now + doubling(RETRY_DELAY, RETRY_DELAY_MAX, failures),
+            reported,
+        });
+    }
+
+    /// Publishes the status, raises alerts and takes a sample.
+    async fn report(&mut self) {
+        let cache = self.cache.clone();
+        let both = self.remote.cluster.as_ref().zip(cache.as_ref());
+        let deployment = both.map(|(cluster, cache)| self.nodes.deployment(cluster, cache));
+        self.remote.observed.send_replace(Observed {
+            cache: cache.clone(),
+            deployment: deployment.clone(),
+        });
+        let view = self.nodes.view();
+        let live = observe(&self.service, "", deployment.as_ref(), &view);
+        let sharing = deployment
+            .as_ref()
+            .map_or_else(Vec::new, |d| shared(&d.nodes, &live));
+        let troubles = self.troubles(&view, &live, &sharing);
+        // Nodes that are hidden behind an unreachable API server may be healthy.
+        if self.problem.is_none() || live.nodes.iter().any(|node| node.answers) {
+            for text in self.alerts.update(Instant::now(), &troubles) {
+                self.note("problem", &text);
+            }
+        }
+        let mut overview = self.overview_without_cache();
+        if let Some((cache, deployment)) = cache.as_ref().zip(deployment.as_ref()) {
+            overview.nodes = nodes_of(cache, deployment, &view, &live, &troubles);
+            self.describe(&mut overview, cache, deployment, &live);
+            let warnings = sharing.iter().map(|text| format!("Warning: {text}."));
+            overview.limits.extend(warnings);
+        }
+        let status = CachedStatus {
+            overview,
+            is_restoring: false,
+        };
+        self.console.publish(status);
+        let (console, id) = (&self.console, &self.service.id);
+        console
+            .sample(id, &mut self.sampler, deployment.as_ref(), &live)
+            .await;
+        if !self.has_resumed_import && live.primary.is_some() {
+            self.has_resumed_import = console.resume_import(&self.service).await.is_ok();
+        }
+    }
+
+    fn troubles(&self, view: &Topology, live: &ServiceStatus, sharing: &[String]) -> Troubles {
+        let mut troubles = sick(view);
+        if self.service.wanted == DesiredState::On {
+            let mut own = BTreeMap::from_iter(alerts::standby(live));
+            own.extend(alerts::hosts(sharing));
+            if self.cache.as_ref().is_some_and(|cache| cache.has_backups())
+                && let Ok(last) = self.console.archived_ms(&self.service.id)
+            {
+                own.extend(alerts::archive(last, self.service.created_ms, now_ms()));
+            }
+            troubles.insert(alerts::SERVICE, own);
+        }
+        troubles
+    }
+
+    fn overview_without_cache(&self) -> Overview {
+        let was_created = || self.console.store.has_cache(&self.service.id);
+        let problem = self.problem.as_ref();
+        let health = match self.service.wanted {
+            DesiredState::Gone => Health::Deleting,
+            _ if self.is_missing => Health::Down,
+            DesiredState::Off => Health::Off,
+            _ if problem.is_some() && was_created().unwrap_or(true) => Health::Degraded,
+            DesiredState::On => Health::Starting,
+        };
+        Overview {
+            health,
+            doing: problem.map_or_else(String::new, |problem| problem.text.clone()),
+            ..crate::unobserved(self.service.clone())
+        }
+    }
+
+    /// Adds what is known from the `Cache` and its nodes.
+    fn describe(
+        &self,
+        overview: &mut Overview,
+        cache: &Resource,
+        deployment: &Deployment,
+        live: &ServiceStatus,
+    ) {
+        overview.health = match health::health(&self.service, cache, live) {
+            Health::Running if self.problem.is_some() => Health::Degraded,
+            Health::Running if deployment.connection.is_none() => Health::Starting,
+            health => health,
+        };
+        if overview.doing.is_empty() {
+            let failure = self.nodes.failure();
+            overview.doing = match failure.filter(|_| overview.health == Health::Degraded) {
+                _ if !cache.is_observed() => "waiting for the operator".into(),
+                Some(why) if cache.status.message.is_empty() => why,
+                _ => cache.status.message.clone(),
+            };
+        }
+        overview.connection.clone_from(&deployment.connection);
+        let namespace = self.remote.cluster.as_ref().map(|c| &*c.config().namespace);
+        overview.limits = health::notes(cache, namespace.unwrap_or_default());
+        if overview.health == Health::Down && self.service.restore.is_empty() {
+            overview.left = health::recovery_options(&cache.status, now_ms());
+        }
+        // The operator's advice is to edit the Cache.
+        if !overview.left.is_empty() && self.problem.is_none() {
+            overview.doing = "no primary is available: a majority of the nodes is lost or \
+                              unreachable. If the loss is permanent, choose what to recover from \
+                              on the service page or with `pontoon service recover`"
+                .into();
+        }
+    }
+}
+
+fn nodes_of(
+    cache: &Resource,
+    deployment: &Deployment,
+    view: &Topology,
+    live: &ServiceStatus,
+    troubles: &Troubles,
+) -> Vec<Node> {
+    let node = |(placed, why_not_ready): (&DeployedNode, &String)| {
+        let id = placed.id;
+        let seen = live.nodes.iter().find(|node| node.id == id);
+        let reported = view.nodes.get(&id).and_then(|node| node.status.clone());
+        let (reported, role) = (reported.unwrap_or_default(), role_of(view, id));
+        let mut node = node_of(
+            placed,
+            seen,
+            &reported,
+            role,
+            committed(view),
+            troubles.get(&id),
+        );
+        node.running |= node.answers;
+        if !node.answers && !cache.is_stopped() && !why_not_ready.is_empty() {
+            node.troubles.push(why_not_ready.clone());
+        }
+        node
+    };
+    let messages = cache.status.nodes.iter().map(|report| &report.message);
+    deployment.nodes.iter().zip(messages).map(node).collect()
+}

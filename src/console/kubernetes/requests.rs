@@ -1,0 +1,227 @@
+//! Operations on a service in Kubernetes that the caller waits for: backups, password rotation,
+//! node restarts, node logs, and the connection for an import.
+//!
+//! Always: a wait for the operator has a timeout. The request then stays on the `Cache`, and the
+//! error says so.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use tokio::time::timeout;
+
+use pontoon_common::time::millis;
+use pontoon_control::model::Connection;
+use pontoon_kube::names::{CLIENT_PORT, Names, request};
+use pontoon_kube::status::{BackupFile, RequestReport, condition};
+
+use super::manifest::Resource;
+use super::{Observed, Remote, Tunnel};
+use crate::backups::Backup;
+use crate::limits::LOG_SHOWN_LEN;
+use crate::{Console, Error};
+
+const FULL_BACKUP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an eviction is retried. Kubernetes counts a restarted node as ready a little later
+/// than the console sees it answer.
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) fn need_backups(cache: &Resource) -> Result<(), Error> {
+    if cache.has_backups() {
+        return Ok(());
+    }
+    Err(Error::Conflict(
+        "the service has no backups, because its region has no backup_store in the catalog".into(),
+    ))
+}
+
+fn still_requested(what: &str, waited: Duration) -> Error {
+    Error::Conflict(format!(
+        "the operator has not finished the {what} after {} s; the request stays in place, and \
+         the service's events will show its outcome",
+        waited.as_secs()
+    ))
+}
+
+/// A value that the operator has not seen in a request annotation yet.
+fn new_token() -> String {
+    format!("console-{:016x}", rand::random::<u64>())
+}
+
+fn backups_of(cache: &Resource) -> Vec<Backup> {
+    let backup = |file: &BackupFile| Backup {
+        timeline: file.timeline.clone(),
+        number: file.number,
+        kind: file.kind.clone(),
+        first: file.first,
+        last: file.last,
+        time_ms: millis(&file.time).unwrap_or(0),
+        bytes: file.bytes,
+    };
+    let files = cache.status.backup.iter().flat_map(|b| &b.files);
+    files.map(backup).collect()
+}
+
+/// What `after` has beyond `before`, newest first. The status has one log range for each timeline.
+fn added(before: &[Backup], after: Vec<Backup>) -> Vec<Backup> {
+    let new = after.into_iter().filter(|file| !before.contains(file));
+    let trimmed = new.filter_map(|mut file| {
+        let mut logs = before.iter().filter(|old| old.kind == "log");
+        let old = logs.find(|old| old.kind == file.kind && old.timeline == file.timeline);
+        if let Some(old) = old {
+            file.first = old.last + 1;
+            file.bytes = file.bytes.saturating_sub(old.bytes);
+        }
+        (file.first <= file.last).then_some(file)
+    });
+    trimmed.rev().collect()
+}
+
+impl Remote {
+    fn pod(&self, node: u64) -> Result<String, Error> {
+        let (cache, namespace) = (&self.id, &self.cluster()?.config().namespace);
+        Ok(Names { cache, namespace }.node(node))
+    }
+
+    /// The backups that the operator has reported, oldest first.
+    pub fn backups(&self) -> Result<Vec<Backup>, Error> {
+        let cache = self.cache()?;
+        need_backups(&cache)?;
+        Ok(backups_of(&cache))
+    }
+
+    /// Takes a full backup or archives the log, and returns the new backups.
+    pub async fn back_up(&self, is_full: bool) -> Result<Vec<Backup>, Error> {
+        let _one = self.backup_request.lock().await;
+        let before = self.backups()?;
+        let (annotation, what, limit) = if is_full {
+            (request::BACKUP, "backup", FULL_BACKUP_TIMEOUT)
+        } else {
+            (request::ARCHIVE, "log archiving", ARCHIVE_TIMEOUT)
+        };
+        if self.cache()?.status.primary.is_none() {
+            return Err(Error::Conflict("the service has no primary".into()));
+        }
+        let token = new_token();
+        let patch = json!({ "metadata": { "annotations": { annotation: token } } });
+        self.cluster()?.api.patch_cache(&self.id, &patch).await?;
+        let outcome = |cache: &Resource| -> Option<RequestReport> {
+            let report = cache.status.backup.as_ref()?;
+            let report = if is_full {
+                &report.backup_request
+            } else {
+                &report.archive_request
+            };
+            report.clone().filter(|report| report.value == token)
+        };
+        let is_over = |now: &Observed| now.cache.as_ref().is_none_or(|c| outcome(c).is_some());
+        let mut observed = self.observed.subscribe();
+        let is_late = timeout(limit, observed.wait_for(is_over)).await.is_err();
+        if is_late {
+            return Err(still_requested(what, limit));
+        }
+        let cache = self.cache()?;
+        match outcome(&cache).and_then(|report| report.error) {
+            Some(error) => Err(Error::Conflict(error)),
+            None => Ok(added(&before, backups_of(&cache))),
+        }
+    }
+
+    /// Has the operator generate a password, and returns once it is in the connection details.
+    pub async fn rotate(&self, console: &Console, overlap: Duration) -> Result<(), Error> {
+        let cache = self.cache()?;
+        if let Some(secret) = cache.spec["passwordSecret"].as_str() {
+            return Err(Error::Conflict(format!(
+                "the password comes from the Secret {secret} (spec.passwordSecret); change it there"
+            )));
+        }
+        let api = &self.cluster()?.api;
+        let password = || Some(self.deployment()?.connection?.password);
+        let old = password();
+        if old.is_none() || !cache.status.is(condition::READY) {
+            return Err(Error::Conflict("the service has no primary".into()));
+        }
+        let patch = json!({
+            "metadata": { "annotations": { request::ROTATE_PASSWORD: new_token() } },
+            "spec": { "passwordOverlapSeconds": overlap.as_secs() },
+        });
+        api.patch_cache(&self.id, &patch).await?;
+        let started = Instant::now();
+        while password() == old {
+            if started.elapsed() > ROTATION_TIMEOUT {
+                return Err(still_requested("password rotation", ROTATION_TIMEOUT));
+            }
+            self.secrets_are_stale.store(true, Ordering::Relaxed);
+            console.board.ring(&self.id);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Evicts a node's pod. The operator then creates it again on the same volume.
+    pub async fn restart_node(&self, node: u64) -> Result<(), Error> {
+        let (api, pod) = (&self.cluster()?.api, self.pod(node)?);
+        let started = Instant::now();
+        loop {
+            match api.evict(&pod).await {
+                Err(error) if error.has_code(429) && started.elapsed() < EVICTION_TIMEOUT => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                evicted => return Ok(evicted?),
+            }
+        }
+    }
+
+    /// The end of a node's log.
+    pub async fn log(&self, node: u64) -> Result<String, Error> {
+        let log = self.cluster()?.api.log(&self.pod(node)?).await?;
+        let mut end = log.as_str();
+        while end.len() as u64 > LOG_SHOWN_LEN {
+            end = end.split_once('\n').map_or("", |(_, rest)| rest);
+        }
+        Ok(end.into())
+    }
+
+    /// Points `connection` at a tunnel to the primary, because the service's own host may resolve
+    /// only inside Kubernetes. The URI works until the tunnel is dropped.
+    pub fn tunnel(self: &Arc<Self>, connection: &mut Connection) -> Result<Option<Tunnel>, Error> {
+        // Only a certificate from the cache's own CA is valid for a loopback address.
+        if self.cache()?.spec["tlsSecret"].is_string() {
+            return Ok(None);
+        }
+        let remote = self.clone();
+        let primary = Box::new(move || remote.cache().ok()?.status.primary.clone());
+        let tunnel = Tunnel::open(self.cluster()?.clone(), CLIENT_PORT, primary);
+        let tunnel = tunnel.map_err(anyhow::Error::from)?;
+        let credentials = connection.uri.rsplit_once('@').unwrap_or_default().0;
+        connection.uri = format!("{credentials}@{}", tunnel.addr);
+        Ok(Some(tunnel))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_returns_only_what_it_added() {
+        let file = |kind: &str, first, last| Backup {
+            timeline: "c".into(),
+            number: last,
+            kind: kind.into(),
+            first,
+            last,
+            time_ms: 0,
+            bytes: last - first + 1,
+        };
+        let before = [file("base", 1, 5), file("log", 6, 9)];
+        assert!(added(&before, before.to_vec()).is_empty());
+        let after = vec![file("base", 1, 5), file("log", 6, 12), file("base", 1, 13)];
+        let expected = [file("base", 1, 13), file("log", 10, 12)];
+        assert_eq!(added(&before, after), expected);
+    }
+}

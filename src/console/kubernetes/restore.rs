@@ -1,0 +1,310 @@
+//! Restores in place, recoveries and forks, which the operator carries out from the spec.
+//!
+//! Always: a request to replace data names the cluster ID that the service had when the user made
+//! it. The operator ignores a request for another cluster, so repeating one after a restart of the
+//! console cannot discard later writes.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use pontoon_common::time::{millis, stamp};
+use pontoon_control::model::{RecoveryOption, Service};
+use pontoon_kube::status::condition;
+
+use super::api::ApiError;
+use super::cluster::Cluster;
+use super::manifest::{self, Resource};
+use super::{Remote, requests};
+use crate::backups::{Forked, PointInTime, RestoreTarget};
+use crate::provider::RestorePoint;
+use crate::{Console, Error};
+
+/// The annotation that marks `spec.restoreInPlace` as the console's. Its value is the generation
+/// before the request, which tells its outcome from that of an earlier one.
+const REQUESTED: &str = "console.pontoon.dev/restore-after";
+/// The setting, of each service, with the cluster ID whose data is to be replaced.
+const CONFIRMED: &str = "restore-cluster";
+/// How long a fork may take.
+const FORK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a pending restore in place needs next.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Wait,
+    Request,
+    /// Remove an earlier request. The operator does not retry one that has not changed.
+    Clear,
+    /// The operator has reported the outcome in an event.
+    Finish,
+    /// The request will not be carried out, for this reason.
+    Abandon(&'static str),
+}
+
+fn next_step(cache: &Resource, cluster_id: &str) -> Step {
+    const REPLACED: &str = "the data that it was to replace has been replaced since";
+    let status = &cache.status;
+    let has_request = cache.spec["restoreInPlace"].is_object();
+    let is_replaced = status.cluster_id != cluster_id && status.phase != "Restoring";
+    let Ok(after) = cache.annotation(REQUESTED).parse::<i64>() else {
+        return match (cache.is_observed(), is_replaced, has_request) {
+            (false, ..) => Step::Wait,
+            (_, true, _) => Step::Abandon(REPLACED),
+            (_, _, true) => Step::Clear,
+            _ => Step::Request,
+        };
+    };
+    let report = status.restore.as_ref();
+    match report.filter(|r| r.replaced_cluster_id == cluster_id && r.generation > Some(after)) {
+        Some(report) if report.index.is_some() || report.error.is_some() => Step::Finish,
+        Some(_) if is_replaced && status.is(condition::READY) => Step::Finish,
+        Some(_) => Step::Wait,
+        None if !cache.is_observed() => Step::Wait,
+        None if !has_request => Step::Abandon("spec.restoreInPlace was removed from the Cache"),
+        None if is_replaced => Step::Abandon(REPLACED),
+        None => Step::Wait,
+    }
+}
+
+fn point(target: &RestoreTarget) -> Value {
+    let mut point = json!({});
+    match &target.moment {
+        PointInTime::Newest => {}
+        PointInTime::Index(index) => point["index"] = json!(index),
+        PointInTime::Time(text, _) => point["time"] = json!(text),
+    }
+    if target.shift_expiry {
+        point["shiftExpiry"] = json!(true);
+    }
+    point
+}
+
+/// Takes the next step of the service's restore in place. Returns the `Cache` if it was changed.
+pub async fn advance(
+    console: &Console,
+    cluster: &Cluster,
+    service: &Service,
+    cache: &Resource,
+) -> anyhow::Result<Option<Resource>> {
+    let id = service.id.as_str();
+    let is_requested = !cache.annotation(REQUESTED).is_empty();
+    if service.restore.is_empty() && !is_requested {
+        return Ok(None);
+    }
+    let confirmed = console.store.setting(&format!("{CONFIRMED}/{id}"))?;
+    let confirmed = confirmed.unwrap_or_default();
+    let step = match service.restore.as_str() {
+        // The request is from a database that was lost. It is left to finish.
+        "" => match next_step(cache, requested_cluster(cache)) {
+            Step::Wait => Step::Wait,
+            _ => Step::Finish,
+        },
+        _ => next_step(cache, &confirmed),
+    };
+    let (after, request) = match step {
+        Step::Wait => return Ok(None),
+        Step::Request => {
+            let mut request = match RecoveryOption::disk_of(&service.restore) {
+                Some((node, _)) => json!({ "node": node }),
+                None => point(&RestoreTarget::named(&service.restore)?),
+            };
+            request["clusterId"] = json!(confirmed);
+            (Some(cache.generation.to_string()), request)
+        }
+        Step::Clear | Step::Finish | Step::Abandon(_) => (None, Value::Null),
+    };
+    let patch = json!({
+        "metadata": { "annotations": { REQUESTED: after } },
+        "spec": { "restoreInPlace": request },
+    });
+    let (patched, step) = match cluster.api.patch_cache(id, &patch).await {
+        Err(ApiError::Refused { code: 422, message }) if step == Step::Request => {
+            let text = format!("the restore was not carried out: {message}");
+            console.note(Some(id), "problem", &text);
+            (None, Step::Finish)
+        }
+        patched => (Some(patched?), step),
+    };
+    if let Step::Abandon(why) = step {
+        let text = format!("the restore was not carried out: {why}");
+        console.note(Some(id), "problem", &text);
+    }
+    if matches!(step, Step::Finish | Step::Abandon(_)) {
+        console.store.end_restore(id, &service.restore)?;
+    }
+    Ok(patched)
+}
+
+fn requested_cluster(cache: &Resource) -> &str {
+    let cluster_id = cache.spec["restoreInPlace"]["clusterId"].as_str();
+    cluster_id.unwrap_or_default()
+}
+
+/// Whether `moment` is a log index that has not been archived.
+fn is_beyond(cache: &Resource, moment: &PointInTime) -> bool {
+    let mut files = cache.status.backup.iter().flat_map(|b| &b.files);
+    matches!(moment, PointInTime::Index(index) if files.all(|file| file.last < *index))
+}
+
+/// Refuses a point that the backups are known not to reach. The operator makes the exact check.
+/// A point after the newest backup is refused only if the log `is_archived` up to now.
+fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Result<(), Error> {
+    requests::need_backups(cache)?;
+    let backup = cache.status.backup.as_ref();
+    let Some(window) = backup.and_then(|b| b.recovery_window.as_ref()) else {
+        return Err(Error::Conflict("the service has no backups yet".into()));
+    };
+    let (from, to) = (millis(&window.from), millis(&window.to));
+    let (from, to) = (from.unwrap_or(0), to.unwrap_or(0));
+    // After a restore, a newer timeline can start at a lower index than an older one.
+    let firsts = backup.iter().flat_map(|b| &b.files).map(|file| file.first);
+    let is_too_early = match moment {
+        PointInTime::Newest => false,
+        PointInTime::Index(index) => *index < firsts.fold(window.from_index, u64::min),
+        PointInTime::Time(_, ms) => *ms < from,
+    };
+    if is_too_early || is_archived && is_beyond(cache, moment) {
+        return Err(Error::Conflict(format!(
+            "the backups cover log index {} ({}) up to log index {} ({}); choose a point in that \
+             range",
+            window.from_index,
+            stamp(from),
+            window.to_index,
+            stamp(to)
+        )));
+    }
+    Ok(())
+}
+
+impl Remote {
+    /// Refuses a restore to a point that the backups do not reach.
+    pub async fn check_reach(&self, moment: &PointInTime) -> Result<(), Error> {
+        let is_beyond = is_beyond(&*self.cache()?, moment);
+        let is_archived = is_beyond && self.back_up(false).await.is_ok();
+        check_reach(&*self.cache()?, moment, is_archived)
+    }
+
+    /// Records which cluster's data the next restore or recovery replaces.
+    pub fn confirm_restore(&self, console: &Console) -> Result<(), Error> {
+        let (id, cache) = (&self.id, self.cache()?);
+        let is_pending = !console.service(id)?.restore.is_empty();
+        if is_pending || cache.status.phase == "Restoring" {
+            return Err(Error::Conflict(
+                "a restore is already in progress; try again when it has finished".into(),
+            ));
+        }
+        let setting = format!("{CONFIRMED}/{id}");
+        Ok(console.store.set(&setting, &cache.status.cluster_id)?)
+    }
+
+    /// Creates `fork` from this service's backups, or waits for the `Cache` that an earlier console
+    /// created for it. A `Cache` whose restore fails is deleted.
+    pub async fn fork(
+        &self,
+        console: &Arc<Console>,
+        fork: Service,
+        target: &RestoreTarget,
+    ) -> Result<Forked, Error> {
+        let cluster = self.cluster()?;
+        if cluster.api.cache(&fork.id).await?.is_none() {
+            // The backups of a Cache that was deleted can still be used.
+            if let Some(source) = cluster.api.cache(&self.id).await? {
+                check_reach(&source, &target.moment, false)?;
+            }
+            let mut cache = manifest::new_cache(&console.catalog, cluster.config(), &fork);
+            cache["spec"]["restore"] = point(target);
+            cache["spec"]["restore"]["cache"] = json!(self.id);
+            cluster.api.create_cache(&cache).await?;
+        }
+        let entered = restored(cluster, &fork.id).await.and_then(|point| {
+            console.store.add_kubernetes(&fork, true)?;
+            Ok(point)
+        });
+        match entered {
+            Ok(RestorePoint { index, time_ms }) => {
+                super::keep(console, fork.clone());
+                Ok(Forked {
+                    service: fork,
+                    index,
+                    time_ms,
+                })
+            }
+            Err(error) => {
+                // A Cache that is left over is adopted later, so that a user can delete it.
+                if let Err(error) = cluster.api.delete_cache(&fork.id).await {
+                    tracing::warn!(service = fork.id, %error, "cannot delete a failed fork");
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Waits for the outcome of a new cache's `spec.restore`.
+async fn restored(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
+    let started = Instant::now();
+    while started.elapsed() < FORK_TIMEOUT {
+        tokio::time::sleep(FORK_POLL_INTERVAL).await;
+        let cache = match cluster.read(id, 0).await {
+            Ok(Some(cache)) => cache,
+            Ok(None) => return Err(Error::Conflict(format!("the Cache {id} was deleted"))),
+            // The restore continues while the API server is unreachable.
+            Err(_) => continue,
+        };
+        let Some(report) = &cache.status.restore else {
+            continue;
+        };
+        if let Some(error) = &report.error {
+            return Err(Error::Conflict(error.clone()));
+        }
+        if let Some(index) = report.index {
+            let time_ms = report.time.as_deref().and_then(|time| millis(time).ok());
+            let time_ms = time_ms.unwrap_or(0);
+            return Ok(RestorePoint { index, time_ms });
+        }
+    }
+    Err(Error::Conflict(format!(
+        "the restore did not finish within {} hours",
+        FORK_TIMEOUT.as_secs() / 3600
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_kube::status::RestoreReport;
+
+    use super::*;
+
+    #[test]
+    fn a_retried_restore_ignores_the_outcome_of_the_previous_one() {
+        let mut cache = Resource {
+            generation: 3,
+            spec: json!({ "restoreInPlace": { "clusterId": "old" } }),
+            ..Resource::default()
+        };
+        let status = &mut cache.status;
+        (status.cluster_id, status.observed_generation) = ("old".into(), Some(3));
+        let failed = |generation| RestoreReport {
+            replaced_cluster_id: "old".into(),
+            error: Some("a file is missing".into()),
+            generation: Some(generation),
+            ..RestoreReport::default()
+        };
+        status.restore = Some(failed(3));
+        assert_eq!(next_step(&cache, "old"), Step::Clear);
+        (cache.spec, cache.generation) = (json!({}), 4);
+        assert_eq!(next_step(&cache, "old"), Step::Wait);
+        cache.status.observed_generation = Some(4);
+        assert_eq!(next_step(&cache, "old"), Step::Request);
+        assert!(matches!(next_step(&cache, "older"), Step::Abandon(_)));
+
+        cache.annotations = json!({ REQUESTED: "4" });
+        cache.spec = json!({ "restoreInPlace": { "clusterId": "old" } });
+        (cache.generation, cache.status.observed_generation) = (5, Some(5));
+        assert_eq!(next_step(&cache, "old"), Step::Wait);
+        cache.status.restore = Some(failed(5));
+        assert_eq!(next_step(&cache, "old"), Step::Finish);
+    }
+}

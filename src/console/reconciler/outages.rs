@@ -1,0 +1,473 @@
+//! Raises events for outages of a service's gateway and supervisor, which the nodes cannot report.
+//!
+//! Invariants:
+//! - An outage raises one `problem` event when it is detected and one when it is over, however
+//!   often the process restarts in between.
+//! - The record is saved in the database, so an outage that begins or ends while the console is
+//!   down is reported at its next start.
+//! - A stop that the console itself carries out is no outage.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::task::JoinHandle;
+
+use pontoon_admin_client::Topology;
+use pontoon_control::model::DesiredState;
+use pontoon_control::planner::Action;
+use pontoon_supervisor::{Liveness, ProcessIdentity, SupervisorState};
+
+use super::Reconciler;
+use crate::Error;
+
+/// How often the service endpoint is probed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a probe waits. A gateway that finds no primary holds a connection for longer than this.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the endpoint may fail its probes before that is reported.
+const ALERT_DELAY: Duration = Duration::from_secs(3);
+/// How long the same processes must have been healthy before an outage is over.
+const RESOLVE_DELAY: Duration = Duration::from_secs(2);
+
+/// The result of probing the service endpoint.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Probe {
+    Answered,
+    /// The endpoint did not answer, but the primary did.
+    Failed,
+    /// There is no result yet, or the primary did not answer either.
+    #[default]
+    Unknown,
+}
+
+/// What the console last saw and reported; the setting `outages/ID`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Record {
+    /// The supervisor, unless it is known to have exited.
+    supervisor: Option<ProcessIdentity>,
+    /// The last known process of each of its gateways.
+    gateways: Vec<Option<ProcessIdentity>>,
+    /// An outage of the supervisor was reported and is not over.
+    supervisor_down: bool,
+    /// The same for the gateway.
+    gateway_down: bool,
+}
+
+/// Turns observations into events. It uses no clock and no network.
+#[derive(Debug, Default)]
+struct Detector {
+    record: Record,
+    supervised_since: Option<Instant>,
+    answering_since: Option<Instant>,
+    failing_since: Option<Instant>,
+}
+
+/// Keeps `since` at the start of the period in which `holds`, and returns that period's length.
+fn lasted(since: &mut Option<Instant>, holds: bool, now: Instant) -> Duration {
+    *since = holds.then(|| since.unwrap_or(now));
+    since.map_or(Duration::ZERO, |since| now.duration_since(since))
+}
+
+impl Detector {
+    /// The console is stopping the service. Reported outages stay open until it runs again.
+    fn expect_stop(&mut self) {
+        (self.record.supervisor, self.record.gateways) = (None, Vec::new());
+        (
+            self.supervised_since,
+            self.answering_since,
+            self.failing_since,
+        ) = (None, None, None);
+    }
+
+    /// Returns the texts of the events that are due.
+    fn update(&mut self, seen: &Liveness, probe: Probe, now: Instant) -> Vec<String> {
+        let mut events = self.check_supervisor(seen, now);
+        if self.record.supervisor.is_some() && seen.supervisor != SupervisorState::Changing {
+            events.extend(self.check_gateways(seen, probe, now));
+        }
+        events
+    }
+
+    fn check_supervisor(&mut self, seen: &Liveness, now: Instant) -> Vec<String> {
+        const CRASHED: &str = "the supervisor exited unexpectedly";
+        let known = self.record.supervisor.clone();
+        let (mut events, mut problem) = (Vec::new(), None);
+        match &seen.supervisor {
+            SupervisorState::Changing => {}
+            SupervisorState::Crashed => {
+                self.expect_stop();
+                problem = Some(if seen.gateways.iter().any(Option::is_some) {
+                    format!("{CRASHED}; the service keeps running, and a new one is being started")
+                } else {
+                    format!(
+                        "{CRASHED} and no gateway is running, so the service endpoint is down; \
+                         both are being started"
+                    )
+                });
+            }
+            SupervisorState::Stopped => {
+                self.expect_stop();
+                problem = known.map(|_| {
+                    "the supervisor was stopped outside the console, so the service is down; it \
+                     is being started again"
+                        .into()
+                });
+            }
+            SupervisorState::Running {
+                process,
+                after_crash,
+            } => {
+                if known.as_ref() != Some(process) {
+                    self.expect_stop();
+                    self.record.supervisor = Some(process.clone());
+                    let was_missed = known.is_some() && *after_crash;
+                    problem = was_missed.then(|| format!("{CRASHED} and was started again"));
+                }
+                if lasted(&mut self.supervised_since, true, now) >= RESOLVE_DELAY
+                    && std::mem::take(&mut self.record.supervisor_down)
+                {
+                    events.push("resolved: the supervisor is running again".into());
+                }
+            }
+        }
+        if problem.is_some() && !std::mem::replace(&mut self.record.supervisor_down, true) {
+            events.extend(problem);
+        }
+        events
+    }
+
+    fn check_gateways(&mut self, seen: &Liveness, probe: Probe, now: Instant) -> Option<String> {
+        let record = &mut self.record;
+        // A supervisor never restarts a gateway that is running. A new one replaces outdated
+        // gateways, which is part of the outage that was already reported.
+        let mut restarted = false;
+        record.gateways.resize(seen.gateways.len(), None);
+        for (known, current) in record.gateways.iter_mut().zip(&seen.gateways) {
+            if current.is_some() {
+                restarted |= known.is_some() && known != current && !record.supervisor_down;
+                known.clone_from(current);
+            }
+        }
+        let is_missing = seen.gateways.iter().any(Option::is_none);
+        let fails = probe == Probe::Failed || is_missing && probe != Probe::Unknown;
+        let answers = probe == Probe::Answered && !is_missing && !restarted;
+        let failing = lasted(&mut self.failing_since, fails, now);
+        let answering = lasted(&mut self.answering_since, answers, now);
+        if record.gateway_down {
+            record.gateway_down = answering < RESOLVE_DELAY;
+            let text = "resolved: the gateway is running, and the service endpoint answers again";
+            return (!record.gateway_down).then(|| text.into());
+        }
+        let text = if restarted {
+            "the gateway exited unexpectedly and was restarted; clients may have been disconnected"
+        } else if failing < ALERT_DELAY {
+            return None;
+        } else if is_missing {
+            "the gateway exited and does not start again, so clients cannot connect to the \
+             service endpoint; see the logs in the service's directory `gateway`"
+        } else {
+            "the service endpoint does not answer, although the primary does; kill the gateway, \
+             which the supervisor then restarts, or power the service off and on"
+        };
+        record.gateway_down = true;
+        Some(text.into())
+    }
+}
+
+/// Probes the endpoint in the background, so that a hung gateway does not delay the reconciler.
+#[derive(Default)]
+struct Prober {
+    last: Probe,
+    running: Option<JoinHandle<Probe>>,
+    started: Option<Instant>,
+}
+
+impl Prober {
+    /// Returns the latest result, and starts the next probe if it is due.
+    fn poll(&mut self, endpoint: SocketAddr, primary: &str) -> Probe {
+        if let Some(task) = &mut self.running
+            && let Some(result) = task.now_or_never()
+        {
+            (self.last, self.running) = (result.unwrap_or_default(), None);
+        }
+        if self.running.is_none() && self.started.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL) {
+            self.started = Some(Instant::now());
+            self.running = Some(tokio::spawn(probe(endpoint, primary.to_string())));
+        }
+        self.last
+    }
+}
+
+async fn probe(endpoint: SocketAddr, primary: String) -> Probe {
+    if hangs_up(endpoint).await {
+        Probe::Answered
+    } else if hangs_up(primary).await {
+        Probe::Failed
+    } else {
+        Probe::Unknown
+    }
+}
+
+/// Whether a node is behind `addr`. It closes a connection that does not start with a TLS
+/// handshake, so the probe needs no password and works whatever the allow-list says.
+async fn hangs_up(addr: impl ToSocketAddrs) -> bool {
+    let closed = async {
+        let mut tcp = TcpStream::connect(addr).await.ok()?;
+        let _ = tcp.write_all(b"PING\r\n").await;
+        tcp.read_u8().await.err()
+    };
+    matches!(
+        tokio::time::timeout(PROBE_TIMEOUT, closed).await,
+        Ok(Some(_))
+    )
+}
+
+/// The outage monitor of one service.
+#[derive(Default)]
+pub struct Monitor {
+    detector: Detector,
+    prober: Prober,
+    /// What the database holds; `None` until it has been read.
+    saved: Option<Record>,
+}
+
+impl Monitor {
+    /// Whether the service endpoint has a reported outage and still fails.
+    pub fn is_endpoint_down(&self) -> bool {
+        self.detector.record.gateway_down && self.detector.failing_since.is_some()
+    }
+}
+
+impl Reconciler {
+    /// Raises the events that are due. It must run before `action` is carried out.
+    pub(super) fn note_outages(&mut self, view: &Topology, action: Option<&Action>) {
+        let checked = self.check_outages(view, action).map_err(Error::from);
+        self.debug_once("cannot check the gateway and the supervisor", checked);
+    }
+
+    fn check_outages(&mut self, view: &Topology, action: Option<&Action>) -> anyhow::Result<()> {
+        let (console, id, monitor) = (&self.console, &self.service.id, &mut self.outages);
+        let Some(seen) = console.provider.liveness(id) else {
+            return Ok(());
+        };
+        let setting = format!("outages/{id}");
+        if monitor.saved.is_none() {
+            let text = console.store.setting(&setting)?.unwrap_or_default();
+            monitor.detector.record = serde_json::from_str(&text).unwrap_or_default();
+            monitor.saved = Some(monitor.detector.record.clone());
+        }
+        if self.service.wanted != DesiredState::On || action == Some(&Action::Restore) {
+            monitor.prober = Prober::default();
+            monitor.detector.expect_stop();
+        } else {
+            let probe = if let Some((_, primary)) = view.target() {
+                monitor.prober.poll(seen.endpoint, primary)
+            } else {
+                monitor.prober = Prober::default();
+                Probe::Unknown
+            };
+            for text in monitor.detector.update(&seen, probe, Instant::now()) {
+                console.note(Some(id), "problem", &text);
+            }
+        }
+        let record = &monitor.detector.record;
+        if monitor.saved.as_ref() != Some(record) {
+            console
+                .store
+                .set(&setting, &serde_json::to_string(record)?)?;
+            monitor.saved = Some(record.clone());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::Probe::{Answered, Failed, Unknown};
+    use super::SupervisorState::{Changing, Crashed, Stopped};
+    use super::*;
+
+    fn process(pid: u32) -> ProcessIdentity {
+        serde_json::from_value(serde_json::json!({"pid": pid, "started": 1, "boot": "b"})).unwrap()
+    }
+
+    fn running(pid: u32, after_crash: bool) -> SupervisorState {
+        let process = process(pid);
+        SupervisorState::Running {
+            process,
+            after_crash,
+        }
+    }
+
+    /// A detector that observes once per second.
+    struct Timeline(Detector, Instant);
+
+    impl Timeline {
+        /// A healthy service with supervisor 1 and gateway 10.
+        fn new() -> Timeline {
+            let mut timeline = Timeline(Detector::default(), Instant::now());
+            timeline.expect(Stopped, None, Unknown, &[]);
+            timeline.expect(running(1, false), Some(10), Answered, &[]);
+            timeline
+        }
+
+        fn step(
+            &mut self,
+            state: SupervisorState,
+            gateway: Option<u32>,
+            probe: Probe,
+        ) -> Vec<String> {
+            self.1 += Duration::from_secs(1);
+            let seen = Liveness {
+                supervisor: state,
+                gateways: vec![gateway.map(process)],
+                endpoint: ([127, 0, 0, 1], 7100).into(),
+            };
+            self.0.update(&seen, probe, self.1)
+        }
+
+        /// Observes the same state for ten seconds, and checks how the events start.
+        #[track_caller]
+        fn expect(
+            &mut self,
+            state: SupervisorState,
+            gateway: Option<u32>,
+            probe: Probe,
+            starts: &[&str],
+        ) {
+            let steps = (0..10).flat_map(|_| self.step(state.clone(), gateway, probe));
+            let events: Vec<String> = steps.collect();
+            assert_eq!(events.len(), starts.len(), "{events:?}");
+            for (event, start) in events.iter().zip(starts) {
+                assert!(event.starts_with(start), "{events:?}");
+            }
+        }
+
+        fn restart_console(&mut self) {
+            let saved = serde_json::to_string(&self.0.record).unwrap();
+            self.0 = Detector {
+                record: serde_json::from_str(&saved).unwrap(),
+                ..Detector::default()
+            };
+        }
+    }
+
+    #[test]
+    fn a_gateway_that_keeps_crashing_is_one_outage() {
+        let mut t = Timeline::new();
+        let events: Vec<_> = (11..30)
+            .flat_map(|pid| t.step(running(1, false), Some(pid), Answered))
+            .collect();
+        assert!(
+            matches!(&events[..], [one] if one.contains("was restarted")),
+            "{events:?}"
+        );
+        t.restart_console();
+        t.expect(
+            running(1, false),
+            Some(29),
+            Answered,
+            &["resolved: the gateway"],
+        );
+        t.restart_console();
+        let both = ["the gateway exited unexpectedly", "resolved: the gateway"];
+        t.expect(running(1, false), Some(30), Answered, &both);
+    }
+
+    #[test]
+    fn a_dead_endpoint_is_reported_only_while_the_primary_answers() {
+        let mut t = Timeline::new();
+        let up = || running(1, false);
+        assert!(t.step(up(), Some(10), Failed).is_empty());
+        t.expect(up(), Some(10), Unknown, &[]);
+        t.expect(
+            up(),
+            Some(10),
+            Failed,
+            &["the service endpoint does not answer"],
+        );
+        t.expect(up(), Some(10), Unknown, &[]);
+        t.expect(up(), Some(10), Answered, &["resolved: the gateway"]);
+        t.expect(
+            up(),
+            None,
+            Failed,
+            &["the gateway exited and does not start"],
+        );
+        t.expect(up(), Some(11), Answered, &["resolved: the gateway"]);
+    }
+
+    #[test]
+    fn a_supervisor_that_exits_is_reported_once_whoever_starts_the_next() {
+        const OVER: &str = "resolved: the supervisor";
+        let mut t = Timeline::new();
+        t.expect(
+            Crashed,
+            Some(10),
+            Unknown,
+            &["the supervisor exited unexpectedly; the service keeps"],
+        );
+        t.restart_console();
+        t.expect(Crashed, None, Unknown, &[]);
+        t.expect(running(2, true), Some(11), Answered, &[OVER]);
+
+        t.restart_console();
+        let both = ["the supervisor exited unexpectedly and was started", OVER];
+        t.expect(running(3, true), Some(12), Answered, &both);
+
+        t.expect(
+            Stopped,
+            None,
+            Unknown,
+            &["the supervisor was stopped outside"],
+        );
+        t.expect(running(4, false), Some(13), Answered, &[OVER]);
+
+        // A console without a record, such as one that was just upgraded.
+        t.0 = Detector::default();
+        t.expect(
+            Crashed,
+            None,
+            Unknown,
+            &["the supervisor exited unexpectedly and no gateway"],
+        );
+    }
+
+    #[test]
+    fn planned_stops_raise_nothing() {
+        let mut t = Timeline::new();
+        t.0.expect_stop();
+        t.restart_console();
+        t.expect(Changing, None, Unknown, &[]);
+        t.expect(Stopped, None, Unknown, &[]);
+        t.expect(running(2, false), None, Unknown, &[]);
+        t.expect(running(2, false), Some(11), Answered, &[]);
+        // A cluster with its own console, restarted by its operator.
+        t.restart_console();
+        t.expect(running(3, false), Some(12), Answered, &[]);
+    }
+
+    #[tokio::test]
+    async fn a_probe_blames_the_endpoint_only_if_the_primary_answers() {
+        // An address of its own: no other test takes the closed port meanwhile.
+        let bind = || TcpListener::bind("127.0.0.7:0");
+        let (alive, hung) = (bind().await.unwrap(), bind().await.unwrap());
+        let (alive_at, hung_at) = (alive.local_addr().unwrap(), hung.local_addr().unwrap());
+        let closed_at = bind().await.unwrap().local_addr().unwrap();
+        tokio::spawn(async move { while alive.accept().await.is_ok() {} });
+        let results = tokio::join!(
+            probe(alive_at, closed_at.to_string()),
+            probe(hung_at, alive_at.to_string()),
+            probe(closed_at, alive_at.to_string()),
+            probe(closed_at, hung_at.to_string()),
+        );
+        assert_eq!(results, (Answered, Failed, Failed, Unknown));
+    }
+}
