@@ -71,11 +71,11 @@ def nobody_gets_in(ports, *logins):
 
 
 def ports_of(service):
-    """The ports of the endpoint and of the first node, which is the one that a restore creates."""
+    """The ports of both endpoints and of the first node, which is the one a restore creates."""
 
     def ports():
         spec = json.loads((service.dir / "cluster.json").read_text())
-        return [spec["port"], spec["nodes"][0]["client_port"]]
+        return [spec["port"], spec["replica_port"], spec["nodes"][0]["client_port"]]
 
     return ports
 

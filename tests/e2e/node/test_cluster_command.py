@@ -5,6 +5,7 @@ import os
 import subprocess
 
 from harness import BIN, Cluster, pontoon
+from ports import free_port
 
 
 class ProductionCluster(Cluster):
@@ -29,10 +30,13 @@ class ProductionCluster(Cluster):
 
 
 def test_life_cycle(launch):
-    cluster = launch(ProductionCluster, "hobbyist", ())
+    replica_port = free_port()
+    cluster = launch(ProductionCluster, "hobbyist", ("--replica-port", replica_port))
     assert cluster.client().set("key", "value")
     status = cluster.result("status")
     assert status["supervisor"] == cluster.process.pid
+    assert status["replica_uri"].endswith(f"@localhost:{replica_port}")
+    assert status["replica_uri"] in pontoon("cluster", "status", "--dir", cluster.dir).stdout
     assert "is already running" in cluster.refusal("start")
     assert "pontoon cluster stop" in cluster.refusal("purge")
 

@@ -5,6 +5,7 @@ import os
 import signal
 
 import pytest
+import redis
 
 import surface
 from harness import pontoon
@@ -45,6 +46,8 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
     spec = json.loads((directory / "cluster.json").read_text())
     cluster = new_cluster("business", directory=directory)
     assert cluster.status()["cluster_id"] == spec["cluster_id"]
+    status = cluster.status()
+    assert redis.Redis.from_url(status["replica_uri"], ssl_ca_certs=status["ca"]).ping()
 
     for _ in "primary", "standby":
         assert read_data(cluster) == expected["data"]
