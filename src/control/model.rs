@@ -311,8 +311,8 @@ pub struct Connection {
     pub password: String,
     /// CA certificate that verifies the service, in PEM format.
     pub ca: String,
-    /// URI of a standby. After `READONLY` the standby answers reads itself; it forwards all other
-    /// commands to the primary.
+    /// URI that leads to a standby that is caught up, or to the primary if there is none. After
+    /// `READONLY` a standby answers reads itself; it forwards all other commands to the primary.
     pub replica_uri: Option<String>,
     /// Like `uri`, with a DNS name that resolves to the primary. Requires the console's DNS server.
     pub name_uri: Option<String>,
