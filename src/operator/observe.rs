@@ -246,6 +246,13 @@ pub struct Timers {
     down_since: HashMap<u64, Instant>,
 }
 
+/// Whether a leader hears from a majority. One that does not still calls itself the primary,
+/// because Raft lets it lead until another node is elected.
+fn has_majority(leader: &StatusReply) -> bool {
+    let voters = || leader.members.iter().filter(|member| member.voter);
+    voters().filter(|member| member.reachable).count() * 2 > voters().count()
+}
+
 fn lasted(since: &mut HashMap<u64, Instant>, id: u64, holds: bool, now: Instant) -> Duration {
     if !holds {
         since.remove(&id);
@@ -298,10 +305,11 @@ impl Seen {
             .filter_map(|node| node.status.as_ref());
         let terms = answers.filter(|s| s.leader != 0).map(|s| s.term);
         let newest = terms.fold(published_term, u64::max);
-        let term_of = |id: u64| topology.nodes[&id].status.as_ref().map(|s| s.term);
+        let is_current = |status: &StatusReply| status.term == newest && has_majority(status);
+        let status_of = |id: u64| topology.nodes[&id].status.as_ref();
         topology.primary = topology
             .primary
-            .filter(|(id, _)| term_of(*id) == Some(newest));
+            .filter(|(id, _)| status_of(*id).is_some_and(is_current));
         self.cluster = Some(Cluster {
             id: cluster.into(),
             credentials,

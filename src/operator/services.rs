@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 use kube::api::DynamicObject;
+use kube::runtime::reflector::ObjectRef;
 use serde_json::{Value, json};
 
 use pontoon_kube::launch::Restored;
@@ -146,7 +147,7 @@ impl Pass<'_> {
         let mut metadata = metadata(cache, &name);
         if let Some(current) = ctx.get(cache, Kind::EndpointSlice, &name).await? {
             if current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster) {
-                return Ok(current);
+                return self.drop_stale_endpoints(&current).await.map(|()| current);
             }
             metadata["resourceVersion"] = json!(current.metadata.resource_version);
         }
@@ -161,6 +162,30 @@ impl Pass<'_> {
         });
         let created = ctx.create(cache, Kind::EndpointSlice, empty).await?;
         Ok(Arc::new(created))
+    }
+
+    /// Removes the addresses of pods that are gone, which may pass to somebody else's pods. No node
+    /// does that while there is no primary.
+    async fn drop_stale_endpoints(&self, slice: &DynamicObject) -> anyhow::Result<()> {
+        let listed = slice.data["endpoints"]
+            .as_array()
+            .map_or(&[][..], Vec::as_slice);
+        let has_pod = |endpoint: &&Value| {
+            let name = endpoint["targetRef"]["name"].as_str().unwrap_or_default();
+            let key = ObjectRef::new(name).within(names(self.cache).namespace);
+            let pod = self.ctx.stores.pods.get(&key);
+            pod.is_some_and(|pod| pod.spec.as_ref().is_some_and(|s| s.node_name.is_some()))
+        };
+        let kept: Vec<&Value> = listed.iter().filter(has_pod).collect();
+        if kept.len() == listed.len() {
+            return Ok(());
+        }
+        let metadata = json!({ "resourceVersion": slice.metadata.resource_version });
+        let patch = json!({ "metadata": metadata, "endpoints": kept });
+        let name = slice.name_any();
+        self.ctx
+            .patch(self.cache, Kind::EndpointSlice, &name, patch)
+            .await
     }
 
     /// Lets the pods write their two slices and nothing else, and admits only them and the operator

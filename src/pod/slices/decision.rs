@@ -87,9 +87,12 @@ pub fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
 pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<EndpointSlice> {
     let published = term(slice, pod)?;
     let (id, own) = (pod.launch.id.to_string(), Backend::of(pod).endpoint(pod));
+    let is_author = slice.annotations().get(PRIMARY) == Some(&id);
     let mut next = slice.clone();
     match claim {
-        Claim::OwnAddress if published == 0 || slice.annotations().get(PRIMARY) == Some(&id) => {
+        // The operator has removed the address of this node's previous pod.
+        Claim::OwnAddress if slice.endpoints.is_empty() && is_author => next.endpoints = vec![own],
+        Claim::OwnAddress if published == 0 || is_author => {
             let mut endpoints = next.endpoints.iter_mut();
             let listed = endpoints.find(|endpoint| endpoint.target_ref == own.target_ref)?;
             *listed = own;
@@ -209,6 +212,10 @@ pub mod tests {
         assert_eq!(decide(&replicas, &pod, &Claim::OwnAddress), None);
         assert_eq!(decide(&empty("c-1"), &pod, &Claim::OwnAddress), None);
         assert_eq!(decide(&before, &pod, &Claim::Nothing), None);
+        let mut emptied = before;
+        emptied.endpoints.clear();
+        assert_eq!(decide(&emptied, &pod, &Claim::OwnAddress), Some(after));
+        assert_eq!(decide(&emptied, &node(2), &Claim::OwnAddress), None);
     }
 
     #[test]
