@@ -246,8 +246,8 @@ pub struct Timers {
     down_since: HashMap<u64, Instant>,
 }
 
-/// Whether a leader hears from a majority. One that does not still calls itself the primary,
-/// because Raft lets it lead until another node is elected.
+/// Whether a leader hears from a majority. One that does not still calls itself the primary until
+/// its next write.
 fn has_majority(leader: &StatusReply) -> bool {
     let voters = || leader.members.iter().filter(|member| member.voter);
     voters().filter(|member| member.reachable).count() * 2 > voters().count()

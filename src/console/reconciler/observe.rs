@@ -64,6 +64,11 @@ pub fn observe(
         }
     });
     let mut nodes: Vec<NodeStatus> = nodes.collect();
+    // A leader notices that its majority is gone only at its next write.
+    let is_reached = |id: u64| members.iter().any(|m| m.id == id && m.reachable);
+    let voters = || nodes.iter().filter(|n| n.voter);
+    let gone = voters().filter(|n| (n.lost || n.away) && !is_reached(n.id));
+    let primary = primary.filter(|_| gone.count() * 2 < voters().count());
     if let Some(id) = crowded(&nodes, place, primary) {
         nodes.iter_mut().for_each(|n| n.crowded = n.id == id);
     }
