@@ -37,7 +37,13 @@ def test_a_restart_with_many_caches_causes_no_storm(kube, operator, namespace, f
         messages = [node["message"] for status in statuses for node in status["nodes"]]
         return len(messages) == 3 * count and all("nodes are available" in m for m in messages)
 
+    def is_quiet():
+        before = operator.metrics()[RECONCILES]
+        time.sleep(1)
+        return operator.metrics()[RECONCILES] == before
+
     wait_for("every cache to report its pending pods", is_settled, 600)
+    wait_for("the operator to finish", is_quiet)
     with operator.stopped():
         pass
     pod, started = operator.leader(), time.monotonic()
@@ -57,8 +63,7 @@ def test_a_restart_with_many_caches_causes_no_storm(kube, operator, namespace, f
         f"API calls {dict(sorted(verbs.items()))}, peak RSS {peak} MiB, anonymous memory {heap} MiB"
     )
     here = [request for request in requests if f"/{namespace.name}/" in request["requestURI"]]
-    assert writes_in(here) == {}
-    assert len(here) <= FIRST_RECONCILES_MAX * count, count_requests(here)
+    assert not count_requests(here), "a cache that is as it should be needs no request"
     assert metrics["pontoon_operator_reconcile_errors_total"] == 0
     assert metrics[RECONCILES] <= count * (FIRST_RECONCILES_MAX + elapsed / RECONCILE_INTERVAL_MIN)
 

@@ -27,7 +27,7 @@ def write_around_a_second(cache, writer):
         writer.wait_for_write()
         # No write is in progress at that second, so the model is exact.
         writer.pause()
-        writes = writer.report().writes + [w for w in writer.writes if w.error]
+        writes = writer.report(since=0).writes
         # A write that returned an error may have taken effect.
         happened = [w for w in writes if not w.error or client.exists(w.key)]
         second = math.ceil(time.time() + 0.2)

@@ -42,6 +42,8 @@ class Kubernetes:
         self.kubeconfig = self.state.kubeconfig
         self.network_path = f"/proc/{self.state.plane_pid.read_text()}/ns/net"
         self.api = Api(self.state)
+        # Known only to the process that started the cluster.
+        self.keeper = None
 
     @contextlib.contextmanager
     def network(self):

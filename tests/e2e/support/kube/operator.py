@@ -18,6 +18,8 @@ LEASE = "pontoon-operator"
 
 
 class Operator:
+    """The pods of the release `pontoon`, of which one holds the Lease."""
+
     def __init__(self, cluster):
         self.cluster, self.api = cluster, Api(cluster.state, OPERATOR_NAMESPACE)
 

@@ -125,7 +125,8 @@ class Writer:
         """By default, from the first acknowledged write."""
         until = time.time()
         self.writes += map(Write._make, self.call(f"record?skip={len(self.writes)}"))
-        since = since or min((w.ended for w in self.writes if not w.error), default=0)
+        if since is None:
+            since = min((write.ended for write in self.writes if not write.error), default=0)
         return Report(since, until, [write for write in self.writes if write.ended >= since])
 
     def wait_for_write(self, streams=("steady", "fresh"), seconds=180):
