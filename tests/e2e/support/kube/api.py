@@ -115,8 +115,12 @@ class Api:
 
     def watch(self, kind, **query):
         """Yields every resource of a kind, and then each one that is added or changed."""
-        with self.open("GET", self.path(kind, watch="true", **query), timeout=None) as response:
+        # Without a version, the API server waits for progress reports that Debian's etcd lacks.
+        query = {"watch": "true", "resourceVersion": 0, **query}
+        with self.open("GET", self.path(kind, **query), timeout=None) as response:
             for event in map(json.loads, response):
+                if event["type"] == "ERROR":
+                    raise ApiError(event["object"]["code"], event["object"]["message"])
                 if event["type"] in ("ADDED", "MODIFIED"):
                     yield event["object"]
 
