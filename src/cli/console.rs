@@ -240,7 +240,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         .mode(0o700)
         .create(&args.dir)
         .with_context(|| format!("cannot create directory {}", args.dir.display()))?;
-    telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
+    // The console reports failed Kubernetes requests itself, and without credentials.
+    let filter = "info,kube_client=off";
+    telemetry::start(args.log_format.into(), filter, args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");

@@ -2,7 +2,8 @@
 //!
 //! Always: a request to replace data names the cluster ID that the service had when the user made
 //! it. The operator ignores a request for another cluster, so repeating one after a restart of the
-//! console cannot discard later writes.
+//! console cannot discard later writes. A request that does not start soon is withdrawn, so that it
+//! cannot take a user by surprise once the cluster or the store is back.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,13 +20,16 @@ use super::manifest::{self, Resource};
 use super::{Remote, requests};
 use crate::backups::{Forked, PointInTime, RestoreTarget};
 use crate::provider::RestorePoint;
-use crate::{Console, Error};
+use crate::{Console, Error, now_ms};
 
 /// The annotation that marks `spec.restoreInPlace` as the console's. Its value is the generation
 /// before the request, which tells its outcome from that of an earlier one.
 const REQUESTED: &str = "console.pontoon.dev/restore-after";
-/// The setting, of each service, with the cluster ID whose data is to be replaced.
+/// The setting, of each service, with the cluster ID whose data is to be replaced and the time of
+/// the request.
 const CONFIRMED: &str = "restore-cluster";
+/// How long a restore in place may wait to be started.
+const START_TIMEOUT_MS: i64 = 10 * 60 * 1000;
 /// How long a fork may take.
 const FORK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,13 +47,16 @@ enum Step {
     Abandon(&'static str),
 }
 
-fn next_step(cache: &Resource, cluster_id: &str) -> Step {
+fn next_step(cache: &Resource, cluster_id: &str, waited_ms: i64) -> Step {
+    const LATE: &str = "it did not start within ten minutes; request it again";
+    let is_late = waited_ms > START_TIMEOUT_MS;
     const REPLACED: &str = "the data that it was to replace has been replaced since";
     let status = &cache.status;
     let has_request = cache.spec["restoreInPlace"].is_object();
     let is_replaced = status.cluster_id != cluster_id && status.phase != "Restoring";
     let Ok(after) = cache.annotation(REQUESTED).parse::<i64>() else {
         return match (cache.is_observed(), is_replaced, has_request) {
+            _ if is_late => Step::Abandon(LATE),
             (false, ..) => Step::Wait,
             (_, true, _) => Step::Abandon(REPLACED),
             (_, _, true) => Step::Clear,
@@ -61,6 +68,7 @@ fn next_step(cache: &Resource, cluster_id: &str) -> Step {
         Some(report) if report.index.is_some() || report.error.is_some() => Step::Finish,
         Some(_) if is_replaced && status.is(condition::READY) => Step::Finish,
         Some(_) => Step::Wait,
+        None if is_late => Step::Abandon(LATE),
         None if !cache.is_observed() => Step::Wait,
         None if !has_request => Step::Abandon("spec.restoreInPlace was removed from the Cache"),
         None if is_replaced => Step::Abandon(REPLACED),
@@ -94,14 +102,16 @@ pub async fn advance(
         return Ok(None);
     }
     let confirmed = console.store.setting(&format!("{CONFIRMED}/{id}"))?;
-    let confirmed = confirmed.unwrap_or_default();
+    let confirmed = confirmed.as_ref().and_then(|text| text.split_once(' '));
+    let (confirmed, at_ms) = confirmed.unwrap_or_default();
+    let waited_ms = now_ms() - at_ms.parse().unwrap_or(0);
     let step = match service.restore.as_str() {
         // The request is from a database that was lost. It is left to finish.
-        "" => match next_step(cache, requested_cluster(cache)) {
+        "" => match next_step(cache, requested_cluster(cache), 0) {
             Step::Wait => Step::Wait,
             _ => Step::Finish,
         },
-        _ => next_step(cache, &confirmed),
+        _ => next_step(cache, confirmed, waited_ms),
     };
     let (after, request) = match step {
         Step::Wait => return Ok(None),
@@ -196,7 +206,8 @@ impl Remote {
             ));
         }
         let setting = format!("{CONFIRMED}/{id}");
-        Ok(console.store.set(&setting, &cache.status.cluster_id)?)
+        let value = format!("{} {}", cache.status.cluster_id, now_ms());
+        Ok(console.store.set(&setting, &value)?)
     }
 
     /// Creates `fork` from this service's backups, or waits for the `Cache` that an earlier console
@@ -293,18 +304,20 @@ mod tests {
             ..RestoreReport::default()
         };
         status.restore = Some(failed(3));
-        assert_eq!(next_step(&cache, "old"), Step::Clear);
+        assert_eq!(next_step(&cache, "old", 0), Step::Clear);
         (cache.spec, cache.generation) = (json!({}), 4);
-        assert_eq!(next_step(&cache, "old"), Step::Wait);
+        assert_eq!(next_step(&cache, "old", 0), Step::Wait);
         cache.status.observed_generation = Some(4);
-        assert_eq!(next_step(&cache, "old"), Step::Request);
-        assert!(matches!(next_step(&cache, "older"), Step::Abandon(_)));
+        assert_eq!(next_step(&cache, "old", 0), Step::Request);
+        assert!(matches!(next_step(&cache, "older", 0), Step::Abandon(_)));
 
         cache.annotations = json!({ REQUESTED: "4" });
         cache.spec = json!({ "restoreInPlace": { "clusterId": "old" } });
         (cache.generation, cache.status.observed_generation) = (5, Some(5));
-        assert_eq!(next_step(&cache, "old"), Step::Wait);
+        assert_eq!(next_step(&cache, "old", 0), Step::Wait);
+        let late = START_TIMEOUT_MS + 1;
+        assert!(matches!(next_step(&cache, "old", late), Step::Abandon(_)));
         cache.status.restore = Some(failed(5));
-        assert_eq!(next_step(&cache, "old"), Step::Finish);
+        assert_eq!(next_step(&cache, "old", late), Step::Finish);
     }
 }
