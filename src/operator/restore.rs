@@ -107,6 +107,11 @@ impl Pass<'_> {
                 self.ctx.warn(self.cache, reason::PROBLEM, text).await;
                 return Ok(());
             }
+            // The cache still has its data, so a request that has to wait is not a problem.
+            Err(RestoreError::Retry(why)) if request.is_some() => {
+                (self.doing, self.is_busy) = (Some(format!("cannot restore yet: {why}")), false);
+                return Ok(());
+            }
             Err(error) => bail!("cannot restore the backup: {error}"),
         };
         self.report_restore(None);

@@ -96,6 +96,41 @@ def test_the_nodes_of_a_deleted_machine_are_replaced(kube, namespace, figure):
 
 
 @pytest.mark.long
+def test_a_silent_machine_loses_its_voter_but_keeps_a_single_node(kube, namespace):
+    impatient = {"scheduling": {"replaceAfterSeconds": 10}}
+    cache = namespace.new_cache("cache", "premium", **impatient)
+    before = cache.wait_ready()
+    machine = cache.machine_of(before["primary"])
+    there = {"replaceAfterSeconds": 10, "nodeSelector": {"kubernetes.io/hostname": machine}}
+    single = namespace.new_cache(
+        "single", "hobbyist", backup=namespace.backup_store(), scheduling=there
+    )
+    elsewhere = next(other for other in kube.machines if other != machine)
+    writers = [cache.writer(machine), cache.writer(elsewhere), single.writer(elsewhere)]
+    single.wait_event("BackupVerified")
+    cluster_id = single.wait_ready()["clusterId"]
+
+    def is_replaced():
+        status = cache.status()
+        pods = column(status, "pod")
+        return before["primary"] not in pods and column(status, "ready") == [True] * 3
+
+    with kube.cut_off(machine):
+        wait_for("the former primary to be replaced", is_replaced, 300)
+        wait_for("the reason", lambda: "not ready" in single.status()["message"])
+        assert single.status()["clusterId"] == cluster_id
+        published = cache.slice()["metadata"]["annotations"]["pontoon.dev/term"]
+    # The former primary comes back as a node that is no longer a member.
+    cache.wait_ready(lambda status: column(status, "machine") == list(kube.machines))
+    assert int(cache.slice()["metadata"]["annotations"]["pontoon.dev/term"]) >= int(published)
+    assert single.wait_ready()["clusterId"] == cluster_id
+    for writer in writers:
+        writer.wait_for_write()
+        writer.verify()
+    namespace.assert_nothing_left_over()
+
+
+@pytest.mark.long
 def test_a_lost_majority_is_recovered_only_on_request(namespace):
     cache = namespace.new_cache("cache", "premium")
     writer = cache.writer()
