@@ -22,15 +22,27 @@ pub const CORRUPT_MARKER: &str = "damaged";
 /// # Errors
 /// When it belongs to another cluster, or cannot be read or written.
 pub fn claim(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
+    if is_claimed(data_dir, cluster)? {
+        Ok(())
+    } else {
+        mark(data_dir, cluster)
+    }
+}
+
+/// Whether the directory belongs to `cluster` rather than to none.
+///
+/// # Errors
+/// When it belongs to another cluster, or cannot be read.
+pub fn is_claimed(data_dir: &Path, cluster: &str) -> anyhow::Result<bool> {
     let path = data_dir.join(CLUSTER);
     match std::fs::read_to_string(&path) {
-        Ok(text) if text.trim() == cluster => Ok(()),
+        Ok(text) if text.trim() == cluster => Ok(true),
         Ok(text) => bail!(
             "the data in {} belongs to cluster {}, and this node is configured for {cluster}",
             data_dir.display(),
             text.trim()
         ),
-        Err(e) if e.kind() == ErrorKind::NotFound => mark(data_dir, cluster),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(false),
         Err(e) => Err(e).with_context(|| path.display().to_string()),
     }
 }

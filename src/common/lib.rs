@@ -1,5 +1,5 @@
 //! Utilities that every Pontoon crate may use: clocks, crash-safe files, background work, the
-//! memory budget, logging, fault injection and shared limits.
+//! memory budget, logging, user input, fault injection and shared limits.
 //!
 //! This crate depends on no other Pontoon crate.
 
@@ -13,9 +13,11 @@ pub mod fault_injection;
 pub mod fs;
 pub mod ids;
 pub mod incremental_sync;
+pub mod input;
 pub mod limits;
 pub mod lock_file;
 pub mod memory;
+pub mod preflight;
 pub mod rlimit;
 pub mod secret;
 pub mod suggest;

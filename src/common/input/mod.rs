@@ -1,0 +1,19 @@
+//! Reads input as people type and save it: in any letter case, with units, with stray spaces, and
+//! in the encodings that editors on Windows write.
+//!
+//! - A bare number means what it would mean without this module.
+//! - Ambiguous input is refused. An error names the value and the fix, and never quotes a file.
+//! - Redis commands do not use this module; their syntax and errors are Redis's.
+
+mod quantity;
+mod text;
+mod timestamp;
+mod words;
+
+pub use quantity::{
+    BYTE, DAY, GIB, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND, days, duration, mebibytes,
+    milliseconds, number, seconds, size,
+};
+pub use text::{decode, line_at, read_password, read_text, read_token, trim, trim_path};
+pub use timestamp::{Moment, Zone, hour, time};
+pub use words::{WEEKDAYS, choice, find, list, same, switch, weekday};
