@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
+use hdrhistogram::Histogram;
+
 use pontoon_engine::Role;
 use pontoon_engine::command::table::SPECS;
 use pontoon_keyspace::evict;
@@ -20,6 +22,23 @@ fn n(counter: &AtomicU64) -> u64 {
 
 fn zeros(text: &mut String, names: &[&str]) {
     names.iter().for_each(|name| field(text, name, 0));
+}
+
+/// How many values are at most each power of two, as `le_512=3,le_2048=7`. A power that adds no
+/// value is left out, as in LATENCY HISTOGRAM.
+fn cumulative_counts(histogram: &Histogram<u64>) -> String {
+    let (mut rows, mut below, mut bound) = (Vec::new(), 0, 1u64);
+    while below < histogram.len() && bound <= histogram.high().saturating_mul(2) {
+        let count = histogram.count_between(0, bound);
+        if count > below {
+            rows.push(format!("le_{bound}={count}"));
+        }
+        (below, bound) = (count, bound * 2);
+    }
+    if rows.is_empty() {
+        return "le_1=0".into();
+    }
+    rows.join(",")
 }
 
 fn kernel(name: &str) -> String {
@@ -471,6 +490,8 @@ pub fn pontoon(x: &Exec<'_>, text: &mut String) {
     field(text, "log_syncs", facts.log_syncs);
     field(text, "log_sync_p50_usec", facts.sync_p50_us);
     field(text, "log_sync_p99_usec", facts.sync_p99_us);
+    let commits = cumulative_counts(x.core.commits());
+    field(text, "commit_histogram_usec", commits);
     field(text, "batches_in_flight", x.core.in_flight());
     field(text, "store_durable_index", facts.durable);
     field(text, "store_backlog_bytes", facts.store_backlog_bytes);
@@ -482,4 +503,20 @@ pub fn pontoon(x: &Exec<'_>, text: &mut String) {
     let unit = if in_bytes { "bytes" } else { "log-entries" };
     field(text, "repl_offset_unit", unit);
     super::modes::fields(x, text);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commit_times_are_counted_up_to_powers_of_two() {
+        let mut histogram = Histogram::<u64>::new_with_bounds(1, 60_000_000, 2).unwrap();
+        assert_eq!(cumulative_counts(&histogram), "le_1=0");
+        for us in [300, 400, 1500, u64::MAX] {
+            histogram.saturating_record(us);
+        }
+        let expected = "le_512=2,le_2048=3,le_67108864=4";
+        assert_eq!(cumulative_counts(&histogram), expected);
+    }
 }
