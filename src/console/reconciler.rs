@@ -7,6 +7,7 @@
 mod liveness;
 pub mod observe;
 mod outages;
+mod primary_change;
 mod reasons;
 mod restore_backoff;
 pub mod status;
@@ -32,7 +33,8 @@ use super::provider::{Deployment, NodeTemplate};
 use super::{Console, Error, alerts, dns, now_ms, quorum_loss};
 use crate::limits;
 use observe::{committed, node_of, observe, role_of, says, sick};
-use reasons::{why_replaced, why_succeeded};
+pub use primary_change::PrimaryChange;
+use reasons::why_replaced;
 use status::{connection_of, limits_of, shared};
 
 /// How often a service is looked at, besides each change that its nodes report.
@@ -69,6 +71,8 @@ pub struct StatusCache {
     bells: RwLock<HashMap<String, Arc<Notify>>>,
     /// Held while a node of a service is begun anew.
     restarts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// When a switchover was requested whose new primary has not been observed yet.
+    switchovers: Mutex<HashMap<String, Instant>>,
 }
 
 impl StatusCache {
@@ -192,12 +196,14 @@ impl Console {
         }
     }
 
-    /// Removes a deleted service from the status cache.
+    /// Removes a deleted service from the status cache, and its metric history.
     pub(crate) fn withdraw(&self, id: &str) {
         self.board.bells.write().remove(id);
         self.board.overviews.write().remove(id);
         self.board.samples.write().remove(id);
         self.board.restarts.lock().remove(id);
+        self.board.switchovers.lock().remove(id);
+        self.history.remove(id);
         self.changed.send_modify(|n| *n += 1);
     }
 
@@ -234,7 +240,14 @@ impl Console {
         };
         let lags = observed.nodes.iter().filter(|n| !n.witness && n.voter);
         let lag = lags.map(|n| n.lag).max().unwrap_or(0);
-        if let Some(sample) = sampler.take(place, node, lag).await {
+        if let Some((sample, reading)) = sampler.measure(place, node, lag).await {
+            let saved = self.history.record(id, sample.at_ms, reading).await;
+            if let Err(error) = &saved
+                && !sampler.has_failed_to_save
+            {
+                tracing::warn!(service = id, %error, "cannot save the metric history");
+            }
+            sampler.has_failed_to_save = saved.is_err();
             self.board.sample(id, sample);
         }
         for text in sampler.unapplied.take_events() {
@@ -471,8 +484,8 @@ impl Reconciler {
         match self.primary {
             None => self.note("serving", format!("node {now} is the primary{expired}")),
             Some(before) if before != now => {
-                let why = why_succeeded(before, place, view);
-                let text = format!("node {now} was promoted to primary: node {before} {why}");
+                let was_requested = self.console.take_switchover(&self.service.id);
+                let text = primary_change::describe(before, now, was_requested, place, view);
                 self.note("failover", text);
             }
             Some(_) => {}
@@ -529,9 +542,8 @@ impl Reconciler {
             }
             Action::HandOver(to) => {
                 let mut leader = self.leader(view).await?;
-                answer(leader.transfer(NodeRequest { id: to }))
-                    .await
-                    .map_err(refused)?;
+                let done = console.switch_over(&id, &mut leader, to).await;
+                done.map_err(refused)?;
                 let why = "requested a switchover so that the current primary can be restarted \
                            or removed";
                 self.note("hand-over", why.into());

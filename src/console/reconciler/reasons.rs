@@ -10,6 +10,8 @@ use crate::provider::Deployment;
 
 /// A process that began so lately had ended when another node took over, seconds.
 const RECENT_RESTART_S: u64 = 10;
+/// The reason for a primary that is still running.
+pub const STEPPED_DOWN: &str = "is healthy and stepped down";
 
 /// Why another node serves as primary in the place of that one.
 pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &'static str {
@@ -22,7 +24,7 @@ pub fn why_succeeded(old: u64, place: Option<&Deployment>, view: &Topology) -> &
         (Some(n), None) if n.away_since_ms.is_some() => "is on an unreachable host",
         (_, None) => "is unreachable",
         (_, Some(s)) if s < RECENT_RESTART_S => "restarted",
-        (_, Some(_)) => "is healthy and stepped down",
+        (_, Some(_)) => STEPPED_DOWN,
     }
 }
 
@@ -51,7 +53,7 @@ pub fn why_replaced(old: u64, place: Option<&Deployment>, view: &Topology) -> St
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use pontoon_admin_client::{Address, ObservedNode};
     use pontoon_net::tls::files::Pair;
     use pontoon_net::tls::peer::Files;
@@ -60,17 +62,20 @@ mod tests {
     use super::*;
     use crate::provider::DeployedNode;
 
-    #[test]
-    fn a_failover_says_what_became_of_the_primary_before() {
-        let address = Address {
+    fn address() -> Address {
+        Address {
             client: String::new(),
             peer: String::new(),
-        };
+        }
+    }
+
+    /// A deployment of node 1.
+    pub fn deployment() -> Deployment {
         let pair = Pair {
             cert: "admin.pem".into(),
             key: "admin.key".into(),
         };
-        let mut place = Deployment {
+        Deployment {
             cluster: "c".into(),
             name: String::new(),
             operator: Files {
@@ -83,7 +88,7 @@ mod tests {
             program: String::new(),
             nodes: vec![DeployedNode {
                 id: 1,
-                address: address.clone(),
+                address: address(),
                 announced: String::new(),
                 running: true,
                 lost: false,
@@ -96,16 +101,27 @@ mod tests {
             }],
             hosts: Vec::new(),
             connection: None,
+        }
+    }
+
+    /// A node that answers.
+    pub fn observed(uptime_s: u64, term: u64) -> ObservedNode {
+        let mut seen = ObservedNode::new(address());
+        let status = StatusReply {
+            uptime_s,
+            term,
+            ..StatusReply::default()
         };
+        (seen.connected, seen.heard, seen.status) = (true, Some(Instant::now()), Some(status));
+        seen
+    }
+
+    #[test]
+    fn a_failover_says_what_became_of_the_primary_before() {
+        let mut place = deployment();
         let runs_for = |uptime_s| {
-            let mut seen = ObservedNode::new(address.clone());
-            let status = StatusReply {
-                uptime_s,
-                ..StatusReply::default()
-            };
-            (seen.connected, seen.heard, seen.status) = (true, Some(Instant::now()), Some(status));
             let mut view = Topology::default();
-            view.nodes.insert(1, seen);
+            view.nodes.insert(1, observed(uptime_s, 1));
             view
         };
         let why = |place: &Deployment, view: &Topology| why_succeeded(1, Some(place), view);

@@ -1,0 +1,35 @@
+//! The API routes that list and test the console's webhooks.
+
+use std::sync::Arc;
+
+use axum::Json;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::api::Reads;
+use super::problem::Problem;
+use super::user::TokenUser;
+use crate::Console;
+use crate::webhooks::{TestResult, Webhook};
+
+/// The API routes of this module.
+pub fn api() -> OpenApiRouter<Arc<Console>> {
+    OpenApiRouter::new()
+        .routes(routes!(list_webhooks))
+        .routes(routes!(test_webhooks))
+}
+
+/// Lists the console's webhooks. Requires an administrator of the main organization.
+#[utoipa::path(get, path = "/api/v1/webhooks", security(("token" = [])),
+    responses((status = 200, body = Vec<Webhook>), Reads))]
+async fn list_webhooks(TokenUser(desk): TokenUser) -> Result<Json<Vec<Webhook>>, Problem> {
+    Ok(Json(desk.webhooks()?))
+}
+
+/// Sends a test event to each webhook and returns the results. Requires an administrator of the
+/// main organization.
+#[utoipa::path(post, path = "/api/v1/webhooks/test", security(("token" = [])),
+    responses((status = 200, body = Vec<TestResult>), Reads))]
+async fn test_webhooks(TokenUser(desk): TokenUser) -> Result<Json<Vec<TestResult>>, Problem> {
+    Ok(Json(desk.test_webhooks().await?))
+}
