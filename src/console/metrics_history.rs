@@ -1,6 +1,10 @@
-//! Metric history for the charts, sampled every few seconds from the primary's INFO output.
+//! Samples a service's metrics every few seconds from the primary's INFO output. `metric` defines
+//! the series, and `store` keeps their history.
 //!
 //! Invariant: a sample that does not arrive in time is skipped, and nothing else waits for it.
+
+mod metric;
+mod store;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -14,6 +18,9 @@ use pontoon_resp::Value;
 
 use super::now_ms;
 use super::provider::{DeployedNode, Deployment};
+pub(crate) use metric::Reading;
+pub use metric::{Marker, Metric, Metrics, Range, Series, Unit};
+pub(crate) use store::History;
 
 /// How often the primary is asked.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,6 +34,8 @@ const CONSOLE_COMMANDS: [&str; 5] = [
     "acl|list:",
     "config|get:",
 ];
+/// The commands that one sample sends, which the primary counts like any others.
+const COMMANDS_PER_SAMPLE: f64 = 2.0;
 
 /// A service's metrics at one point in time.
 #[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
@@ -54,15 +63,104 @@ pub struct Sample {
 /// How many calls of a command took at most so many microseconds since the process began: microseconds and calls, ascending.
 type Curve = Vec<(u64, u64)>;
 
-/// What a primary had counted at a moment.
-struct Counts {
+/// A primary's INFO fields and latency histograms at one moment.
+struct Snapshot {
     at: Instant,
-    commands: u64,
-    hits: u64,
-    misses: u64,
-    /// The command that was sent most: how long it takes is what its users wait for.
+    /// The numeric fields.
+    fields: HashMap<String, f64>,
+    /// The most frequent command.
     most: String,
-    curve: Curve,
+    /// Its execution times.
+    executions: Curve,
+    /// Empty if the node's release does not report commit times.
+    commits: Curve,
+}
+
+impl Snapshot {
+    /// None if `info` is not INFO output.
+    fn parse(at: Instant, info: &str, executions: Curve) -> Option<Snapshot> {
+        let lines = || info.lines().filter_map(|line| line.split_once(':'));
+        let number = |(name, value): (&str, &str)| {
+            let value = value.trim().parse::<f64>().ok();
+            Some((name.to_string(), value.filter(|v| v.is_finite())?))
+        };
+        let commits = lines().find(|(name, _)| *name == "commit_histogram_usec");
+        let snapshot = Snapshot {
+            at,
+            fields: lines().filter_map(number).collect(),
+            most: most(info).to_string(),
+            executions,
+            commits: commits.map_or_else(Vec::new, |(_, rows)| commit_curve(rows)),
+        };
+        snapshot.field("total_commands_processed")?;
+        Some(snapshot)
+    }
+
+    fn field(&self, name: &str) -> Option<f64> {
+        self.fields.get(name).copied()
+    }
+
+    fn sum(&self, names: &[&str]) -> Option<f64> {
+        names.iter().map(|name| self.field(name)).sum()
+    }
+
+    /// What happened between `before` and this snapshot.
+    fn since(&self, before: &Snapshot, lag: u64) -> (Sample, Reading) {
+        let seconds = self.at.duration_since(before.at).as_secs_f64().max(0.001);
+        // CONFIG RESETSTAT makes the counters go down.
+        let increase = |names: &[&str]| Some((self.sum(names)? - before.sum(names)?).max(0.0));
+        let commands = increase(&["total_commands_processed"]).unwrap_or(0.0);
+        let hits = increase(&["keyspace_hits"]).unwrap_or(0.0);
+        let lookups = hits + increase(&["keyspace_misses"]).unwrap_or(0.0);
+        let executions: &[(u64, u64)] = if before.most == self.most {
+            &before.executions
+        } else {
+            &[]
+        };
+        let gauge = |name: &str| self.field(name).unwrap_or(0.0) as u64;
+        let sample = Sample {
+            at_ms: now_ms(),
+            operations: commands / seconds,
+            p50_us: latency(executions, &self.executions, 0.5),
+            p99_us: latency(executions, &self.executions, 0.99),
+            used_memory: gauge("used_memory"),
+            maxmemory: gauge("maxmemory"),
+            hit_rate: if lookups > 0.0 { hits / lookups } else { 0.0 },
+            // The sampler's own session is not a client.
+            clients: gauge("connected_clients").saturating_sub(1),
+            lag,
+        };
+
+        let rate = |names: &[&str]| Some((increase(names)? / seconds, seconds));
+        let once = |value: f64| (value, 1.0);
+        let percentile = |before: &[(u64, u64)], now: &[(u64, u64)], share: f64| {
+            let total = |curve: &[(u64, u64)]| curve.last().map_or(0, |(_, calls)| *calls);
+            let calls = total(now).saturating_sub(total(before));
+            Some((latency(before, now, share), calls as f64))
+        };
+        let reading = Reading::new(|metric| match metric {
+            Metric::Operations => {
+                let of_clients = (commands - COMMANDS_PER_SAMPLE).max(0.0);
+                Some((of_clients / seconds, seconds))
+            }
+            Metric::CommitP50 => percentile(&before.commits, &self.commits, 0.5),
+            Metric::CommitP99 => percentile(&before.commits, &self.commits, 0.99),
+            Metric::ExecutionP50 => percentile(executions, &self.executions, 0.5),
+            Metric::ExecutionP99 => percentile(executions, &self.executions, 0.99),
+            Metric::UsedMemory => self.field("used_memory").map(once),
+            Metric::Maxmemory => self.field("maxmemory").filter(|max| *max > 0.0).map(once),
+            Metric::Evictions => rate(&["evicted_keys"]),
+            Metric::HitRate => Some((sample.hit_rate * 100.0, lookups)),
+            Metric::Connections => Some(once(sample.clients as f64)),
+            Metric::Cpu => rate(&["used_cpu_sys", "used_cpu_user"])
+                .map(|(cores, weight)| (cores * 100.0, weight)),
+            Metric::Disk => self.sum(&["log_bytes", "store_disk_bytes"]).map(once),
+            Metric::NetworkIn => rate(&["total_net_input_bytes"]),
+            Metric::NetworkOut => rate(&["total_net_output_bytes"]),
+            Metric::Lag => Some(once(lag as f64)),
+        });
+        (sample, reading)
+    }
 }
 
 /// Asks a primary now and then.
@@ -70,7 +168,9 @@ struct Counts {
 pub struct Sampler {
     talk: Option<(u64, AdminSession)>,
     asked: Option<Instant>,
-    before: Option<Counts>,
+    before: Option<Snapshot>,
+    /// The last reading could not be saved, and that was logged.
+    pub(super) has_failed_to_save: bool,
     /// Reads the same INFO for changes that an import or REPLICAOF could not apply.
     pub(super) unapplied: super::imports::UnappliedChanges,
 }
@@ -83,6 +183,17 @@ impl Sampler {
         node: &DeployedNode,
         lag: u64,
     ) -> Option<Sample> {
+        let (sample, _) = self.measure(place, node, lag).await?;
+        Some(sample)
+    }
+
+    /// Like [`Sampler::take`], with the reading for the history.
+    pub(crate) async fn measure(
+        &mut self,
+        place: &Deployment,
+        node: &DeployedNode,
+        lag: u64,
+    ) -> Option<(Sample, Reading)> {
         if self.asked.is_some_and(|at| at.elapsed() < SAMPLE_INTERVAL) {
             return None;
         }
@@ -93,7 +204,9 @@ impl Sampler {
             return None;
         };
         self.unapplied.observe(&info);
-        self.sample(&info, curve, lag)
+        let before = self.before.take();
+        self.before = Snapshot::parse(Instant::now(), &info, curve);
+        Some(self.before.as_ref()?.since(&before?, lag))
     }
 
     /// What INFO says, and the latencies of the command that was sent most.
@@ -114,45 +227,6 @@ impl Sampler {
         // Where latencies are not tracked there are none.
         let curve = curve(&told.ok()?).unwrap_or_default();
         Some((info, curve))
-    }
-
-    fn sample(&mut self, info: &str, curve: Curve, lag: u64) -> Option<Sample> {
-        let fields: HashMap<&str, &str> = info.lines().filter_map(|l| l.split_once(':')).collect();
-        let number = |name: &str| fields.get(name).and_then(|v| v.trim().parse::<u64>().ok());
-        let now = Counts {
-            at: Instant::now(),
-            commands: number("total_commands_processed")?,
-            hits: number("keyspace_hits")?,
-            misses: number("keyspace_misses")?,
-            most: most(info).to_string(),
-            curve,
-        };
-        let before = self.before.take();
-        let now = self.before.insert(now);
-        let before = before?;
-        let seconds = now.at.duration_since(before.at).as_secs_f64().max(0.001);
-        let hits = now.hits.saturating_sub(before.hits);
-        let misses = now.misses.saturating_sub(before.misses);
-        let earlier: &[(u64, u64)] = if before.most == now.most {
-            &before.curve[..]
-        } else {
-            &[]
-        };
-        Some(Sample {
-            at_ms: now_ms(),
-            operations: now.commands.saturating_sub(before.commands) as f64 / seconds,
-            p50_us: latency(earlier, &now.curve, 0.5),
-            p99_us: latency(earlier, &now.curve, 0.99),
-            used_memory: number("used_memory").unwrap_or(0),
-            maxmemory: number("maxmemory").unwrap_or(0),
-            hit_rate: match hits + misses {
-                0 => 0.0,
-                reads => hits as f64 / reads as f64,
-            },
-            // Its own session is none of a client's.
-            clients: number("connected_clients").unwrap_or(0).saturating_sub(1),
-            lag,
-        })
     }
 }
 
@@ -180,6 +254,15 @@ fn curve(told: &Value) -> Option<Curve> {
     let rows = rows.as_slice()?.chunks_exact(2);
     rows.map(|row| Some((number(&row[0])?, number(&row[1])?)))
         .collect()
+}
+
+/// Parses INFO's `le_512=3,le_2048=7`.
+fn commit_curve(rows: &str) -> Curve {
+    let row = |row: &str| {
+        let (us, count) = row.trim().strip_prefix("le_")?.split_once('=')?;
+        Some((us.parse().ok()?, count.parse().ok()?))
+    };
+    rows.split(',').filter_map(row).collect()
 }
 
 /// So many microseconds took at most a share of those calls that came between two answers; 0 where none did. What is told are powers of
@@ -231,29 +314,73 @@ mod tests {
         assert_eq!(curve(&Value::Array(Vec::new())), None);
     }
 
+    /// INFO output after `n` identical periods of work.
+    fn info(n: u64) -> String {
+        let counters = [
+            ("total_commands_processed", 1002),
+            ("keyspace_hits", 3),
+            ("keyspace_misses", 1),
+            ("evicted_keys", 50),
+            ("used_cpu_sys", 1),
+            ("used_cpu_user", 2),
+            ("total_net_input_bytes", 500),
+            ("total_net_output_bytes", 5000),
+        ];
+        let counters = counters.map(|(name, each)| format!("{name}:{}\r\n", each * n));
+        counters.concat()
+            + "used_memory:1024\r\nmaxmemory:4096\r\nconnected_clients:3\r\nlog_bytes:10\r\n\
+               store_disk_bytes:20\r\ncmdstat_set:calls=8,usec=1\r\ncmdstat_get:calls=9,usec=1\r\n\
+               cmdstat_info:calls=99,usec=1\r\ncmdstat_latency|histogram:calls=99,usec=1\r\n"
+    }
+
+    /// The result of two answers that are five seconds apart.
+    fn between(before: (&str, Curve), now: (&str, Curve)) -> (Sample, Reading) {
+        let start = Instant::now();
+        let before = Snapshot::parse(start, before.0, before.1).unwrap();
+        let now = Snapshot::parse(start + Duration::from_secs(5), now.0, now.1).unwrap();
+        now.since(&before, 7)
+    }
+
     #[test]
     fn two_answers_make_a_sample() {
-        let info = |commands: u64, hits: u64, misses: u64| {
-            format!(
-                "# Stats\r\ntotal_commands_processed:{commands}\r\nkeyspace_hits:{hits}\r\nkeyspace_misses:{misses}\r\n\
-                 used_memory:1024\r\nmaxmemory:4096\r\nconnected_clients:3\r\ncmdstat_set:calls=8,usec=1\r\n\
-                 cmdstat_get:calls=9,usec=1\r\ncmdstat_info:calls=99,usec=1\r\ncmdstat_latency|histogram:calls=99,usec=1\r\n"
-            )
-        };
-        assert_eq!(most(&info(10, 0, 0)), "get");
-        let mut sampler = Sampler::default();
-        let curve = vec![(2, 100)];
-        assert_eq!(sampler.sample(&info(10, 0, 0), curve, 0), None);
-        std::thread::sleep(Duration::from_millis(2));
-        let curve = vec![(2, 100), (4, 200)];
-        let sample = sampler.sample(&info(1010, 3, 1), curve, 7).unwrap();
-        assert!(sample.operations > 0.0 && sample.operations <= 1_000_000.0);
+        assert_eq!(most(&info(1)), "get");
+        let before = info(1) + "commit_histogram_usec:le_512=4\r\n";
+        let now = info(2) + "commit_histogram_usec:le_512=4,le_2048=14\r\n";
+        let (sample, reading) =
+            between((&before, vec![(2, 100)]), (&now, vec![(2, 100), (4, 200)]));
+        assert_eq!(sample.operations, 200.4);
         assert_eq!((sample.p50_us, sample.hit_rate), (3.0, 0.75));
         assert!(sample.p99_us > 3.9, "{sample:?}");
         assert_eq!(
             (sample.used_memory, sample.clients, sample.lag),
             (1024, 2, 7)
         );
-        assert_eq!(sampler.sample("nothing", Vec::new(), 0), None);
+        for (metric, value) in [
+            (Metric::Operations, 200.0),
+            (Metric::CommitP50, 1536.0),
+            (Metric::ExecutionP50, 3.0),
+            (Metric::Maxmemory, 4096.0),
+            (Metric::Evictions, 10.0),
+            (Metric::HitRate, 75.0),
+            (Metric::Connections, 2.0),
+            (Metric::Cpu, 60.0),
+            (Metric::Disk, 30.0),
+            (Metric::NetworkIn, 100.0),
+            (Metric::NetworkOut, 1000.0),
+            (Metric::Lag, 7.0),
+        ] {
+            assert_eq!(reading.value(metric), Some(value), "{metric:?}");
+        }
+        assert!(Snapshot::parse(Instant::now(), "nothing", Vec::new()).is_none());
+    }
+
+    #[test]
+    fn what_was_not_measured_has_no_value() {
+        // The node does not report commit times, and its counters were reset.
+        let (_, reading) = between((&info(2), vec![(2, 9)]), (&info(0), Vec::new()));
+        assert_eq!(reading.value(Metric::Operations), Some(0.0));
+        for metric in [Metric::CommitP99, Metric::ExecutionP99, Metric::HitRate] {
+            assert_eq!(reading.value(metric), None, "{metric:?}");
+        }
     }
 }

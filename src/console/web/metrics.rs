@@ -32,9 +32,12 @@ use crate::{Console, now_ms};
 /// A sample older than this no longer describes its service and is left out.
 const SAMPLE_MAX_AGE_MS: i64 = 30_000;
 
-/// The metrics route.
+/// The monitoring routes: this endpoint, the metric history and the webhooks.
 pub fn api() -> OpenApiRouter<Arc<Console>> {
-    OpenApiRouter::new().routes(routes!(metrics))
+    OpenApiRouter::new()
+        .routes(routes!(metrics))
+        .merge(super::metrics_tab::api())
+        .merge(super::webhooks::api())
 }
 
 /// Returns metrics for the organization's services in the Prometheus text format.

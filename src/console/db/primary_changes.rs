@@ -1,0 +1,69 @@
+//! Finds a service's failovers and switchovers in the event log, for the markers on its charts.
+
+use rusqlite::params;
+
+use super::Store;
+use crate::metrics_history::Marker;
+use crate::reconciler::PrimaryChange;
+
+/// Changes of primary that are returned at once. Older ones are left out.
+const MARKERS_MAX: usize = 100;
+
+impl Store {
+    /// A service's changes of primary from `since_ms` on, oldest first.
+    pub(crate) fn primary_changes(&self, id: &str, since_ms: i64) -> anyhow::Result<Vec<Marker>> {
+        let db = self.0.lock();
+        let mut query = db.prepare(
+            "SELECT at_ms, kind, by, text FROM events
+             WHERE service = ? AND at_ms >= ? AND kind IN ('failover', 'hand-over')
+             ORDER BY id DESC",
+        )?;
+        let mut rows = query.query(params![id, since_ms])?;
+        let mut markers = Vec::new();
+        while markers.len() < MARKERS_MAX
+            && let Some(row) = rows.next()?
+        {
+            let (kind, by, text): (String, String, String) =
+                (row.get(1)?, row.get(2)?, row.get(3)?);
+            if let Some(change) = PrimaryChange::of(&kind, &by, &text) {
+                let (at_ms, event) = (row.get(0)?, change.name().into());
+                markers.push(Marker { at_ms, event, text });
+            }
+        }
+        markers.sort_by_key(|marker| marker.at_ms);
+        Ok(markers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::NewEvent;
+
+    #[test]
+    fn each_change_of_the_service_in_the_period_is_one_marker() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&dir.path().join("console.db")).unwrap();
+        let (promoted, switched) = ("node 2 was promoted", "switchover from node 2 to node 1");
+        for (at_ms, service, by, kind, text) in [
+            (1, "s-1", "", "failover", promoted),
+            (2, "s-1", "", "failover", promoted),
+            (3, "s-2", "", "failover", promoted),
+            (4, "s-1", "ada", "hand-over", switched),
+            (5, "s-1", "", "hand-over", switched),
+            (6, "s-1", "", "problem", promoted),
+        ] {
+            let event = NewEvent {
+                service: Some(service),
+                org: "main",
+                by,
+                kind,
+                text,
+            };
+            store.note(at_ms, event).unwrap();
+        }
+        let markers = store.primary_changes("s-1", 2).unwrap();
+        let found: Vec<_> = markers.iter().map(|m| (m.at_ms, &*m.event)).collect();
+        assert_eq!(found, [(2, "failover"), (5, "switchover")]);
+    }
+}

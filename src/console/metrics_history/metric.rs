@@ -1,0 +1,266 @@
+//! The series of a service's metric history, its ranges, and how readings are combined.
+//!
+//! Invariant: what was not measured has no value; it is never reported as zero.
+
+use serde::Serialize;
+use strum::{EnumCount, VariantArray};
+use utoipa::ToSchema;
+
+use pontoon_common::input;
+
+use crate::Error;
+
+/// A metric of a service's primary.
+// The order is that of the history file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, EnumCount, VariantArray)]
+#[serde(rename_all = "snake_case")]
+pub enum Metric {
+    Operations,
+    CommitP50,
+    CommitP99,
+    ExecutionP50,
+    ExecutionP99,
+    UsedMemory,
+    Maxmemory,
+    Evictions,
+    HitRate,
+    Connections,
+    Cpu,
+    Disk,
+    NetworkIn,
+    NetworkOut,
+    Lag,
+}
+
+/// The unit of a series.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Unit {
+    Count,
+    PerSecond,
+    Microseconds,
+    Bytes,
+    BytesPerSecond,
+    Percent,
+}
+
+impl Metric {
+    /// The unit of its values.
+    pub fn unit(self) -> Unit {
+        use Metric::*;
+        match self {
+            Operations | Evictions => Unit::PerSecond,
+            CommitP50 | CommitP99 | ExecutionP50 | ExecutionP99 => Unit::Microseconds,
+            UsedMemory | Maxmemory | Disk => Unit::Bytes,
+            HitRate | Cpu => Unit::Percent,
+            Connections | Lag => Unit::Count,
+            NetworkIn | NetworkOut => Unit::BytesPerSecond,
+        }
+    }
+
+    /// Whether a point is the maximum of its readings, because a mean would hide the peaks.
+    fn keeps_maximum(self) -> bool {
+        matches!(self, Metric::CommitP99 | Metric::ExecutionP99)
+            || matches!(self.unit(), Unit::Bytes | Unit::Count)
+    }
+}
+
+/// Every metric over one period, as a value and its weight in a mean: the seconds, calls or lookups
+/// that it covers. A metric without weight has no value.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Reading(pub(super) [(f64, f64); Metric::COUNT]);
+
+impl Reading {
+    /// `measure` returns a metric's value and weight.
+    pub fn new(measure: impl Fn(Metric) -> Option<(f64, f64)>) -> Reading {
+        Reading(std::array::from_fn(|index| {
+            let measured = measure(Metric::VARIANTS[index]);
+            measured.filter(|m| m.1 > 0.0).unwrap_or_default()
+        }))
+    }
+
+    pub fn value(&self, metric: Metric) -> Option<f64> {
+        let (value, weight) = self.0[metric as usize];
+        (weight > 0.0).then_some(value)
+    }
+
+    /// The reading that covers both periods.
+    pub(super) fn merge(&self, other: &Reading) -> Reading {
+        Reading::new(|metric| {
+            let (a, a_weight) = self.0[metric as usize];
+            let (b, b_weight) = other.0[metric as usize];
+            let weight = a_weight + b_weight;
+            let value = if metric.keeps_maximum() {
+                a.max(b)
+            } else {
+                (a * a_weight + b * b_weight) / weight
+            };
+            Some((value, weight))
+        })
+    }
+}
+
+/// A period of history that ends at the present.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Range {
+    Hour,
+    Day,
+    Week,
+}
+
+impl Range {
+    /// All ranges, in the order of the history file.
+    pub const ALL: [Range; 3] = [Range::Hour, Range::Day, Range::Week];
+
+    /// Parses a name such as `day`, or a duration such as `24h`. The default is an hour.
+    ///
+    /// # Errors
+    /// When `text` is none of the ranges.
+    pub fn parse(text: Option<&str>) -> Result<Range, Error> {
+        let text = text.unwrap_or(Range::Hour.name());
+        let duration_ms = input::duration(text, input::MILLISECOND).ok();
+        let is_meant = |range: &Range| {
+            input::same(text, range.name()) || duration_ms == Some(range.span_ms().cast_unsigned())
+        };
+        let invalid = || Error::Invalid(format!("invalid range {text:?}: use hour, day or week"));
+        Range::ALL.into_iter().find(is_meant).ok_or_else(invalid)
+    }
+
+    /// Its name in URLs.
+    pub fn name(self) -> &'static str {
+        match self {
+            Range::Hour => "hour",
+            Range::Day => "day",
+            Range::Week => "week",
+        }
+    }
+
+    /// The time that one point covers.
+    pub fn step_ms(self) -> i64 {
+        match self {
+            Range::Hour => 15_000,
+            Range::Day => 5 * 60_000,
+            Range::Week => 30 * 60_000,
+        }
+    }
+
+    /// The number of points.
+    pub fn points(self) -> i64 {
+        match self {
+            Range::Hour => 240,
+            Range::Day => 288,
+            Range::Week => 336,
+        }
+    }
+
+    /// The time that all points cover.
+    pub fn span_ms(self) -> i64 {
+        self.step_ms() * self.points()
+    }
+
+    /// The start of the first point, if the last one contains `now_ms`.
+    pub(crate) fn start_ms(self, now_ms: i64) -> i64 {
+        (now_ms.div_euclid(self.step_ms()) + 1 - self.points()) * self.step_ms()
+    }
+}
+
+/// A service's metric history.
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
+pub struct Metrics {
+    /// The period that the series cover.
+    pub range: Range,
+    /// The start of the first point, in Unix milliseconds.
+    pub start_ms: i64,
+    /// The time that one point covers, in milliseconds.
+    pub step_ms: i64,
+    /// One series for each metric.
+    pub series: Vec<Series>,
+    /// The newest 100 changes of primary in this period, oldest first.
+    pub markers: Vec<Marker>,
+}
+
+/// One metric over time.
+#[derive(Debug, Clone, PartialEq, Serialize, ToSchema)]
+pub struct Series {
+    /// What was measured.
+    pub name: Metric,
+    /// The unit of the values.
+    pub unit: Unit,
+    /// One value for each point, oldest first; null where nothing was measured. Sizes, counts and
+    /// 99th percentiles are the maximum of the point's samples, and other values are their mean.
+    pub values: Vec<Option<f64>>,
+}
+
+/// A change of primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct Marker {
+    /// The time of the change, in Unix milliseconds.
+    pub at_ms: i64,
+    /// `failover` or `switchover`.
+    pub event: String,
+    /// Description of the change and its cause.
+    pub text: String,
+}
+
+impl Metrics {
+    /// `points` are those of `range` from `start_ms` on.
+    pub(crate) fn new(
+        range: Range,
+        start_ms: i64,
+        points: &[Reading],
+        markers: Vec<Marker>,
+    ) -> Metrics {
+        let series = |&name: &Metric| Series {
+            name,
+            unit: name.unit(),
+            values: points.iter().map(|point| point.value(name)).collect(),
+        };
+        Metrics {
+            range,
+            start_ms,
+            step_ms: range.step_ms(),
+            series: Metric::VARIANTS.iter().map(series).collect(),
+            markers,
+        }
+    }
+
+    /// The values of one metric, oldest first.
+    pub fn values(&self, metric: Metric) -> &[Option<f64>] {
+        let series = self.series.iter().find(|series| series.name == metric);
+        series.map_or(&[], |series| &series.values)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn means_are_weighted_and_peaks_are_kept() {
+        let reading = |value, weight| Reading::new(|_| Some((value, weight)));
+        let both = reading(100.0, 1.0).merge(&reading(20.0, 3.0));
+        assert_eq!(both.value(Metric::HitRate), Some(40.0));
+        assert_eq!(both.value(Metric::CommitP50), Some(40.0));
+        assert_eq!(both.value(Metric::CommitP99), Some(100.0));
+        assert_eq!(both.value(Metric::Lag), Some(100.0));
+        assert_eq!(both.merge(&reading(999.0, 0.0)), both);
+        let nothing = Reading::default();
+        assert_eq!(nothing.merge(&nothing), nothing);
+    }
+
+    #[test]
+    fn a_range_is_a_name_or_a_duration() {
+        for (text, range) in [
+            (None, Range::Hour),
+            (Some("1h"), Range::Hour),
+            (Some(" Day "), Range::Day),
+            (Some("24h"), Range::Day),
+            (Some("7d"), Range::Week),
+        ] {
+            assert_eq!(Range::parse(text).unwrap(), range, "{text:?}");
+        }
+        let error = Range::parse(Some("2h")).unwrap_err().to_string();
+        assert_eq!(error, "invalid range \"2h\": use hour, day or week");
+    }
+}

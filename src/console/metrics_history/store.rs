@@ -1,0 +1,199 @@
+//! Keeps each service's metric history in a file of its own, which has one ring of slots for each
+//! range. A slot holds one point, and the point's time determines the slot.
+//!
+//! Invariants:
+//! - A file never exceeds 216 KiB: 864 slots of 256 bytes.
+//! - Nothing is synced, and nothing is kept in memory. A slot that is missing, corrupt or left over
+//!   from an earlier round fails its checksum or its time check, and reads as a gap.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use strum::EnumCount;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use pontoon_common::background;
+use pontoon_control::model::Service;
+
+use super::metric::{Metric, Range, Reading};
+
+/// Seeds the checksums, so that a slot in another format reads as a gap.
+const FORMAT: u64 = 1;
+/// A checksum, the point's start time, and each metric's value and weight, all little-endian.
+type Slot = [[u8; 8]; 2 + 2 * Metric::COUNT];
+
+/// The directory of history files, which are named after the services' IDs.
+pub struct History {
+    dir: PathBuf,
+}
+
+impl History {
+    /// `dir` is created with the first reading.
+    pub fn new(dir: PathBuf) -> History {
+        History { dir }
+    }
+
+    /// Adds a reading to the point of each range that contains `at_ms`.
+    pub async fn record(&self, id: &str, at_ms: i64, reading: Reading) -> io::Result<()> {
+        let (dir, path) = (self.dir.clone(), self.dir.join(id));
+        let record = move || {
+            fs::create_dir_all(dir)?;
+            record(&path, at_ms, &reading)
+        };
+        background::blocking(record).await?
+    }
+
+    /// The points of `range` from `start_ms` on.
+    pub fn read(&self, id: &str, range: Range, start_ms: i64) -> io::Result<Vec<Reading>> {
+        let starts = (0..range.points()).map(|point| start_ms + point * range.step_ms());
+        match File::open(self.dir.join(id)) {
+            Ok(file) => starts.map(|at| read_point(&file, range, at)).collect(),
+            Err(e) if e.kind() == ErrorKind::NotFound => {
+                Ok(starts.map(|_| Reading::default()).collect())
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Deletes a service's history.
+    pub fn remove(&self, id: &str) {
+        if let Err(error) = fs::remove_file(self.dir.join(id))
+            && error.kind() != ErrorKind::NotFound
+        {
+            tracing::warn!(service = id, %error, "cannot delete the metric history");
+        }
+    }
+
+    /// Deletes the history of all other services, which a console that was killed may have left.
+    pub fn retain(&self, services: &[Service]) {
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            if let Some(id) = entry.file_name().to_str()
+                && services.iter().all(|service| service.id != id)
+            {
+                self.remove(id);
+            }
+        }
+    }
+}
+
+fn record(path: &Path, at_ms: i64, reading: &Reading) -> io::Result<()> {
+    let file = File::options()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
+    for range in Range::ALL {
+        let start_ms = at_ms - at_ms.rem_euclid(range.step_ms());
+        let point = read_point(&file, range, start_ms)?.merge(reading);
+        let slot = encode(start_ms, &point);
+        file.write_all_at(slot.as_flattened(), offset(range, start_ms))?;
+    }
+    Ok(())
+}
+
+fn read_point(file: &File, range: Range, start_ms: i64) -> io::Result<Reading> {
+    let mut slot = Slot::default();
+    match file.read_exact_at(slot.as_flattened_mut(), offset(range, start_ms)) {
+        Err(e) if e.kind() != ErrorKind::UnexpectedEof => Err(e),
+        _ => Ok(decode(start_ms, &slot).unwrap_or_default()),
+    }
+}
+
+fn offset(range: Range, start_ms: i64) -> u64 {
+    let earlier_rings = Range::ALL.into_iter().take_while(|other| *other != range);
+    let first: i64 = earlier_rings.map(Range::points).sum();
+    let slot = first + (start_ms / range.step_ms()).rem_euclid(range.points());
+    slot.cast_unsigned() * size_of::<Slot>() as u64
+}
+
+fn checksum(slot: &Slot) -> [u8; 8] {
+    xxh3_64_with_seed(slot[1..].as_flattened(), FORMAT).to_le_bytes()
+}
+
+fn encode(start_ms: i64, point: &Reading) -> Slot {
+    let mut slot = Slot::default();
+    slot[1] = start_ms.to_le_bytes();
+    for (index, (value, weight)) in point.0.iter().enumerate() {
+        slot[2 + 2 * index] = value.to_le_bytes();
+        slot[3 + 2 * index] = weight.to_le_bytes();
+    }
+    slot[0] = checksum(&slot);
+    slot
+}
+
+fn decode(start_ms: i64, slot: &Slot) -> Option<Reading> {
+    let number = |word: usize| f64::from_le_bytes(slot[word]);
+    let metric = |index: usize| (number(2 + 2 * index), number(3 + 2 * index));
+    let is_valid = slot[1] == start_ms.to_le_bytes() && slot[0] == checksum(slot);
+    is_valid.then(|| Reading(std::array::from_fn(metric)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A time at which a point of every range starts.
+    const START_MS: i64 = 1_800_000_000_000;
+
+    async fn add(history: &History, at_ms: i64, value: f64) {
+        let reading = Reading::new(|_| Some((value, 1.0)));
+        history.record("s-1", at_ms, reading).await.unwrap();
+    }
+
+    fn operations(history: &History, range: Range, now_ms: i64) -> Vec<Option<f64>> {
+        let points = history.read("s-1", range, range.start_ms(now_ms)).unwrap();
+        points.iter().map(|p| p.value(Metric::Operations)).collect()
+    }
+
+    #[tokio::test]
+    async fn points_survive_a_restart_and_gaps_stay_gaps() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || History::new(dir.path().join("metrics"));
+        assert_eq!(operations(&open(), Range::Hour, START_MS), [None; 240]);
+        for (after_ms, value) in [(0, 10.0), (5_000, 20.0), (31_000, 60.0)] {
+            add(&open(), START_MS + after_ms, value).await;
+        }
+        let now_ms = START_MS + 31_000;
+        let hour = operations(&open(), Range::Hour, now_ms);
+        assert_eq!(hour[236..], [None, Some(15.0), None, Some(60.0)]);
+        let week = operations(&open(), Range::Week, now_ms);
+        assert_eq!(week[334..], [None, Some(30.0)]);
+    }
+
+    #[tokio::test]
+    async fn the_file_is_bounded_and_old_points_expire() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = History::new(dir.path().into());
+        let step_ms = Range::Week.step_ms();
+        for point in 0..700 {
+            add(&history, START_MS + point * step_ms, point as f64).await;
+        }
+        let len = dir.path().join("s-1").metadata().unwrap().len();
+        assert_eq!(len, 216 * 1024);
+        let now_ms = START_MS + 699 * step_ms;
+        let expected: Vec<_> = (364..700).map(|point| Some(f64::from(point))).collect();
+        assert_eq!(operations(&history, Range::Week, now_ms), expected);
+        let later_ms = now_ms + Range::Week.span_ms();
+        assert_eq!(operations(&history, Range::Week, later_ms), [None; 336]);
+    }
+
+    #[tokio::test]
+    async fn a_corrupt_slot_is_a_gap_until_it_is_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = History::new(dir.path().into());
+        add(&history, START_MS, 1.0).await;
+        let file = File::options().write(true).open(dir.path().join("s-1"));
+        let at = offset(Range::Hour, START_MS) + 20;
+        file.unwrap().write_all_at(b"junk", at).unwrap();
+        assert_eq!(operations(&history, Range::Hour, START_MS)[239], None);
+        assert_eq!(operations(&history, Range::Day, START_MS)[287], Some(1.0));
+        add(&history, START_MS, 5.0).await;
+        assert_eq!(operations(&history, Range::Hour, START_MS)[239], Some(5.0));
+        history.retain(&[]);
+        assert!(!dir.path().join("s-1").exists());
+    }
+}

@@ -1,0 +1,291 @@
+//! A service's Metrics tab, and the API route that returns the same history.
+//!
+//! Invariants:
+//! - The charts and their latest values need no script; `metrics.js` adds the cursor and refreshes.
+//! - Users' text appears only outside the SVG.
+
+mod plot;
+mod units;
+
+use std::sync::Arc;
+
+use axum::routing::get;
+use axum::{Json, Router, extract};
+use maud::{Markup, PreEscaped, html};
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::api::Reads;
+use super::layout::{self, Answer};
+use super::problem::{Path, Problem, Query, Wrong};
+use super::service::{Tab, tab_error, tab_page};
+use super::user::{SessionUser, TokenUser};
+use crate::metrics_history::{Metric, Metrics, Range};
+use crate::{Console, Error};
+
+struct Chart {
+    id: &'static str,
+    title: &'static str,
+    /// One or two metrics of the same unit, with their labels.
+    lines: &'static [(Metric, &'static str)],
+    hint: &'static str,
+}
+
+const CHARTS: [Chart; 11] = [
+    Chart {
+        id: "operations",
+        title: "Operations",
+        lines: &[(Metric::Operations, "Commands")],
+        hint: "Commands that the primary executed.",
+    },
+    Chart {
+        id: "commit",
+        title: "Commit latency",
+        lines: &[(Metric::CommitP50, "p50"), (Metric::CommitP99, "p99")],
+        hint: "Time until writes are on the disks of a majority. Empty without writes, and on \
+               nodes of earlier releases.",
+    },
+    Chart {
+        id: "execution",
+        title: "Execution latency",
+        lines: &[(Metric::ExecutionP50, "p50"), (Metric::ExecutionP99, "p99")],
+        hint: "Time to execute the most frequent command. A write also waits for its commit.",
+    },
+    Chart {
+        id: "memory",
+        title: "Memory",
+        lines: &[(Metric::UsedMemory, "Used"), (Metric::Maxmemory, "Limit")],
+        hint: "Size of the data, and maxmemory.",
+    },
+    Chart {
+        id: "evictions",
+        title: "Evictions",
+        lines: &[(Metric::Evictions, "Keys")],
+        hint: "Keys removed to stay within the memory limit.",
+    },
+    Chart {
+        id: "hit-rate",
+        title: "Hit rate",
+        lines: &[(Metric::HitRate, "Hits")],
+        hint: "Lookups that found their key. Empty without lookups.",
+    },
+    Chart {
+        id: "connections",
+        title: "Connections",
+        lines: &[(Metric::Connections, "Clients")],
+        hint: "Clients connected to the primary.",
+    },
+    Chart {
+        id: "cpu",
+        title: "CPU",
+        lines: &[(Metric::Cpu, "Used")],
+        hint: "The primary's process; 100% is one core.",
+    },
+    Chart {
+        id: "disk",
+        title: "Disk",
+        lines: &[(Metric::Disk, "Used")],
+        hint: "Size of the primary's log and store.",
+    },
+    Chart {
+        id: "network",
+        title: "Network",
+        lines: &[(Metric::NetworkIn, "In"), (Metric::NetworkOut, "Out")],
+        hint: "Traffic between the primary and its clients, including the console.",
+    },
+    Chart {
+        id: "lag",
+        title: "Replication lag",
+        lines: &[(Metric::Lag, "Log entries")],
+        hint: "How far the slowest standby is behind.",
+    },
+];
+
+/// The tab and its static files.
+pub fn routes() -> Router<Arc<Console>> {
+    let style = || layout::file("text/css", include_str!("metrics.css"));
+    let script = || layout::file("text/javascript", include_str!("metrics.js"));
+    Router::new()
+        .route("/services/{id}/metrics", get(page))
+        .route("/metrics.css", get(style))
+        .route("/metrics.js", get(script))
+}
+
+/// The API route of this module.
+pub fn api() -> OpenApiRouter<Arc<Console>> {
+    OpenApiRouter::new().routes(routes!(metric_history))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Period {
+    /// `hour` (the default), `day` or `week`.
+    range: Option<String>,
+}
+
+/// Returns a service's metrics over the last hour, day or week, and its changes of primary.
+#[utoipa::path(get, path = "/api/v1/services/{id}/metrics", security(("token" = [])),
+    params(("id" = String, Path), Period),
+    responses((status = 200, body = Metrics), (status = 422, body = Wrong), Reads))]
+async fn metric_history(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+    Query(period): Query<Period>,
+) -> Result<Json<Metrics>, Problem> {
+    let range = Range::parse(period.range.as_deref())?;
+    Ok(Json(desk.metrics(&id, range)?))
+}
+
+async fn page(
+    person: SessionUser,
+    extract::Path(id): extract::Path<String>,
+    extract::Query(period): extract::Query<Period>,
+) -> Answer {
+    let page = Range::parse(period.range.as_deref())
+        .and_then(|range| person.desk.metrics(&id, range))
+        .and_then(|metrics| body(&id, &metrics))
+        .and_then(|body| tab_page(&person, &id, Tab::Metrics, &body));
+    page.map_err(|error| tab_error(&person, &id, Tab::Metrics, &error))
+}
+
+fn body(id: &str, metrics: &Metrics) -> Result<Markup, Error> {
+    let has_samples = metrics
+        .values(Metric::Operations)
+        .iter()
+        .any(Option::is_some);
+    let step = match metrics.step_ms / 1000 {
+        seconds @ ..60 => format!("{seconds} seconds"),
+        seconds => format!("{} minutes", seconds / 60),
+    };
+    Ok(html! {
+        link rel="stylesheet" href="/metrics.css";
+        script src="/metrics.js" defer {}
+        div.card-head.metrics-head {
+            h2 { "Metrics" }
+            nav.segments aria-label="Time range" {
+                @for range in Range::ALL {
+                    a href={ (Tab::Metrics.path(id)) "?range=" (range.name()) }
+                        aria-current=[(range == metrics.range).then_some("true")] {
+                        "1 " (range.name())
+                    }
+                }
+            }
+        }
+        div #metrics data-start=(metrics.start_ms) data-step=(metrics.step_ms) {
+            @if has_samples {
+                p.hint {
+                    "Times are in UTC, and each point covers " (step) ". To read values, point at "
+                    "a chart, touch it, or focus it and use the arrow keys."
+                }
+                div.charts { @for chart in &CHARTS { (figure(chart, metrics)?) } }
+            } @else {
+                section.card.empty {
+                    p { "No metrics were recorded in the last " (metrics.range.name()) "." }
+                    p.hint { "Metrics appear a few seconds after the service starts." }
+                }
+            }
+            @if !metrics.markers.is_empty() { (primary_changes(metrics)) }
+        }
+    })
+}
+
+/// The point that is shown without a cursor. The last one may not have its first sample yet.
+fn latest(metrics: &Metrics) -> usize {
+    let operations = metrics.values(Metric::Operations);
+    let is_pending = operations.last().is_some_and(Option::is_none);
+    operations.len().saturating_sub(1 + usize::from(is_pending))
+}
+
+fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Markup> {
+    let plot = plot::draw(metrics, chart.lines.iter().map(|(metric, _)| *metric))?;
+    let latest = latest(metrics);
+    let texts = |metric: Metric| -> Vec<String> {
+        let values = metrics.values(metric).iter();
+        let text = |value: &Option<f64>| value.map(|v| units::format(v, metric.unit()));
+        values.map(|v| text(v).unwrap_or_default()).collect()
+    };
+    Ok(html! {
+        figure.card.chart id={ "chart-" (chart.id) } {
+            figcaption { h3 { (chart.title) } span.when { "Now" } }
+            ul.legend {
+                @for (metric, label) in chart.lines {
+                    @let texts = texts(*metric);
+                    @let shown = texts.get(latest).filter(|text| !text.is_empty());
+                    li {
+                        (label) " "
+                        strong.value data-values=(texts.join("|")) {
+                            (shown.map_or("no data", String::as_str))
+                        }
+                    }
+                }
+            }
+            div.plot role="slider" tabindex="0" aria-label={ (chart.title) " over time" }
+                aria-valuemin="0" aria-valuemax=(metrics.range.points() - 1) aria-valuenow=(latest)
+                data-latest=(latest) data-left=(plot.left) data-right=(plot.right) {
+                div aria-hidden="true" { (PreEscaped(&plot.svg)) }
+                div.cursor hidden {}
+            }
+            p.hint { (chart.hint) }
+        }
+    })
+}
+
+fn primary_changes(metrics: &Metrics) -> Markup {
+    html! {
+        section.card {
+            h3 { "Failovers and switchovers" }
+            p.hint { "Each is a vertical line in the charts, marked F or S." }
+            ol #primary-changes {
+                @for marker in metrics.markers.iter().rev() {
+                    li data-at=(marker.at_ms) data-event=(marker.event) {
+                        (layout::time(marker.at_ms))
+                        strong { (marker.event) }
+                        span { (marker.text) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics_history::{Marker, Reading};
+
+    /// An hour whose last points have these values for every metric, and a failover.
+    pub fn hour(last: &[Option<f64>]) -> Metrics {
+        let mut points = vec![Reading::default(); 240 - last.len()];
+        points.extend(last.iter().map(|v| Reading::new(|_| Some(((*v)?, 1.0)))));
+        let marker = Marker {
+            at_ms: 60_000,
+            event: "failover".into(),
+            text: "<script>alert(1)</script>".into(),
+        };
+        Metrics::new(Range::Hour, 0, &points, vec![marker])
+    }
+
+    #[test]
+    fn the_tab_shows_every_metric_and_keeps_text_as_text() {
+        let metrics = hour(&[Some(2048.0), None]);
+        let page = body("s-1", &metrics).unwrap().into_string();
+        assert_eq!(page.matches("<svg").count(), CHARTS.len());
+        assert_eq!(page.matches("data-values").count(), metrics.series.len());
+        assert!(page.contains("|2 KiB|\">2 KiB</strong>"), "{page}");
+        assert!(page.contains("&lt;script&gt;") && !page.contains("<script>"));
+        assert!(
+            !page.contains(" style="),
+            "the policy forbids inline styles"
+        );
+    }
+
+    #[test]
+    fn an_old_value_is_not_shown_as_current() {
+        let page = |last| body("s-1", &hour(last)).unwrap().into_string();
+        let stale = page(&[Some(2048.0), None, None]);
+        assert_eq!(stale.matches(">no data<").count(), 15);
+        assert!(page(&[]).contains("No metrics were recorded in the last hour."));
+    }
+}
