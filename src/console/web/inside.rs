@@ -1,4 +1,4 @@
-//! The tabs of a service's page beyond its overview, and the API routes that go with them.
+//! The Data, Users and Advanced settings tabs, and the API routes that go with them.
 
 mod browser;
 mod imports;
@@ -7,19 +7,14 @@ mod users;
 
 use std::sync::Arc;
 
-use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use axum::Router;
+use axum::routing::{get, post};
 use utoipa_axum::router::OpenApiRouter;
 
-use super::layout::page;
-use super::user::SessionUser;
-use crate::{Console, Error};
-pub use browser::{clients_page, data_page, logs_page, slow_page};
-pub use imports::act_on_data;
-pub use settings::{set_one, settings_page};
-pub use users::{change_users, users_page};
+use crate::Console;
+pub use settings::settings_tab;
 
-/// The API routes of all tabs.
+/// The API routes of these tabs.
 pub fn api() -> OpenApiRouter<Arc<Console>> {
     settings::api()
         .merge(users::api())
@@ -27,30 +22,14 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
         .merge(imports::api())
 }
 
-/// The links to these pages.
-pub fn links(path: &str) -> Markup {
-    html! {
-        nav.inside aria-label="Service" {
-            a href=(path) { "Overview" }
-            a href={ (path) "/settings" } { "Settings" }
-            a href={ (path) "/users" } { "Users" }
-            a href={ (path) "/data" } { "Data" }
-            a href={ (path) "/clients" } { "Clients" }
-            a href={ (path) "/slow" } { "Slow log" }
-            a href={ (path) "/logs" } { "Logs" }
-        }
-    }
-}
-
-fn framed(person: &SessionUser, id: &str, title: &str, body: &Markup) -> Result<Response, Error> {
-    let seen = person.desk.overview(id)?;
-    let path = format!("/services/{id}");
-    let body = html! {
-        p { a href="/" { "← Services" } }
-        (links(&path))
-        h1 { (seen.service.name) ": " (title) }
-        (body)
-    };
-    let title = format!("{}: {title}", seen.service.name);
-    Ok(page(&title, Some(person), &body).into_response())
+/// Their pages.
+pub fn routes() -> Router<Arc<Console>> {
+    Router::new()
+        .route(
+            "/services/{id}/settings",
+            get(settings::show).post(settings::submit),
+        )
+        .route("/services/{id}/users", get(users::show).post(users::submit))
+        .route("/services/{id}/data", post(imports::submit))
+        .merge(browser::routes())
 }

@@ -1,4 +1,6 @@
-//! What all pages share: the page frame, CSRF fields, timestamps, event lists and error pages.
+//! What all pages share: the page frame, error pages, and the markup of common values.
+//!
+//! Invariant: a user's text reaches a page only through `html!`, which escapes it.
 
 use std::collections::HashMap;
 
@@ -6,23 +8,24 @@ use axum::http::header;
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
-use pontoon_control::model::{Event, Health};
+use pontoon_control::model::{Health, Role};
 
+pub use super::notice::done;
 use super::problem::kind;
 use super::user::SessionUser;
-use crate::Error;
+use crate::{Error, auth};
 
-/// A page, or another one in its place.
+/// A page, or the error page that replaces it.
 pub type Answer = Result<Response, Response>;
-/// What a form sent.
+/// The fields that a form sent.
 pub type Fields = HashMap<String, String>;
 
-/// A field of a form; empty where it was not sent.
+/// A field of a form; empty if it was not sent.
 pub fn field<'a>(fields: &'a Fields, name: &str) -> &'a str {
     fields.get(name).map_or("", String::as_str)
 }
 
-/// A file that a page loads.
+/// Serves a style sheet or a script.
 pub async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
     (
         [
@@ -33,8 +36,30 @@ pub async fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {
     )
 }
 
-/// A page around its content.
+/// A path with a query. Parameters with empty values are left out.
+pub fn link(path: &str, parameters: &[(&str, &str)]) -> String {
+    let given = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    match query.extend_pairs(given).finish().as_str() {
+        "" => path.to_string(),
+        query => format!("{path}?{query}"),
+    }
+}
+
+/// Wraps `body` in the page frame.
 pub fn page(title: &str, person: Option<&SessionUser>, body: &Markup) -> Html<String> {
+    page_with_heading(title, person, &html! {}, body)
+}
+
+/// Like [`page`], with the result of the last action between `heading` and `body`.
+pub fn page_with_heading(
+    title: &str,
+    person: Option<&SessionUser>,
+    heading: &Markup,
+    body: &Markup,
+) -> Html<String> {
+    // Browsers cache these files, and a new release's pages need its own.
+    let version = [("v", env!("CARGO_PKG_VERSION"))];
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -43,53 +68,98 @@ pub fn page(title: &str, person: Option<&SessionUser>, body: &Markup) -> Html<St
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " · Pontoon" }
-                link rel="icon" href="data:,";
-                link rel="stylesheet" href="/style.css";
-                script src="/live.js" defer {}
+                link rel="icon" type="image/svg+xml" href="/icon.svg";
+                link rel="stylesheet" href=(link("/style.css", &version));
+                script src=(link("/live.js", &version)) defer {}
             }
             body {
-                header {
-                    a.brand href="/" { "Pontoon" }
-                    @if let Some(person) = person {
-                        nav aria-label="Main" {
-                            a href="/" { "Services" }
-                            a href="/events" { "Events" }
-                            a href="/members" { "Members" }
-                            form method="post" action="/sign-out" {
-                                (token(person))
-                                button.plain title={ "Signed in as " (person.desk.who.name) } {
-                                    "Sign out"
-                                }
-                            }
-                        }
+                header.top {
+                    a.skip href="#content" { "Skip to content" }
+                    a.brand href="/" {
+                        img src="/icon.svg" alt="" width="26" height="26";
+                        "Pontoon"
                     }
+                    @if let Some(person) = person { (navigation(person)) }
                 }
-                main { (body) }
+                main #content {
+                    p #offline .notice.warning role="alert" hidden {
+                        "This page has lost its connection to the console, so what it shows may "
+                        "be out of date. Services do not depend on the console. Reconnecting…"
+                    }
+                    (heading)
+                    @if let Some(message) = person.and_then(|p| p.notice.as_deref()) {
+                        (success(message))
+                    }
+                    (body)
+                    p #announcement .hidden aria-live="polite" {}
+                }
             }
         }
     };
     Html(page.into_string())
 }
 
-/// What a form of a session carries.
+fn navigation(person: &SessionUser) -> Markup {
+    let who = &person.desk.who;
+    let mut sections = vec![("/events", "Events"), ("/members", "Members")];
+    if who.role == Role::Admin && who.org == auth::MAIN {
+        sections.push(("/alerts", "Alerts"));
+    }
+    let current = sections.iter().find(|(to, _)| person.path.starts_with(to));
+    let current = current.map_or("/", |(to, _)| *to);
+    sections.insert(0, ("/", "Services"));
+    html! {
+        nav aria-label="Main" {
+            @for (to, label) in sections {
+                a href=(to) aria-current=[(to == current).then_some("true")] { (label) }
+            }
+        }
+        form.account method="post" action="/sign-out" {
+            (token(person))
+            span title={ "Signed in as " (who.name) " (" (who.role.name()) ")" } { (who.name) }
+            button.plain.small { "Sign out" }
+        }
+    }
+}
+
+/// The CSRF token that each form of a session carries.
 pub fn token(person: &SessionUser) -> Markup {
     html! { input type="hidden" name="csrf" value=(person.csrf); }
 }
 
-/// What was made and is told once: for whom, and the secret.
+/// The result of an action that succeeded.
+pub fn success(message: &str) -> Markup {
+    html! { p.notice.success role="status" { (message) } }
+}
+
+/// A new secret that is shown only once: its description, and the secret.
 pub struct Once(pub String, pub String);
 
 impl Once {
-    /// It, on the page that answers the form.
+    /// The notice on the page that answers the form.
     pub fn card(&self) -> Markup {
-        let Once(whose, secret) = self;
+        let Once(description, secret) = self;
         html! {
-            section.card role="status" {
-                p { (whose) " Copy it now; it will not be shown again:" }
-                p { code { (secret) } " " button.plain.copy type="button" data-copy=(secret) { "Copy" } }
+            div.notice.success role="status" {
+                p { (description) " Copy it now; it will not be shown again:" }
+                p.actions { code { (secret) } (copy_button(secret, "the secret")) }
             }
         }
     }
+}
+
+/// A button that copies `text`. Screen readers announce it as "Copy `what`".
+pub fn copy_button(text: &str, what: &str) -> Markup {
+    html! {
+        button.plain.small.copy type="button" data-copy=(text) aria-label={ "Copy " (what) } {
+            "Copy"
+        }
+    }
+}
+
+/// A table that scrolls within its card if it is too wide, also by keyboard.
+pub fn table(label: &str, content: &Markup) -> Markup {
+    html! { div.table role="group" aria-label=(label) tabindex="0" { table { (content) } } }
 }
 
 /// An error as a page.
@@ -97,30 +167,57 @@ pub fn failed(person: Option<&SessionUser>, error: &Error) -> Response {
     refused(person, error, "/")
 }
 
-/// What came of a form that was refused, with the way back to the page that has it.
+/// An error as a page, with a link back to the page `from`.
 pub fn refused(person: Option<&SessionUser>, error: &Error, from: &str) -> Response {
+    log_failure(error);
+    let (title, back) = match error {
+        Error::NoService(_) => ("Service not found", "/"),
+        Error::Forbidden(_) => ("Permission denied", from),
+        _ => ("Request failed", from),
+    };
+    (
+        kind(error).0,
+        error_page(title, person, &error.to_string(), back),
+    )
+        .into_response()
+}
+
+/// A page that has only an error message and a link back.
+pub fn error_page(
+    title: &str,
+    person: Option<&SessionUser>,
+    message: &str,
+    back: &str,
+) -> Html<String> {
+    let body = html! {
+        div.card.empty {
+            h1 { (title) }
+            p role="alert" { (message) }
+            p { a href=(back) { "Back" } }
+        }
+    };
+    page(title, person, &body)
+}
+
+/// Logs an error that is the console's fault rather than the user's.
+pub fn log_failure(error: &Error) {
     if let Error::Failed(why) = error {
         tracing::error!("page request failed: {why:#}");
     }
-    let back = match error {
-        // It has no page any more.
-        Error::NoService(_) => "/",
-        _ => from,
-    };
-    let body = html! {
-        h1 { "Request failed" }
-        p.problem role="alert" { (error.to_string()) }
-        p { a href=(back) { "Back" } }
-    };
-    (kind(error).0, page("Error", person, &body)).into_response()
 }
 
-/// How a service is, in a word.
+/// A service's health in one word.
 pub fn badge(health: Health) -> Markup {
-    html! { span.badge.(health.name()) { (health.name()) } }
+    let tone = match health {
+        Health::Running => "good",
+        Health::Starting | Health::Changing | Health::Degraded | Health::Deleting => "warn",
+        Health::Down => "bad",
+        Health::Off => "off",
+    };
+    html! { span.badge.(tone) data-status { (health.name()) } }
 }
 
-/// Unix milliseconds for people.
+/// Unix milliseconds as a date and time in UTC, to the second: `2026-12-26 14:03:07Z`.
 pub fn stamp(ms: i64) -> String {
     let format =
         time::macros::format_description!("[year]-[month]-[day] [hour]:[minute]:[second]Z");
@@ -130,28 +227,44 @@ pub fn stamp(ms: i64) -> String {
         .unwrap_or_default()
 }
 
-/// What happened to one service.
-pub fn event_list(events: &[Event]) -> Markup {
-    event_list_of(events, |_| html! {})
+/// Unix milliseconds as a `time` element.
+pub fn time(ms: i64) -> Markup {
+    let stamp = stamp(ms);
+    html! { time datetime=(stamp) { (stamp.replace('Z', " UTC")) } }
 }
 
-/// What happened, each with what `whose` makes of the id of its service.
-pub fn event_list_of(events: &[Event], whose: impl Fn(&str) -> Markup) -> Markup {
-    html! {
-        ol.events {
-            @for event in events {
-                li {
-                    time datetime=(stamp(event.at_ms)) { (stamp(event.at_ms)) }
-                    span.kind { (event.kind) }
-                    span {
-                        @if let Some(id) = &event.service { (whose(id)) }
-                        (event.text)
-                        @if !event.by.is_empty() { " " span.hint { "(" (event.by) ")" } }
-                    }
-                }
-            }
+/// A size in the largest binary unit that fits, with at most one decimal.
+pub fn bytes(count: u64) -> String {
+    let (mut value, mut unit) = (count as f64, "B");
+    for larger in ["KiB", "MiB", "GiB", "TiB"] {
+        // From here on, the value would be rounded to 1024.
+        if value >= 1023.95 {
+            (value, unit) = (value / 1024.0, larger);
         }
     }
+    let number = format!("{value:.1}");
+    format!("{} {unit}", number.trim_end_matches(".0"))
+}
+
+/// A number with thousands separators.
+pub fn count(number: u64) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", count(number / 1000), number % 1000),
+    }
+}
+
+/// A number with its noun, in the plural unless the number is 1.
+pub fn plural(number: u64, noun: &str) -> String {
+    let ending = if number == 1 { "" } else { "s" };
+    format!("{} {noun}{ending}", count(number))
+}
+
+/// The text with its first letter in upper case.
+pub fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    let first = letters.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(letters).collect()
 }
 
 #[cfg(test)]
@@ -170,5 +283,28 @@ mod tests {
             let link = format!("<a href=\"{back}\">Back</a>");
             assert!(shown.contains(&link), "{shown}");
         }
+    }
+
+    #[test]
+    fn numbers_are_formatted_for_reading() {
+        let sizes = [0, 1023, 1536, (1 << 20) - 1, 100 << 20, 64 << 30].map(bytes);
+        assert_eq!(
+            sizes,
+            ["0 B", "1023 B", "1.5 KiB", "1 MiB", "100 MiB", "64 GiB"]
+        );
+        assert_eq!(
+            [7, 16_384, 1_000_005].map(count),
+            ["7", "16,384", "1,000,005"]
+        );
+        assert_eq!([plural(1, "day"), plural(13, "day")], ["1 day", "13 days"]);
+    }
+
+    #[test]
+    fn a_link_encodes_its_query_and_omits_empty_values() {
+        assert_eq!(link("/", &[("q", "")]), "/");
+        assert_eq!(
+            link("/", &[("q", "a&b"), ("page", "2")]),
+            "/?q=a%26b&page=2"
+        );
     }
 }

@@ -1,66 +1,223 @@
-// Progressive enhancement for the web console: live page updates, copy buttons, the point-in-time
-// slider, regional plan prices, and protection against submitting a form twice.
+// Progressive enhancement for all pages: live updates, the warning about a lost console, copy
+// buttons, password masking, the plan picker, and protection against submitting a form twice.
+//
+// A live update changes elements in place, so focus, selection, typed text, open sections and a
+// revealed password all survive it.
 "use strict";
-const now = document.querySelector("[data-live]");
-if (now) {
-  const waiting = new Map();
-  // A button that is being pressed, or was reached by keyboard, is not taken away: what is new comes when it is left.
-  const show = () => {
-    for (const [part, text] of waiting) {
-      const place = document.getElementById(part);
-      if (place.querySelector(":active, :focus-visible")) continue;
-      place.innerHTML = text;
-      waiting.delete(part);
+(() => {
+  // How long the event stream may be broken before the page says so.
+  const RECONNECT_GRACE_MS = 2000;
+  // The console sends an event every five seconds. A longer silence means that it is unreachable.
+  const SILENCE_MAX_MS = 12000;
+  const RETRY_MS = 3000;
+
+  const all = (selector, within = document) => [...within.querySelectorAll(selector)];
+  const setText = (element, text) => {
+    if (element.textContent !== text) element.textContent = text;
+  };
+
+  // Passwords
+
+  let isRevealed = document.querySelector("[name=reveal]")?.value === "no";
+  const applyMask = (within) => {
+    for (const secret of all("[data-secret]", within)) {
+      setText(secret, isRevealed ? secret.dataset.secret : secret.dataset.masked);
+    }
+    for (const button of all("[data-reveal]", within)) {
+      setText(button, isRevealed ? "Hide password" : "Show password");
     }
   };
-  for (const end of ["focusout", "pointerup"]) document.addEventListener(end, () => setTimeout(show));
-  let source;
-  // Browsers open six connections to a host, for all tabs together: those that nobody sees hold none.
-  const follow = () => {
-    source?.close();
-    if (document.hidden) return;
-    source = new EventSource(now.dataset.live);
-    for (const part of ["now", "events", "charts"]) {
-      source.addEventListener(part, (message) => { waiting.set(part, message.data); show(); });
+  document.addEventListener("click", (click) => {
+    if (!click.target.closest("[data-reveal]")) return;
+    click.preventDefault();
+    isRevealed = !isRevealed;
+    applyMask(document);
+  });
+
+  // Copy buttons
+
+  document.addEventListener("click", async (click) => {
+    const button = click.target.closest("[data-copy]");
+    if (!button) return;
+    let result = "Copied";
+    try {
+      await navigator.clipboard.writeText(button.dataset.copy);
+    } catch {
+      result = "Copy failed";
     }
-    source.addEventListener("reload", () => { source.close(); location.reload(); });
-    source.addEventListener("gone", () => { source.close(); location.href = "/"; });
+    const announcement = document.getElementById("announcement");
+    button.textContent = announcement.textContent = result;
+    setTimeout(() => {
+      button.textContent = "Copy";
+      announcement.textContent = "";
+    }, 1500);
+  });
+
+  // Forms
+
+  document.addEventListener("submit", (submit) => {
+    const form = submit.target;
+    if (form.method !== "post") return;
+    if (form.dataset.sent) submit.preventDefault();
+    form.dataset.sent = "yes";
+    setTimeout(() => delete form.dataset.sent, 2000);
+    submit.submitter?.classList.add("busy");
+  });
+  // A one-line field drops the line breaks of a pasted list, so a comment would swallow the rest.
+  document.addEventListener("paste", (paste) => {
+    const input = paste.target;
+    const text = paste.clipboardData.getData("text");
+    if (!input.matches?.("#allow-list, #restricted-commands") || !text.includes("\n")) return;
+    paste.preventDefault();
+    const entries = text.replace(/#.*/g, "").replace(/\s+/g, " ").trim();
+    input.setRangeText(entries, input.selectionStart, input.selectionEnd, "end");
+  });
+  // The back button can restore a page as it was left.
+  window.addEventListener("pageshow", () => {
+    for (const button of all(".busy")) button.classList.remove("busy");
+  });
+
+  // The plan picker
+
+  const picker = document.querySelector(".picker");
+  if (picker) {
+    let keepsMemory = "keepMemory" in picker.dataset;
+    const chosen = (name) => picker.querySelector(`[name=${name}]:checked`);
+    const update = () => {
+      for (const group of all(".sizes", picker)) {
+        const isChosen = group.dataset.tier === chosen("tier")?.value;
+        group.classList.toggle("chosen", isChosen);
+        if (!isChosen || group.contains(chosen("plan"))) continue;
+        const sizes = all("[name=plan]", group);
+        const memory = keepsMemory && chosen("plan")?.dataset.memory;
+        (sizes.find((size) => size.dataset.memory === memory) ?? sizes[0]).checked = true;
+      }
+      const place = document.getElementById("place");
+      if (!place) return;
+      for (const part of all("[data-place]")) part.hidden = part.dataset.place !== place.value;
+    };
+    picker.closest("form").addEventListener("change", (change) => {
+      if (change.target.name === "plan") keepsMemory = true;
+      update();
+    });
+    window.addEventListener("pageshow", update);
+    update();
+  }
+
+  // Live updates
+
+  // Nodes with the same identity are versions of each other. A button's value is part of it, so
+  // that a focused button never turns into one with another action.
+  const identity = (node) =>
+    node instanceof Element
+      ? [node.tagName, node.id, node.classList[0], node.getAttribute("value")].join(" ")
+      : node.nodeName;
+
+  const morph = (old, fresh) => {
+    if (!(old instanceof Element)) {
+      if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
+      return;
+    }
+    for (const name of new Set([...old.getAttributeNames(), ...fresh.getAttributeNames()])) {
+      const value = fresh.getAttribute(name);
+      if (name === "open" || value === old.getAttribute(name)) continue;
+      if (value === null) old.removeAttribute(name);
+      else old.setAttribute(name, value);
+    }
+    morphChildren(old, fresh);
+  };
+
+  const morphChildren = (parent, fresh) => {
+    let next = parent.firstChild;
+    const removeUpTo = (end) => {
+      while (next !== end) {
+        const gone = next;
+        next = next.nextSibling;
+        gone.remove();
+      }
+    };
+    for (const child of [...fresh.childNodes]) {
+      const wanted = identity(child);
+      let match = next;
+      while (match && identity(match) !== wanted) match = match.nextSibling;
+      if (match) {
+        removeUpTo(match);
+        next = match.nextSibling;
+        morph(match, child);
+      } else {
+        parent.insertBefore(child, next);
+      }
+    }
+    removeUpTo(null);
+  };
+
+  const live = document.querySelector("[data-live]");
+  if (!live) return;
+  const offline = document.getElementById("offline");
+  let source, silence, grace, retry;
+  // Reloading while a form is being submitted would cancel the navigation to its result.
+  let isLeaving = false;
+
+  const markOffline = () => {
+    offline.hidden = false;
+    document.body.classList.add("stale");
+    for (const badge of all("[data-status]")) {
+      badge.className = "badge";
+      badge.textContent = "unknown";
+    }
+  };
+  const markOnline = () => {
+    clearTimeout(grace);
+    grace = undefined;
+    offline.hidden = true;
+    document.body.classList.remove("stale");
+    watchSilence();
+  };
+  const watchSilence = () => {
+    clearTimeout(silence);
+    silence = setTimeout(() => {
+      markOffline();
+      follow();
+    }, SILENCE_MAX_MS);
+  };
+  const disconnect = () => {
+    source?.close();
+    clearTimeout(silence);
+    clearTimeout(retry);
+  };
+
+  // Each new stream starts with all parts, which restores whatever markOffline changed.
+  const follow = () => {
+    disconnect();
+    // Browsers open six connections per host for all tabs together, so hidden tabs use none.
+    if (document.hidden) return;
+    source = new EventSource(live.dataset.live);
+    watchSilence();
+    for (const part of all("[data-part]")) {
+      source.addEventListener(part.id, (message) => {
+        const template = document.createElement("template");
+        template.innerHTML = message.data;
+        applyMask(template.content);
+        morphChildren(part, template.content);
+        markOnline();
+      });
+    }
+    source.addEventListener("ping", markOnline);
+    const leave = (navigate) => () => {
+      disconnect();
+      if (!isLeaving) navigate();
+    };
+    // Not location.reload(), which would repeat the POST of a refused form.
+    source.addEventListener("reload", leave(() => location.replace(location.pathname)));
+    source.addEventListener("gone", leave(() => location.assign("/")));
+    source.addEventListener("error", () => {
+      disconnect();
+      grace ??= setTimeout(markOffline, RECONNECT_GRACE_MS);
+      retry = setTimeout(follow, offline.hidden ? RECONNECT_GRACE_MS / 4 : RETRY_MS);
+    });
   };
   document.addEventListener("visibilitychange", follow);
-  // To be loaded anew would break off the way to the page that a form leads to.
-  document.addEventListener("submit", () => source?.close());
+  document.addEventListener("submit", () => (isLeaving = true));
+  window.addEventListener("pageshow", () => (isLeaving = false));
   follow();
-}
-document.addEventListener("submit", (submit) => {
-  const form = submit.target;
-  if (form.dataset.sent) submit.preventDefault();
-  form.dataset.sent = "yes";
-  setTimeout(() => { delete form.dataset.sent; }, 2000);
-});
-document.addEventListener("click", (click) => {
-  const button = click.target.closest("[data-copy]");
-  if (!button) return;
-  navigator.clipboard.writeText(button.dataset.copy).then(() => {
-    button.textContent = "Copied";
-    setTimeout(() => { button.textContent = "Copy"; }, 1500);
-  });
-});
-document.addEventListener("input", (input) => {
-  const slider = input.target.closest("[data-moment]");
-  if (!slider) return;
-  const time = new Date(slider.value * 1000).toISOString().replace(".000", "");
-  document.getElementById(slider.dataset.moment).value = time;
-});
-const place = document.getElementById("place");
-if (place) {
-  // A plan's own price is the first; those of places that have another one follow.
-  const price = () => {
-    for (const plan of document.querySelectorAll(".plan")) {
-      const all = [...plan.querySelectorAll(".price")];
-      const there = all.find((one) => one.dataset.place === place.value) ?? all[0];
-      for (const one of all) one.hidden = one !== there;
-    }
-  };
-  place.addEventListener("change", price);
-  price();
-}
+})();

@@ -1,23 +1,33 @@
 //! The console's HTTPS server: the web console for users and the REST API for API clients.
 //!
 //! Invariants:
-//! - Without a session or token, only the sign-in page, its style sheet and its script are served.
+//! - Without a session or token, only the sign-in page and static files are served.
 //! - A page changes state only through a form that carries its session's CSRF token.
 //! - A browser may load resources from this origin only.
 
+mod alerts;
 mod api;
-mod charts;
+mod backups;
 mod conn_limit;
+mod create;
+mod deleted;
+mod events;
+mod forms;
 mod inside;
 mod layout;
+mod live;
 mod members;
 mod metrics;
+mod metrics_tab;
+mod notice;
 mod pages;
+mod plans;
 mod problem;
 mod service;
 mod sign_in;
 mod snippets;
 mod user;
+mod webhooks;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -122,15 +132,13 @@ async fn nowhere(uri: Uri) -> Response {
     if Problem::concerns(&uri) {
         return Problem::no_path(&uri).into_response();
     }
-    let body = maud::html! {
-        h1 { "Page not found" }
-        p { a href="/" { "Back to services" } }
-    };
-    (
-        StatusCode::NOT_FOUND,
-        layout::page("Not found", None, &body),
-    )
-        .into_response()
+    let page = layout::error_page(
+        "Page not found",
+        None,
+        "There is no page at this address.",
+        "/",
+    );
+    (StatusCode::NOT_FOUND, page).into_response()
 }
 
 /// The path has other methods.

@@ -1,4 +1,4 @@
-//! The web console's router and its top-level pages: service list, new service and events.
+//! The web console's router, and its first page: the list of services.
 //!
 //! Pages are rendered on the server and work without JavaScript. With JavaScript, the parts that
 //! change are pushed to the browser whenever they do.
@@ -6,277 +6,189 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Form, State};
-use axum::response::{Html, IntoResponse, Redirect};
+use axum::extract::Query;
+use axum::middleware::from_fn;
+use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use maud::{Markup, html};
 
-use pontoon_control::model::{Create, Overview};
+use pontoon_control::model::{Overview, Role};
 
-use super::layout::{
-    Answer, Fields, badge, event_list_of, failed, field, file, page, refused, token,
-};
+use super::layout::{Answer, Fields, badge, bytes, failed, field, file, link, page, table};
+use super::service::Tab;
 use super::user::SessionUser;
-use super::{inside, members, service, sign_in};
-use crate::catalog::{Catalog, Cloud, Plan, Region};
-use crate::operations::Operations;
+use super::{
+    alerts, backups, create, deleted, events, inside, live, members, metrics_tab, notice, plans,
+    service, sign_in,
+};
 use crate::{Console, Error};
 
-type Shared = State<Arc<Console>>;
+/// Services per page of the list.
+const PAGE_LEN: usize = 50;
 
 /// All pages.
 pub fn router() -> Router<Arc<Console>> {
+    let asset = |kind: &'static str, text: &'static str| get(move || file(kind, text));
     Router::new()
         .route("/", get(list))
-        .route("/live", get(service::live_list))
         .route("/sign-in", get(sign_in::show).post(sign_in::enter))
         .route("/sign-out", post(sign_in::leave))
-        .route("/new", get(new).post(create))
-        .route("/services/{id}", get(service::show).post(service::act))
-        .route("/services/{id}/live", get(service::live))
-        .route(
-            "/services/{id}/settings",
-            get(inside::settings_page).post(inside::set_one),
-        )
-        .route(
-            "/services/{id}/users",
-            get(inside::users_page).post(inside::change_users),
-        )
-        .route("/services/{id}/slow", get(inside::slow_page))
-        .route("/services/{id}/clients", get(inside::clients_page))
-        .route(
-            "/services/{id}/data",
-            get(inside::data_page).post(inside::act_on_data),
-        )
-        .route("/services/{id}/logs", get(inside::logs_page))
-        .route("/events", get(events))
-        .route("/events/live", get(service::live_events))
+        .route("/new", get(create::show).post(create::submit))
+        .route("/events", get(events::show))
         .route("/members", get(members::show).post(members::act))
-        .route(
-            "/style.css",
-            get(|| file("text/css", include_str!("style.css"))),
-        )
+        .route("/alerts", get(alerts::show).post(alerts::send_test))
+        .route("/style.css", asset("text/css", include_str!("style.css")))
         .route(
             "/live.js",
-            get(|| file("text/javascript", include_str!("live.js"))),
+            asset("text/javascript", include_str!("live.js")),
         )
+        .route(
+            "/icon.svg",
+            asset("image/svg+xml", include_str!("icon.svg")),
+        )
+        .merge(live::routes())
+        .merge(service::routes())
+        .merge(inside::routes())
+        .merge(metrics_tab::routes())
+        .merge(backups::routes())
+        .merge(deleted::routes())
+        .layer(from_fn(notice::remove_shown))
 }
 
-async fn list(person: SessionUser, State(console): Shared) -> Answer {
-    let all = person
-        .desk
-        .overviews()
-        .map_err(|e| failed(Some(&person), &e))?;
+async fn list(person: SessionUser, Query(query): Query<Fields>) -> Answer {
+    let parts = live_parts(&person, &query).map_err(|e| failed(Some(&person), &e))?;
+    let (search, number) = (field(&query, "q"), field(&query, "page"));
     let body = html! {
         div.head {
             h1 { "Services" }
-            a.button href="/new" { "Create a service" }
+            div.actions {
+                form.actions role="search" method="get" action="/" {
+                    input type="search" name="q" value=(search) placeholder="Name, ID or status"
+                        aria-label="Search services";
+                    button.plain { "Search" }
+                }
+                @if person.desk.may(Role::Operator).is_ok() {
+                    a.button href="/new" { "Create a service" }
+                }
+            }
         }
-        div #now data-live="/live" { (rows(&console, &all)) }
+        div data-live=(link("/live", &[("q", search), ("page", number)])) {
+            @for part in parts { (live::region(part)) }
+        }
     };
     Ok(page("Services", Some(&person), &body).into_response())
 }
 
-/// The services: the part of their page that changes.
-pub fn rows(console: &Console, all: &[Overview]) -> Markup {
-    let plan = |id: &str| {
-        console
-            .catalog()
-            .plan(id)
-            .map_or(id.to_string(), |p| p.name.clone())
-    };
-    html! {
-        @if all.is_empty() {
+/// The parts of the list that are kept up to date.
+pub fn live_parts(person: &SessionUser, query: &Fields) -> Result<[live::Part; 2], Error> {
+    let services = services(person.console(), person.desk.overviews()?, query);
+    Ok([("now", services), ("deleted", deleted::section(person))])
+}
+
+/// One page of the services that match the search, by name.
+fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup {
+    if all.is_empty() {
+        return html! {
             div.card.empty {
-                p { "No services yet." }
+                h2 { "No services yet" }
                 p.hint { "A service is a Redis 7.2-compatible database on one to three nodes." }
             }
-        }
-        ul.services {
-            @for seen in all {
-                li.card {
-                    a href={ "/services/" (seen.service.id) } { (seen.service.name) }
-                    (badge(seen.health))
-                    p.hint {
-                        (plan(&seen.service.plan)) " · " (place(console, seen)) " · port " (seen.service.port)
-                    }
-                }
-            }
-        }
+        };
     }
-}
-
-/// Where a service is, for people.
-pub fn place(console: &Console, seen: &Overview) -> String {
-    let service = &seen.service;
-    match console.catalog().region(&service.cloud, &service.region) {
-        Some((cloud, region)) => format!("{}, {}", cloud.name, region.name),
-        None if service.region.is_empty() => "this machine".into(),
-        None => format!("{}, {}", service.cloud, service.region),
-    }
-}
-
-async fn new(person: SessionUser, State(console): Shared) -> Html<String> {
-    let catalog = console.catalog();
-    let is_real = |cloud: &Cloud, region: &Region| {
-        region.engines.is_some() || console.kubernetes.has_region(&cloud.id, &region.id)
-    };
-    let mut clouds = catalog.clouds.iter();
-    let has_containers = clouds.any(|c| c.regions.iter().any(|r| is_real(c, r)));
-    let body = html! {
-        h1 { "Create a service" }
-        form method="post" action="/new" {
-            (token(&person))
-            div.card {
-                label for="name" { "Name" }
-                input #name name="name" required maxlength="60" placeholder="sessions" autocomplete="off";
-                label for="place" { "Cloud and region" }
-                select #place name="place" {
-                    @for cloud in &catalog.clouds {
-                        optgroup label=(cloud.name) {
-                            @for region in &cloud.regions {
-                                option value={ (cloud.id) "/" (region.id) } { (cloud.name) ", " (region.name) }
-                            }
-                        }
-                    }
-                }
-                @if let Some(hint) = labels(catalog, is_real) { p.hint { (hint) } }
-            }
-            fieldset {
-                legend { "Plan" }
-                div.plans {
-                    @for (i, plan) in catalog.plans.iter().enumerate() {
-                        label.card.plan {
-                            input type="radio" name="plan" value=(plan.id) checked[i + 1 == catalog.plans.len()];
-                            strong { (plan.name) }
-                            span { (plan.nodes) }
-                            span { (plan.memory_mib) " MiB per node" }
-                            @if has_containers && plan.cpu_percent > 0 {
-                                span { (plan.cpu_percent) "% of one CPU" }
-                            }
-                            @if plan.disk_mib > 0 { span { (plan.disk_mib / 1024) " GiB of disk" } }
-                            span { "Backups: " (plan.history) }
-                            (prices(catalog, plan))
-                        }
-                    }
-                }
-            }
-            button { "Create" }
-        }
-    };
-    page("Create a service", Some(&person), &body)
-}
-
-/// Says which regions are only labels. `is_real` selects those with Docker hosts or Kubernetes.
-fn labels(catalog: &Catalog, is_real: impl Fn(&Cloud, &Region) -> bool) -> Option<String> {
-    let (mut boxed, mut has_labels) = (Vec::new(), false);
-    for cloud in &catalog.clouds {
-        for region in &cloud.regions {
-            if is_real(cloud, region) {
-                boxed.push(format!("{}, {}", cloud.name, region.name));
-            } else {
-                has_labels = true;
+    let search = field(query, "q").trim();
+    let wanted = search.to_lowercase();
+    all.retain(|seen| {
+        let (service, status) = (&seen.service, seen.health.name());
+        service.name.to_lowercase().contains(&wanted) || service.id == wanted || status == wanted
+    });
+    all.sort_by_cached_key(|seen| seen.service.name.to_lowercase());
+    let last = all.len().div_ceil(PAGE_LEN).max(1);
+    let number = field(query, "page")
+        .parse::<usize>()
+        .unwrap_or(1)
+        .clamp(1, last);
+    let start = (number - 1) * PAGE_LEN;
+    let shown = &all[start..all.len().min(start + PAGE_LEN)];
+    let to = |number: usize| link("/", &[("q", search), ("page", &number.to_string())]);
+    let rows = html! {
+        thead {
+            tr {
+                th { "Name" } th { "Status" } th { "Plan" } th.wide { "Location" }
+                th.wide.number { "Memory used" }
             }
         }
-    }
-    let which = if boxed.is_empty() {
-        "Services".to_string()
-    } else {
-        format!("Services outside {}", boxed.join("; "))
+        tbody { @for seen in shown { (row(console, seen)) } }
     };
-    has_labels.then(|| {
-        format!("{which} run as processes on this machine; their cloud and region are only labels.")
-    })
-}
-
-/// What a plan costs, and where it costs something else. The page's script leaves the one that is for the chosen region.
-fn prices(catalog: &Catalog, plan: &Plan) -> Markup {
     html! {
-        span.price { (plan.price) }
-        @for cloud in &catalog.clouds {
-            @for region in &cloud.regions {
-                @let price = plan.price_in(cloud, region);
-                @if price != plan.price {
-                    span.price data-place={ (cloud.id) "/" (region.id) } { (cloud.name) ", " (region.name) ": " (price) }
+        div.card {
+            @if shown.is_empty() {
+                p.empty { "No service matches “" (search) "”. " a href="/" { "Show all" } }
+            } @else {
+                (table("Services", &rows))
+            }
+            @if last > 1 {
+                nav.pager aria-label="Pages" {
+                    span.hint { (start + 1) " to " (start + shown.len()) " of " (all.len()) }
+                    @if number > 1 { a.button.plain.small href=(to(number - 1)) { "Previous" } }
+                    @if number < last { a.button.plain.small href=(to(number + 1)) { "Next" } }
                 }
             }
         }
     }
 }
 
-async fn create(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
-    person.sent(field(&fields, "csrf"))?;
-    let (cloud, region) = field(&fields, "place").split_once('/').unwrap_or_default();
-    let wish = Create {
-        name: field(&fields, "name").into(),
-        cloud: cloud.into(),
-        region: region.into(),
-        plan: field(&fields, "plan").into(),
-    };
-    let made = person
-        .desk
-        .create(&wish)
-        .map_err(|e| refused(Some(&person), &e, "/new"))?;
-    Ok(Redirect::to(&format!("/services/{}", made.id)).into_response())
-}
-
-async fn events(person: SessionUser) -> Answer {
-    let all = newest(&person.desk).map_err(|e| failed(Some(&person), &e))?;
-    let body = html! {
-        h1 { "Events" }
-        section.card {
-            div #events data-live="/events/live" { (all) }
+fn row(console: &Console, seen: &Overview) -> Markup {
+    let service = &seen.service;
+    let primary = seen.nodes.iter().find(|node| node.role == "primary");
+    html! {
+        tr id=(service.id) {
+            td.name {
+                a href=(Tab::Overview.path(&service.id)) { (service.name) }
+                p.hint.wide { (service.id) }
+            }
+            td { (badge(seen.health)) }
+            td { (plans::name(console, service)) }
+            td.wide { (plans::location(console, seen)) }
+            td.wide.number {
+                @if let Some(primary) = primary {
+                    (bytes(primary.used_memory)) " of " (plans::mib(service.memory_mib.into()))
+                }
+            }
         }
-    };
-    Ok(page("Events", Some(&person), &body).into_response())
-}
-
-/// The newest events of all services: the part of their page that changes.
-pub fn newest(desk: &Operations) -> Result<Markup, Error> {
-    let all = desk.overviews()?;
-    let whose = |id: &str| match all.iter().find(|seen| seen.service.id == id) {
-        Some(seen) => html! { a href={ "/services/" (id) } { (seen.service.name) } ": " },
-        // It was deleted since.
-        None => html! { (id) ": " },
-    };
-    Ok(event_list_of(&desk.events(None, 200)?, whose))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::forks::tests::console_with_one;
 
-    #[test]
-    fn a_cloud_that_is_a_label_is_said_to_be_one() {
-        let mut catalog = Catalog::open(std::path::Path::new("no such file"), None).unwrap();
-        let labels = |catalog: &Catalog| labels(catalog, |_, region| region.engines.is_some());
-        let all = labels(&catalog).unwrap();
-        assert!(all.starts_with("Services run as processes"), "{all}");
-        let engines = std::path::PathBuf::from("engines.toml");
-        catalog.clouds[0].regions[1].engines = Some(engines.clone());
-        let others = labels(&catalog).unwrap();
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_list_is_searched_and_paged() {
+        let dir = tempfile::tempdir().unwrap();
+        let console = console_with_one(dir.path());
+        let one = console.overview("s-1").unwrap();
+        let named = |n: usize| {
+            let mut seen = one.clone();
+            seen.service.name = format!("<Cache {n:03}>");
+            seen
+        };
+        let shown = |name: &str, value: &str| {
+            let query = Fields::from([(name.to_string(), value.to_string())]);
+            services(&console, (0..120).map(named).collect(), &query).into_string()
+        };
+        let first = shown("page", "junk");
+        assert_eq!(first.matches("&lt;Cache").count(), PAGE_LEN);
         assert!(
-            others.contains("outside AWS, EU (Frankfurt) run"),
-            "{others}"
+            first.contains("1 to 50 of 120") && first.contains("/?page=2"),
+            "{first}"
         );
-        for region in catalog.clouds.iter_mut().flat_map(|c| &mut c.regions) {
-            region.engines = Some(engines.clone());
-        }
-        assert_eq!(labels(&catalog), None);
-    }
-
-    #[test]
-    fn a_plan_says_where_it_costs_something_else() {
-        let mut catalog = Catalog::open(std::path::Path::new("no such file"), None).unwrap();
-        let shown = |catalog: &Catalog| prices(catalog, &catalog.plans[3]).into_string();
-        let everywhere = r#"<span class="price">$90 / month</span>"#;
-        assert_eq!(shown(&catalog), everywhere);
-        let there = &mut catalog.clouds[0].regions[1].prices;
-        there.insert("premium".into(), "$99 / month".into());
-        let both = shown(&catalog);
-        assert!(both.starts_with(everywhere), "{both}");
-        assert!(both.contains(r#"data-place="aws/eu-central-1""#), "{both}");
-        assert!(both.contains("AWS, EU (Frankfurt): $99 / month"), "{both}");
-        assert_eq!(both.matches("<span").count(), 2, "{both}");
+        let last = shown("page", "99");
+        assert!(
+            last.contains("101 to 120 of 120") && !last.contains("Next"),
+            "{last}"
+        );
+        assert_eq!(shown("q", " cACHE 11").matches("&lt;Cache").count(), 10);
+        assert!(shown("q", "<b>").contains("No service matches “&lt;b&gt;”"));
     }
 }

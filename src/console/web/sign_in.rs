@@ -21,30 +21,39 @@ use crate::{Console, Error};
 pub async fn show(person: Option<SessionUser>, headers: HeaderMap) -> Response {
     match person {
         Some(_) => Redirect::to("/").into_response(),
-        None => answer(StatusCode::OK, &headers, None),
+        None => answer(StatusCode::OK, &headers, auth::OPERATOR, None),
     }
 }
 
-fn answer(status: StatusCode, headers: &HeaderMap, problem: Option<&str>) -> Response {
+fn answer(status: StatusCode, headers: &HeaderMap, name: &str, problem: Option<&str>) -> Response {
     let token = form_token(headers);
-    let page = form(&token, problem);
+    let page = form(&token, name, problem);
     let cookies = CookieJar::new().add(new_cookie(FORM_COOKIE, token));
     (status, cookies, page).into_response()
 }
 
-fn form(token: &str, problem: Option<&str>) -> Html<String> {
+fn form(token: &str, name: &str, problem: Option<&str>) -> Html<String> {
     let body = html! {
         form.card.narrow method="post" action="/sign-in" {
             input type="hidden" name="csrf" value=(token);
             h1 { "Sign in" }
-            @if let Some(problem) = problem { p.problem role="alert" { (problem) } }
-            label for="name" { "Name" }
-            input #name name="name" required maxlength="64" value=(auth::OPERATOR) autocomplete="username";
-            label for="password" { "Password" }
-            input #password type="password" name="password" required autofocus autocomplete="current-password";
-            p.hint {
-                "The initial password of the operator account is in the file operator-password "
-                "in the console's directory."
+            div.field {
+                label for="name" { "Name" }
+                input #name name="name" required maxlength="64" value=(name)
+                    autocomplete="username" autocapitalize="none";
+            }
+            div.field {
+                label for="password" { "Password" }
+                input #password type="password" name="password" required autofocus
+                    autocomplete="current-password" aria-invalid=[problem.and(Some("true"))]
+                    aria-describedby=[problem.and(Some("password-error"))];
+                @if let Some(problem) = problem {
+                    p #password-error .field-error role="alert" { (problem) }
+                }
+                p.hint {
+                    "The initial password of the operator account is in the file "
+                    code.nowrap { "operator-password" } " in the console's directory."
+                }
             }
             button { "Sign in" }
         }
@@ -112,7 +121,7 @@ pub async fn enter(
                     text: &text,
                 });
             }
-            Ok(answer(status, &headers, Some(&text)))
+            Ok(answer(status, &headers, &sent.name, Some(&text)))
         }
     }
 }

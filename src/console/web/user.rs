@@ -13,6 +13,7 @@ use pontoon_common::secret;
 
 use super::conn_limit::ConnectionPermit;
 use super::problem::Problem;
+use super::{layout, notice};
 use crate::auth::hashed;
 use crate::operations::Operations;
 use crate::{Console, now_ms};
@@ -86,9 +87,19 @@ pub struct SessionUser {
     pub csrf: String,
     /// The console for them.
     pub desk: Operations,
+    /// The path of the request.
+    pub path: String,
+    /// The result of the user's last action, if no page has shown it yet.
+    pub notice: Option<String>,
+    console: Arc<Console>,
 }
 
 impl SessionUser {
+    /// The console, for what needs no authorization, such as the catalog.
+    pub fn console(&self) -> &Arc<Console> {
+        &self.console
+    }
+
     /// Whether a form of this session sent `token`.
     pub fn sent(&self, token: &str) -> Result<(), CsrfError> {
         same(&self.csrf, token)
@@ -109,7 +120,8 @@ pub struct CsrfError;
 impl From<CsrfError> for Response {
     fn from(_: CsrfError) -> Response {
         let text = "Invalid or expired form. Go back, reload the page and try again.";
-        (StatusCode::FORBIDDEN, text).into_response()
+        let page = layout::error_page("Form expired", None, text, "/");
+        (StatusCode::FORBIDDEN, page).into_response()
     }
 }
 
@@ -128,6 +140,9 @@ impl OptionalFromRequestParts<Arc<Console>> for SessionUser {
                 session,
                 csrf,
                 desk,
+                path: parts.uri.path().into(),
+                notice: notice::pending(&parts.headers),
+                console: console.clone(),
             })
         }))
     }

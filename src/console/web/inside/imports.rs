@@ -5,17 +5,20 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::Form;
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Redirect};
 use maud::{Markup, html};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_common::input;
+
 use crate::imports::Import;
 use crate::web::api::{Bodies, Reads};
-use crate::web::layout::{Answer, Fields, field, refused, token};
+use crate::web::forms::{AtField, FieldError, FormState, unknown_action};
+use crate::web::layout::{Answer, Fields, done, field, refused, token};
 use crate::web::problem::{Body, Path, Problem};
+use crate::web::service::{Tab, tab_page};
 use crate::web::user::{SessionUser, TokenUser};
 use crate::{Console, Error};
 
@@ -84,55 +87,74 @@ async fn stop_import(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The form for an import, or what the one that runs says.
+/// The form that starts an import, or the progress of the one that is running.
 pub(super) fn import_form(person: &SessionUser, id: &str) -> Markup {
-    let running = person.desk.importing(id).ok();
+    card(person, id, &FormState::default())
+}
+
+fn card(person: &SessionUser, id: &str, form: &FormState) -> Markup {
     html! {
-        section.card {
+        form.card method="post" action=(Tab::Data.path(id)) {
+            (token(person))
             h2 { "Import from a running Redis server" }
-            form.actions method="post" action={ "/services/" (id) "/data" } {
-                (token(person))
-                @if let Some(import) = running {
-                    p { "From " code { (import.source) } ": " (import.said) }
-                    button name="action" value="cut-over" { "Cut over" }
-                    button.plain name="action" value="stop" { "Stop" }
-                } @else {
-                    label for="source" { "Source" }
-                    input #source name="source" required placeholder="redis://:password@old:6379" autocomplete="off";
-                    label {
-                        input type="checkbox" name="replace" value="yes";
-                        " Delete existing data first"
-                    }
-                    button name="action" value="import" { "Import" }
-                }
-            }
-            p.hint {
+            p.hint.intro {
                 "The import replicates from the source, which keeps accepting writes. The cut-over "
                 "pauses those writes, copies the remaining changes and compares the data."
             }
+            @if let Ok(import) = person.desk.importing(id) {
+                p { "From " code { (import.source) } ": " (import.said) }
+                (form.error_at("source"))
+                div.actions {
+                    button name="action" value="cut-over" { "Cut over" }
+                    button.plain name="action" value="stop" { "Stop" }
+                }
+            } @else {
+                (form.input("source", "source", "Source").required()
+                    .placeholder("redis://:password@old:6379"))
+                (form.checkbox("replace", "replace", "Delete existing data first"))
+                button.plain name="action" value="import" { "Import" }
+            }
+            (form.error_at(""))
         }
     }
 }
 
-/// Carries out that form.
-pub async fn act_on_data(
+/// Performs that form.
+pub async fn submit(
     person: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
 ) -> Answer {
     person.sent(field(&fields, "csrf"))?;
-    let desk = &person.desk;
-    let done = match field(&fields, "action") {
-        "import" => {
-            let replace = field(&fields, "replace") == "yes";
-            let begun = desk.import(&id, field(&fields, "source").trim(), replace);
-            begun.map(drop)
+    let path = Tab::Data.path(&id);
+    let fail = |e: Error| refused(Some(&person), &e, &path);
+    match perform(&person, &id, &fields) {
+        Ok(result) => Ok(done(&path, result)),
+        Err(error) => {
+            let form = error.into_form(&fields).map_err(fail)?;
+            let page = tab_page(&person, &id, Tab::Data, &card(&person, &id, &form));
+            Ok(form.respond(page.map_err(fail)?))
         }
-        "cut-over" => desk.cut_over(&id),
-        "stop" => desk.stop_import(&id),
-        other => Err(Error::Invalid(format!("unknown action {other:?}"))),
-    };
-    let path = format!("/services/{id}/data");
-    done.map_err(|e| refused(Some(&person), &e, &path))?;
-    Ok(Redirect::to(&path).into_response())
+    }
+}
+
+fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<&'static str, FieldError> {
+    let desk = &person.desk;
+    match field(fields, "action") {
+        "import" => {
+            let source = input::trim(field(fields, "source"));
+            let replace = field(fields, "replace") == "yes";
+            desk.import(id, source, replace).at("source")?;
+            Ok("The import has started. Its outcome will be listed in the service's events.")
+        }
+        "cut-over" => {
+            desk.cut_over(id)?;
+            Ok("The cut-over has started. Its outcome will be listed in the service's events.")
+        }
+        "stop" => {
+            desk.stop_import(id)?;
+            Ok("The import was stopped. The data imported so far is kept.")
+        }
+        other => Err(unknown_action(other)),
+    }
 }

@@ -1,13 +1,12 @@
 //! API routes and the page for a service's settings.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{ConnectInfo, Form};
-use axum::response::{IntoResponse, Redirect, Response};
-use maud::html;
+use axum::response::Response;
+use maud::{Markup, html};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -15,11 +14,12 @@ use utoipa_axum::routes;
 
 use pontoon_control::model::Role;
 
-use super::framed;
 use crate::inside::{SETTINGS, Set};
 use crate::web::api::{Bodies, Reads};
-use crate::web::layout::{Answer, Fields, failed, field, token};
-use crate::web::problem::{Body, Path, Problem, Wrong, kind};
+use crate::web::forms::{FieldError, FormState};
+use crate::web::layout::{Answer, Fields, done, failed, field, refused, token};
+use crate::web::problem::{Body, Path, Problem, Wrong};
+use crate::web::service::{Tab, general_settings, tab_page, unavailable};
 use crate::web::user::{Peer, SessionUser, TokenUser};
 use crate::{Console, Error};
 
@@ -65,84 +65,77 @@ async fn set(
     Ok(Json(desk.settings(&id).await?))
 }
 
-/// The page of settings.
-pub async fn settings_page(person: SessionUser, Path(id): Path<String>) -> Answer {
-    settings_shown(&person, &id, None)
-        .await
-        .map_err(|e| failed(Some(&person), &e))
+pub async fn show(person: SessionUser, Path(id): Path<String>) -> Answer {
+    let page = settings_tab(&person, &id, &FormState::default()).await;
+    page.map_err(|e| failed(Some(&person), &e))
 }
 
-async fn settings_shown(
+/// The Advanced settings tab. A setting's form is identified by the setting's name.
+pub async fn settings_tab(
     person: &SessionUser,
     id: &str,
-    problem: Option<(&Error, &(String, String))>,
+    state: &FormState,
 ) -> Result<Response, Error> {
-    let mut sets = person.desk.settings(id).await?;
-    // What was refused is there to be corrected, or to be confirmed.
-    if let Some((_, (name, value))) = problem
-        && let Some(set) = sets.iter_mut().find(|s| s.name == *name)
-    {
-        set.value.clone_from(value);
-    }
-    let problem = problem.map(|(error, _)| error);
-    let may = person.desk.may(Role::Operator).is_ok();
-    let ask = matches!(problem, Some(Error::Conflict(_)));
+    let service = person.desk.overview(id)?.service;
+    let settings = person.desk.settings(id).await;
+    let listed = settings.as_deref().unwrap_or_default();
+    let has_form = listed.iter().any(|set| state.of(&set.name).is_refused());
     let body = html! {
-        section.card {
-            @if let Some(problem) = problem { p.problem role="alert" { (problem.to_string()) } }
-            @else { p.hint { "Changes apply to all nodes immediately and survive a failover." } }
-            @for set in &sets {
-                @let known = SETTINGS.iter().find(|s| s.name == set.name);
-                form method="post" action={ "/services/" (id) "/settings" } {
-                    (token(person))
-                    input type="hidden" name="name" value=(set.name);
-                    label for=(set.name) { (set.name) }
-                    p.hint { (set.about) }
-                    div.actions {
-                        @match known.map(|k| k.choices) {
-                            Some(choices) if !choices.is_empty() => {
-                                select id=(set.name) name="value" disabled[!may] {
-                                    @for choice in choices { option selected[*choice == set.value] { (choice) } }
-                                }
-                            }
-                            _ => input id=(set.name) name="value" value=(set.value) autocomplete="off" disabled[!may];
-                        }
-                        @if ask && set.name == "allow-list" {
-                            label {
-                                input type="checkbox" name="confirm" value="yes";
-                                " Apply even though it blocks my own address"
-                            }
-                        }
-                        @if may { button { "Save" } }
-                    }
-                }
-            }
+        @if let Some(message) = state.message_at("value").filter(|_| !has_form) {
+            p.notice.error role="alert" { (message) }
         }
+        section.card {
+            h2 { "Server settings" }
+            @if let Err(error) = &settings { (unavailable(error)) } @else {
+                p.hint.intro { "Changes apply to all nodes immediately and survive a failover." }
+            }
+            @for set in listed { (setting_form(person, id, set, state.of(&set.name))) }
+        }
+        @if person.desk.may(Role::Operator).is_ok() { (general_settings(person, &service, state)) }
     };
-    framed(person, id, "Settings", &body)
+    Ok(state.respond(tab_page(person, id, Tab::Settings, &body)?))
 }
 
-/// Sets one.
-pub async fn set_one(
+fn setting_form(person: &SessionUser, id: &str, set: &Set, form: &FormState) -> Markup {
+    let may = person.desk.may(Role::Operator).is_ok();
+    let known = SETTINGS.iter().find(|known| known.name == set.name);
+    let control = match known.map(|known| known.choices).unwrap_or_default() {
+        [] => form.input(&set.name, "value", &set.name),
+        choices => form.select(&set.name, "value", &set.name, choices.iter().zip(choices)),
+    };
+    let locks_out = set.name == "allow-list" && form.is_conflict();
+    html! {
+        form.setting method="post" action=(Tab::Settings.path(id)) {
+            (token(person))
+            input type="hidden" name="name" value=(set.name);
+            (control.value(&set.value).hint(&set.about).disabled(!may))
+            @if locks_out {
+                (form.checkbox("lock-out", "confirm", "Apply even though it blocks my own address"))
+            }
+            @if may { button.plain aria-label={ "Save " (set.name) } { "Save" } }
+        }
+    }
+}
+
+/// Changes one setting.
+pub async fn submit(
     person: SessionUser,
     ConnectInfo(Peer { ip: from, .. }): ConnectInfo<Peer>,
     Path(id): Path<String>,
-    Form(fields): Form<Fields>,
+    Form(mut fields): Form<Fields>,
 ) -> Answer {
     person.sent(field(&fields, "csrf"))?;
-    let from: IpAddr = from;
-    let wanted = [(
-        field(&fields, "name").to_string(),
-        field(&fields, "value").to_string(),
-    )];
-    let meant = field(&fields, "confirm") == "yes";
-    match person.desk.set(&id, &wanted, from, meant).await {
-        Ok(()) => Ok(Redirect::to(&format!("/services/{id}/settings")).into_response()),
-        Err(problem @ (Error::Invalid(_) | Error::Conflict(_))) => {
-            let shown = settings_shown(&person, &id, Some((&problem, &wanted[0]))).await;
-            let shown = shown.map_err(|e| failed(Some(&person), &e))?;
-            Ok((kind(&problem).0, shown).into_response())
-        }
-        Err(error) => Err(failed(Some(&person), &error)),
-    }
+    let name = field(&fields, "name").to_string();
+    let wanted = [(name.clone(), field(&fields, "value").to_string())];
+    let is_confirmed = field(&fields, "confirm") == "yes";
+    let Err(error) = person.desk.set(&id, &wanted, from, is_confirmed).await else {
+        let result = format!("The setting {name} was saved.");
+        return Ok(done(&Tab::Settings.path(&id), &result));
+    };
+    let fail = |e: Error| refused(Some(&person), &e, &Tab::Settings.path(&id));
+    fields.insert("action".into(), name);
+    let form = FieldError("value", error)
+        .into_form(&fields)
+        .map_err(fail)?;
+    settings_tab(&person, &id, &form).await.map_err(fail)
 }

@@ -4,27 +4,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::Form;
+use axum::extract::{Form, Query};
 use axum::http::StatusCode;
-use axum::response::{IntoResponse, Redirect, Response};
-use maud::html;
+use axum::response::Response;
+use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_common::input;
 use pontoon_control::model::{Overview, Role};
 
-use super::framed;
 use crate::inside::{Preset, User};
 use crate::web::api::{Bodies, Reads};
-use crate::web::layout::{Answer, Fields, Once, failed, field, refused, token};
+use crate::web::forms::{AtField, Confirmation, FieldError, FormState, unknown_action};
+use crate::web::layout::{Answer, Fields, Once, done, field, link, refused, stamp, table, token};
 use crate::web::problem::{Body, Path, Problem, Wrong};
+use crate::web::service::{Tab, tab_error, tab_page, unavailable};
 use crate::web::user::{SessionUser, TokenUser};
-use crate::{Console, Error};
+use crate::{Console, Error, now_ms};
 
 /// How long an old password is valid beside a new one, where nothing else is said.
 const DEFAULT_OVERLAP_S: u64 = 86400;
+/// The choices that the page offers for it, in seconds.
+const OVERLAPS: [(u64, &str); 4] = [
+    (0, "Immediately"),
+    (3600, "In an hour"),
+    (86400, "In a day"),
+    (604_800, "In a week"),
+];
 
 /// The API routes of this module.
 pub fn api() -> OpenApiRouter<Arc<Console>> {
@@ -110,117 +119,166 @@ async fn remove_user(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The page of users and the password.
-pub async fn users_page(person: SessionUser, Path(id): Path<String>) -> Answer {
-    users_shown(&person, &id, None)
-        .await
-        .map_err(|e| failed(Some(&person), &e))
+/// The Users tab, or with `remove=NAME` the question before that user is removed.
+pub async fn show(
+    person: SessionUser,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+) -> Response {
+    let page = match query.get("remove") {
+        Some(name) => confirm_removal(&person, &id, name),
+        None => render(&person, &id, &FormState::default(), None).await,
+    };
+    page.unwrap_or_else(|e| tab_error(&person, &id, Tab::Users, &e))
 }
 
-async fn users_shown(
+fn confirm_removal(person: &SessionUser, id: &str, name: &str) -> Result<Response, Error> {
+    person.desk.may(Role::Operator)?;
+    let path = Tab::Users.path(id);
+    let card = Confirmation {
+        title: &format!("Remove the user {name}?"),
+        consequences: html! {
+            p { "Clients that use this user are disconnected, and its password stops working." }
+        },
+        action: &path,
+        hidden: &[("action", "remove"), ("name", name)],
+        type_name: None,
+        button: "Remove user",
+        cancel: &path,
+    }
+    .card(person, &FormState::default());
+    tab_page(person, id, Tab::Users, &card)
+}
+
+async fn render(
     person: &SessionUser,
     id: &str,
+    state: &FormState,
     once: Option<Once>,
 ) -> Result<Response, Error> {
     let users = match person.desk.users(id).await {
-        // What is told once is told all the same.
-        Err(_) if once.is_some() => Vec::new(),
-        users => users?,
+        // A new password, or the reason for a refusal, matters more than the list.
+        Err(error) if once.is_none() && !state.is_refused() => return Err(error),
+        users => users,
     };
-    let may = person.desk.may(Role::Operator).is_ok();
-    let action = format!("/services/{id}/users");
+    let (may, path) = (person.desk.may(Role::Operator).is_ok(), Tab::Users.path(id));
+    let (add, rotate) = (state.of("add"), state.of("rotate"));
+    let presets = Preset::ALL.map(|preset| (preset.name(), preset_label(preset)));
     let body = html! {
         @if let Some(once) = &once { (once.card()) }
+        (state.alert())
         section.card {
             h2 { "Users" }
-            table {
-                thead { tr { th { "Name" } th { "Permissions" } @if may { th { "Actions" } } } }
-                tbody {
-                    @for user in &users {
-                        tr {
-                            td { (user.name) }
-                            td { code { (user.rules) } }
-                            @if may { td {
-                                @if user.name != "default" {
-                                    form method="post" action=(action) {
-                                        (token(person))
-                                        input type="hidden" name="name" value=(user.name);
-                                        button.plain.danger name="action" value="remove" { "Remove" }
-                                    }
-                                }
-                            } }
+            @match &users {
+                Ok(users) => { (user_table(users, &path, may)) }
+                Err(error) => { (unavailable(error)) }
+            }
+        }
+        @if may {
+            div.columns {
+                form.card method="post" action=(path) {
+                    (token(person))
+                    h2 { "New user" }
+                    (add.input("user-name", "name", "Name").required())
+                    (add.select("preset", "preset", "Permissions", presets))
+                    button name="action" value="add" { "Add a user" }
+                }
+                form.card method="post" action=(path) {
+                    (token(person))
+                    h2 { "Service password" }
+                    p.hint {
+                        "Rotation gives the default user a new password, and so changes the URI. "
+                        "Update your clients before the old password expires."
+                    }
+                    (rotate.select("overlap", "overlap", "Old password expires", OVERLAPS)
+                        .value(DEFAULT_OVERLAP_S))
+                    button.plain name="action" value="rotate" { "Rotate password" }
+                }
+            }
+        }
+    };
+    Ok(state.respond(tab_page(person, id, Tab::Users, &body)?))
+}
+
+fn preset_label(preset: Preset) -> &'static str {
+    match preset {
+        Preset::All => "All commands",
+        Preset::NoDangerous => "All but dangerous commands",
+        Preset::ReadOnly => "Read only",
+    }
+}
+
+fn user_table(users: &[User], path: &str, may_remove: bool) -> Markup {
+    let rows = html! {
+        thead { tr { th { "Name" } th { "Permissions" } th { span.hidden { "Actions" } } } }
+        tbody {
+            @for user in users {
+                tr {
+                    td.name { (user.name) }
+                    td { code { (user.rules) } }
+                    td.number {
+                        @if may_remove && user.name != "default" {
+                            a.button.plain.small.danger href=(link(path, &[("remove", &user.name)]))
+                                aria-label={ "Remove " (user.name) } { "Remove" }
                         }
                     }
                 }
             }
-            @if may {
-                form.actions method="post" action=(action) {
-                    (token(person))
-                    label for="user-name" { "Name" }
-                    input #user-name name="name" required maxlength="64" autocomplete="off";
-                    label for="preset" { "Permissions" }
-                    select #preset name="preset" { @for preset in Preset::ALL { option { (preset.name()) } } }
-                    button name="action" value="add" { "Add a user" }
-                }
-            }
-        }
-        @if may {
-            section.card {
-                h2 { "Service password" }
-                form.actions method="post" action=(action) {
-                    (token(person))
-                    label for="overlap" { "Old password expires" }
-                    select #overlap name="overlap" {
-                        option value="0" { "immediately" }
-                        option value="3600" { "in an hour" }
-                        option value="86400" selected { "in a day" }
-                        option value="604800" { "in a week" }
-                    }
-                    button name="action" value="rotate" { "Rotate password" }
-                }
-            }
         }
     };
-    framed(person, id, "Users", &body)
+    table("Users", &rows)
 }
 
-/// Carries out one of that page's forms.
-pub async fn change_users(
+/// Performs one of the tab's forms.
+pub async fn submit(
     person: SessionUser,
     Path(id): Path<String>,
     Form(fields): Form<Fields>,
 ) -> Answer {
     person.sent(field(&fields, "csrf"))?;
-    let (desk, name) = (&person.desk, field(&fields, "name"));
-    let done = match field(&fields, "action") {
-        "add" => {
-            let chosen = field(&fields, "preset");
-            match chosen.parse::<Preset>() {
-                Ok(preset) => desk
-                    .add_user(&id, name, preset)
-                    .await
-                    .map(|secret| Some(Once(format!("Password for {}.", name.trim()), secret))),
-                Err(_) => Err(Error::Invalid(format!("unknown preset {chosen:?}"))),
-            }
+    let fail = |e: Error| refused(Some(&person), &e, &Tab::Users.path(&id));
+    match perform(&person, &id, &fields).await {
+        Ok(answer) => Ok(answer),
+        Err(error) => {
+            let form = error.into_form(&fields).map_err(fail)?;
+            render(&person, &id, &form, None).await.map_err(fail)
         }
-        "remove" => desk.remove_user(&id, name).await.map(|()| None),
-        "rotate" => match field(&fields, "overlap").parse() {
-            Ok(seconds) => desk
-                .rotate(&id, Duration::from_secs(seconds))
-                .await
-                .map(|()| None),
-            Err(_) => Err(Error::Invalid(
-                "choose when the old password expires".into(),
-            )),
-        },
-        other => Err(Error::Invalid(format!("unknown action {other:?}"))),
-    };
-    let path = format!("/services/{id}/users");
-    let fail = |e: Error| refused(Some(&person), &e, &path);
-    let once = done.map_err(fail)?;
-    if once.is_none() {
-        // Loaded anew, this page would do it again.
-        return Ok(Redirect::to(&path).into_response());
     }
-    users_shown(&person, &id, once).await.map_err(fail)
+}
+
+async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
+    let (desk, name) = (&person.desk, input::trim(field(fields, "name")));
+    let result = match field(fields, "action") {
+        "add" => {
+            let presets = Preset::ALL.map(Preset::name);
+            let preset = input::choice("preset", field(fields, "preset"), &presets);
+            let preset = preset.and_then(|name| name.parse::<Preset>().map_err(|e| e.to_string()));
+            let password = desk
+                .add_user(id, name, preset.at("preset")?)
+                .await
+                .at("name")?;
+            // Not a redirect, which would have to carry the password.
+            let once = Once(format!("Password for {name}."), password);
+            return Ok(render(person, id, &FormState::default(), Some(once)).await?);
+        }
+        "remove" => {
+            desk.remove_user(id, name).await?;
+            format!("The user {name} was removed.")
+        }
+        "rotate" => {
+            let seconds = input::seconds(field(fields, "overlap")).at("overlap")?;
+            let overlap = Duration::from_secs(seconds);
+            desk.rotate(id, overlap).await.at("overlap")?;
+            let old = match seconds {
+                0 => "has expired".to_string(),
+                _ => format!(
+                    "expires at {}",
+                    stamp(now_ms() + seconds.cast_signed() * 1000)
+                ),
+            };
+            format!("The password was rotated; the Overview has the new one. The old one {old}.")
+        }
+        other => return Err(unknown_action(other)),
+    };
+    Ok(done(&Tab::Users.path(id), &result))
 }

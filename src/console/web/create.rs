@@ -1,0 +1,103 @@
+//! The form that creates a service.
+
+use axum::extract::Form;
+use axum::response::{IntoResponse, Response};
+use maud::html;
+
+use pontoon_common::input;
+use pontoon_control::model::{Create, Role, Service};
+
+use super::forms::{AtField, FieldError, FormState};
+use super::layout::{Answer, Fields, done, failed, field, page, token};
+use super::plans::{Picker, Place};
+use super::service::Tab;
+use super::user::SessionUser;
+use crate::catalog::Runtime;
+use crate::{Error, checked_name};
+
+pub async fn show(person: SessionUser) -> Answer {
+    let allowed = person.desk.may(Role::Operator);
+    allowed.map_err(|e| failed(Some(&person), &e))?;
+    Ok(render(&person, &FormState::default()))
+}
+
+fn render(person: &SessionUser, form: &FormState) -> Response {
+    let places = Place::all(person.console());
+    let ids: Vec<String> = places.iter().map(Place::id).collect();
+    let chosen = input::find(form.value("place", ""), ids.iter().map(String::as_str));
+    let chosen = chosen
+        .or(ids.first().map(String::as_str))
+        .unwrap_or_default();
+    let options = ids.iter().zip(places.iter().map(Place::label));
+    let mut location = form.select("place", "place", "Location", options);
+    if places.iter().any(|place| place.runtime == Runtime::Local) {
+        location = location.hint(
+            "On this machine, nodes run as local processes without CPU limits. The cloud and \
+             region are only a label.",
+        );
+    }
+    let body = html! {
+        a.back href="/" { "← Services" }
+        h1 { "Create a service" }
+        form method="post" action="/new" {
+            (token(person))
+            div.card {
+                div.fields {
+                    (form.input("name", "name", "Name").required().placeholder("sessions")
+                        .hint("Up to 60 characters. You can change the name and the plan later."))
+                    (location)
+                }
+            }
+            div.card { (Picker::for_new(person.console(), chosen).render(form)) }
+            div.actions {
+                button { "Create" }
+                a.button.plain href="/" { "Cancel" }
+            }
+        }
+    };
+    form.respond(page("Create a service", Some(person), &body).into_response())
+}
+
+pub async fn submit(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
+    person.sent(field(&fields, "csrf"))?;
+    match create(&person, &fields) {
+        Ok(service) => {
+            let result = format!("{} was created.", service.name);
+            Ok(done(&Tab::Overview.path(&service.id), &result))
+        }
+        Err(error) => {
+            let form = error.into_form(&fields);
+            Ok(render(
+                &person,
+                &form.map_err(|e| failed(Some(&person), &e))?,
+            ))
+        }
+    }
+}
+
+fn create(person: &SessionUser, fields: &Fields) -> Result<Service, FieldError> {
+    person.desk.may(Role::Operator)?;
+    // The operation repeats these checks, but its error does not say which field is at fault.
+    let name = checked_name(field(fields, "name")).at("name")?;
+    let place = input::trim(field(fields, "place"));
+    let (cloud, region) = match place.split_once('/') {
+        Some(parts) => parts,
+        None if place.is_empty() => ("", ""),
+        None => {
+            let message = format!("invalid location {place:?}; choose one from the list");
+            return Err(FieldError("place", Error::Invalid(message)));
+        }
+    };
+    person
+        .console()
+        .catalog()
+        .located(cloud, region)
+        .at("place")?;
+    let request = Create {
+        name,
+        cloud: cloud.into(),
+        region: region.into(),
+        plan: field(fields, "plan").into(),
+    };
+    person.desk.create(&request).at("plan")
+}

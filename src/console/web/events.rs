@@ -1,0 +1,110 @@
+//! The event log's page, and lists of events.
+//!
+//! Invariant: a page reads at most [`PAGE_LEN`] events and one more, however long the log is.
+
+use std::collections::HashMap;
+
+use axum::extract::Query;
+use axum::response::IntoResponse;
+use maud::{Markup, html};
+
+use pontoon_control::model::Event;
+
+use super::layout::{Answer, Fields, failed, field, link, page, time};
+use super::service::Tab;
+use super::user::SessionUser;
+use crate::Error;
+use crate::reconciler::PrimaryChange;
+
+/// Events per page.
+const PAGE_LEN: usize = 100;
+
+pub async fn show(person: SessionUser, Query(query): Query<Fields>) -> Answer {
+    let (service, before) = (
+        field(&query, "service"),
+        field(&query, "before").parse().ok(),
+    );
+    let events = one_page(&person, service, before).map_err(|e| failed(Some(&person), &e))?;
+    // Older pages do not change.
+    let live = link("/events/live", &[("service", service)]);
+    let live = before.is_none().then_some(live);
+    let overview = (!service.is_empty()).then(|| person.desk.overview(service).ok());
+    let overview = overview.flatten();
+    let body = html! {
+        @if let Some(seen) = &overview {
+            a.back href=(Tab::Overview.path(service)) { "← " (seen.service.name) }
+        }
+        h1 {
+            "Events"
+            @if !service.is_empty() {
+                " of " (overview.as_ref().map_or(service, |seen| seen.service.name.as_str()))
+            }
+        }
+        section.card { div #events data-part data-live=[live] { (events) } }
+    };
+    Ok(page("Events", Some(&person), &body).into_response())
+}
+
+/// The newest events with ids below `before`, of one service or (if empty) of all.
+pub fn one_page(person: &SessionUser, service: &str, before: Option<i64>) -> Result<Markup, Error> {
+    let of = Some(service).filter(|id| !id.is_empty());
+    let mut events = person.desk.events_before(of, before, PAGE_LEN + 1)?;
+    let has_older = events.len() > PAGE_LEN;
+    events.truncate(PAGE_LEN);
+    let services = person
+        .desk
+        .overviews()?
+        .into_iter()
+        .map(|seen| seen.service);
+    let names: HashMap<String, String> = services.map(|s| (s.id, s.name)).collect();
+    let prefix = |id: &str| match names.get(id) {
+        _ if of.is_some() => html! {},
+        Some(name) => html! { a href=(Tab::Overview.path(id)) { (name) } ": " },
+        // The service has been deleted.
+        None => html! { (id) ": " },
+    };
+    let to = |before: &str| link("/events", &[("service", service), ("before", before)]);
+    Ok(html! {
+        (list(&events, prefix))
+        @if has_older || before.is_some() {
+            nav.pager aria-label="Pages" {
+                @if before.is_some() { a.button.plain.small href=(to("")) { "Newest events" } }
+                @if let Some(last) = events.last().filter(|_| has_older) {
+                    a.button.plain.small href=(to(&last.id.to_string())) { "Older events" }
+                }
+            }
+        }
+    })
+}
+
+/// Lists events. `prefix` renders what precedes the text, given the id of an event's service.
+pub fn list(events: &[Event], prefix: impl Fn(&str) -> Markup) -> Markup {
+    html! {
+        @if events.is_empty() { p.empty.hint { "No events." } }
+        ol.events {
+            @for event in events {
+                li id={ "event-" (event.id) } {
+                    (time(event.at_ms))
+                    (kind_badge(event))
+                    span {
+                        @if let Some(id) = &event.service { (prefix(id)) }
+                        (event.text)
+                        @if !event.by.is_empty() { " " span.hint { "(" (event.by) ")" } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn kind_badge(event: &Event) -> Markup {
+    // Stored kinds never change, so some get their usual names only here.
+    let change = PrimaryChange::of(&event.kind, &event.by, &event.text);
+    let label = match change.map_or(event.kind.as_str(), |change| change.name()) {
+        "hand-over" => "switchover",
+        "proof" => "verification",
+        other => other,
+    };
+    let is_warning = ["failover", "replacement", "problem", "alert"].contains(&label);
+    html! { span.badge.warn[is_warning] { (label) } }
+}

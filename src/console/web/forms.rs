@@ -1,0 +1,449 @@
+//! Form fields, refused forms and confirmations.
+//!
+//! Invariants:
+//! - A refused form comes back with what was sent, except for passwords.
+//! - An error is shown at its field, which is marked invalid and gets the focus.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use maud::{Markup, Render, html};
+
+use pontoon_common::input;
+
+use super::layout::{Fields, field, log_failure, token};
+use super::problem::kind;
+use super::user::SessionUser;
+use crate::Error;
+
+/// The state of a page's forms: fresh, or with the one submission that was refused.
+#[derive(Default)]
+pub struct FormState(Option<Refusal>);
+
+struct Refusal {
+    fields: Fields,
+    /// The name of the field at fault; empty for the form as a whole.
+    at: String,
+    message: String,
+    status: StatusCode,
+}
+
+static FRESH: FormState = FormState(None);
+
+impl FormState {
+    /// A form that sent `fields` and was refused because of the field `at` (empty: no one field).
+    pub fn refused(fields: &Fields, at: &str, error: &Error) -> FormState {
+        log_failure(error);
+        FormState(Some(Refusal {
+            fields: fields.clone(),
+            at: at.into(),
+            message: error.to_string(),
+            status: kind(error).0,
+        }))
+    }
+
+    /// The state of one form among several, identified by its `action` field.
+    pub fn of(&self, action: &str) -> &FormState {
+        if self.value("action", "") == action {
+            self
+        } else {
+            &FRESH
+        }
+    }
+
+    pub fn is_refused(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Whether the form was valid, but not acceptable in the current state.
+    pub fn is_conflict(&self) -> bool {
+        matches!(&self.0, Some(refusal) if refusal.status == StatusCode::CONFLICT)
+    }
+
+    /// The value that was sent for a field, or else `default`.
+    pub fn value<'a>(&'a self, name: &str, default: &'a str) -> &'a str {
+        let sent = self.0.as_ref().and_then(|refusal| refusal.fields.get(name));
+        sent.map_or(default, String::as_str)
+    }
+
+    /// The error of a field, if it is at fault.
+    pub fn message_at(&self, name: &str) -> Option<&str> {
+        let refusal = self.0.as_ref().filter(|refusal| refusal.at == name)?;
+        Some(&refusal.message)
+    }
+
+    /// The same as markup, for a control that is not a [`Field`].
+    pub fn error_at(&self, name: &str) -> Markup {
+        html! {
+            @if let Some(message) = self.message_at(name) {
+                p.field-error role="alert" { (message) }
+            }
+        }
+    }
+
+    /// The error of an action that has only a button, for the top of its page.
+    pub fn alert(&self) -> Markup {
+        html! {
+            @if let Some(message) = self.message_at("") {
+                p.notice.error role="alert" { (message) }
+            }
+        }
+    }
+
+    /// Gives a page the HTTP status of the refusal.
+    pub fn respond(&self, mut page: Response) -> Response {
+        if let Some(refusal) = &self.0 {
+            *page.status_mut() = refusal.status;
+        }
+        page
+    }
+
+    pub fn input<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+        Field {
+            form: self,
+            control: Control::Input,
+            id,
+            name,
+            label,
+            value: String::new(),
+            kind: "text",
+            hint: None,
+            placeholder: None,
+            step: None,
+            maxlength: None,
+            autocomplete: "off",
+            is_required: false,
+            is_disabled: false,
+        }
+    }
+
+    pub fn textarea<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+        Field {
+            control: Control::Textarea,
+            ..self.input(id, name, label)
+        }
+    }
+
+    /// A checkbox, which sends `yes` if it is checked.
+    pub fn checkbox<'a>(&'a self, id: &'a str, name: &'a str, label: &'a str) -> Field<'a> {
+        Field {
+            control: Control::Checkbox,
+            ..self.input(id, name, label)
+        }
+    }
+
+    /// A drop-down list of values with their labels.
+    pub fn select<'a, V: ToString, L: ToString>(
+        &'a self,
+        id: &'a str,
+        name: &'a str,
+        label: &'a str,
+        options: impl IntoIterator<Item = (V, L)>,
+    ) -> Field<'a> {
+        let texts = |(value, label): (V, L)| (value.to_string(), label.to_string());
+        Field {
+            control: Control::Select(options.into_iter().map(texts).collect()),
+            ..self.input(id, name, label)
+        }
+    }
+}
+
+enum Control {
+    Input,
+    Textarea,
+    Checkbox,
+    Select(Vec<(String, String)>),
+}
+
+/// A control with its label, hint and error.
+pub struct Field<'a> {
+    form: &'a FormState,
+    control: Control,
+    id: &'a str,
+    name: &'a str,
+    label: &'a str,
+    value: String,
+    kind: &'a str,
+    hint: Option<&'a str>,
+    placeholder: Option<&'a str>,
+    step: Option<&'a str>,
+    maxlength: Option<usize>,
+    autocomplete: &'a str,
+    is_required: bool,
+    is_disabled: bool,
+}
+
+impl<'a> Field<'a> {
+    /// The value in a fresh form.
+    pub fn value(mut self, value: impl ToString) -> Self {
+        self.value = value.to_string();
+        self
+    }
+
+    /// The input's `type`.
+    pub fn kind(mut self, kind: &'a str) -> Self {
+        self.kind = kind;
+        self
+    }
+
+    pub fn hint(mut self, hint: &'a str) -> Self {
+        self.hint = Some(hint);
+        self
+    }
+
+    pub fn placeholder(mut self, placeholder: &'a str) -> Self {
+        self.placeholder = Some(placeholder);
+        self
+    }
+
+    /// The input's `step`.
+    pub fn attr_step(mut self, step: &'a str) -> Self {
+        self.step = Some(step);
+        self
+    }
+
+    pub fn maxlength(mut self, maxlength: usize) -> Self {
+        self.maxlength = Some(maxlength);
+        self
+    }
+
+    pub fn autocomplete(mut self, autocomplete: &'a str) -> Self {
+        self.autocomplete = autocomplete;
+        self
+    }
+
+    pub fn required(mut self) -> Self {
+        self.is_required = true;
+        self
+    }
+
+    pub fn disabled(mut self, is_disabled: bool) -> Self {
+        self.is_disabled = is_disabled;
+        self
+    }
+
+    fn shown_value(&self) -> &str {
+        match self.control {
+            _ if self.kind == "password" => "",
+            // A browser does not send a checkbox that is not checked.
+            Control::Checkbox if self.form.is_refused() => self.form.value(self.name, ""),
+            _ => self.form.value(self.name, &self.value),
+        }
+    }
+}
+
+impl Render for Field<'_> {
+    fn render(&self) -> Markup {
+        let (id, name, value) = (self.id, self.name, self.shown_value());
+        let error = self.form.message_at(name);
+        let (hint_id, error_id) = (format!("{id}-hint"), format!("{id}-error"));
+        let notes = [error.and(Some(&*error_id)), self.hint.and(Some(&*hint_id))];
+        let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(" ");
+        let notes = (!notes.is_empty()).then_some(notes.as_str());
+        let (is_invalid, invalid) = (error.is_some(), error.and(Some("true")));
+        let label = html! { label for=(id) { (self.label) } };
+        html! {
+            div.field.check[matches!(self.control, Control::Checkbox)] {
+                @match &self.control {
+                    Control::Input => {
+                        (label)
+                        input id=(id) name=(name) type=(self.kind) value=(value)
+                            placeholder=[self.placeholder] step=[self.step]
+                            maxlength=[self.maxlength] autocomplete=(self.autocomplete)
+                            autocapitalize="none" spellcheck="false"
+                            required[self.is_required] disabled[self.is_disabled]
+                            aria-describedby=[notes] aria-invalid=[invalid] autofocus[is_invalid];
+                    }
+                    Control::Textarea => {
+                        (label)
+                        textarea id=(id) name=(name) rows="6" placeholder=[self.placeholder]
+                            maxlength=[self.maxlength] autocapitalize="none" spellcheck="false"
+                            required[self.is_required] disabled[self.is_disabled]
+                            aria-describedby=[notes] aria-invalid=[invalid] autofocus[is_invalid] {
+                            // Browsers drop the first line break, which must not be the value's.
+                            "\n" (value)
+                        }
+                    }
+                    Control::Checkbox => {
+                        input id=(id) name=(name) type="checkbox" value="yes"
+                            checked[value == "yes"] required[self.is_required]
+                            disabled[self.is_disabled] aria-describedby=[notes]
+                            aria-invalid=[invalid] autofocus[is_invalid];
+                        (label)
+                    }
+                    Control::Select(options) => {
+                        (label)
+                        @let chosen = input::find(value, options.iter().map(|o| o.0.as_str()));
+                        select id=(id) name=(name) disabled[self.is_disabled]
+                            aria-describedby=[notes] aria-invalid=[invalid] autofocus[is_invalid] {
+                            @for (option, text) in options {
+                                option value=(option) selected[chosen == Some(option.as_str())] {
+                                    (text)
+                                }
+                            }
+                        }
+                    }
+                }
+                @if let Some(error) = error { p.field-error id=(error_id) role="alert" { (error) } }
+                @if let Some(hint) = self.hint { p.hint id=(hint_id) { (hint) } }
+            }
+        }
+    }
+}
+
+/// A question before an action that is disruptive or cannot be undone.
+pub struct Confirmation<'a> {
+    pub title: &'a str,
+    pub consequences: Markup,
+    /// The path that the form is posted to.
+    pub action: &'a str,
+    /// The fields that it sends.
+    pub hidden: &'a [(&'a str, &'a str)],
+    /// The service name that the user must type into the field `name`, if any.
+    pub type_name: Option<&'a str>,
+    pub button: &'a str,
+    /// The path that "Cancel" leads to.
+    pub cancel: &'a str,
+}
+
+impl Confirmation<'_> {
+    pub fn card(&self, person: &SessionUser, form: &FormState) -> Markup {
+        html! {
+            form.card.confirm method="post" action=(self.action) {
+                (token(person))
+                @for (name, value) in self.hidden { input type="hidden" name=(name) value=(value); }
+                h2 { (self.title) }
+                (self.consequences)
+                @if let Some(name) = self.type_name {
+                    @let label = format!("Type the service name ({name}) to confirm");
+                    (form.input("confirm", "name", &label).required())
+                }
+                (form.error_at(""))
+                div.actions {
+                    button.danger { (self.button) }
+                    a.button.plain href=(self.cancel) { "Cancel" }
+                }
+            }
+        }
+    }
+}
+
+/// Checks that the field `name` repeats a service's name. `verb` completes "nothing was ...".
+pub fn check_typed_name(fields: &Fields, name: &str, verb: &str) -> Result<(), Error> {
+    let typed = field(fields, "name");
+    // A browser collapses the spaces in the name that it shows. Letter case counts, because two
+    // services can differ in nothing else.
+    let words = input::trim(typed).split_whitespace();
+    if words.eq(input::trim(name).split_whitespace()) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "{typed:?} does not match the service name {name:?}; nothing was {verb}"
+    )))
+}
+
+/// An error with the name of the field at fault; empty if there is none.
+pub struct FieldError(pub &'static str, pub Error);
+
+impl From<Error> for FieldError {
+    fn from(error: Error) -> FieldError {
+        FieldError("", error)
+    }
+}
+
+/// Assigns an error to a form's field.
+pub trait AtField<T> {
+    fn at(self, name: &'static str) -> Result<T, FieldError>;
+}
+
+impl<T> AtField<T> for Result<T, Error> {
+    fn at(self, name: &'static str) -> Result<T, FieldError> {
+        self.map_err(|error| FieldError(name, error))
+    }
+}
+
+/// The parsers in [`input`] return their errors as text.
+impl<T> AtField<T> for Result<T, String> {
+    fn at(self, name: &'static str) -> Result<T, FieldError> {
+        self.map_err(|message| FieldError(name, Error::Invalid(message)))
+    }
+}
+
+impl FieldError {
+    /// The form to show again, or the error itself if no correction can help.
+    pub fn into_form(self, fields: &Fields) -> Result<FormState, Error> {
+        match self {
+            FieldError(_, error @ (Error::NoService(_) | Error::Forbidden(_))) => Err(error),
+            FieldError(at, error) => Ok(FormState::refused(fields, at, &error)),
+        }
+    }
+}
+
+/// The error for a form whose `action` field is not one of its page.
+pub fn unknown_action(action: &str) -> FieldError {
+    Error::Invalid(format!("unknown action {action:?}")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sent(fields: &[(&str, &str)]) -> Fields {
+        let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+        fields.iter().map(owned).collect()
+    }
+
+    fn shown(field: Field) -> String {
+        field.render().into_string()
+    }
+
+    #[test]
+    fn a_refused_form_keeps_its_values_and_marks_the_field() {
+        let fields = sent(&[("action", "add"), ("name", "\"<b>"), ("role", "ADMIN")]);
+        let state = FormState::refused(&fields, "name", &Error::Invalid("bad <name>".into()));
+        let form = state.of("add");
+        let name = shown(form.input("n", "name", "Name").value("initial"));
+        for part in [
+            r#"value="&quot;&lt;b&gt;""#,
+            r#"aria-describedby="n-error" aria-invalid="true" autofocus"#,
+            "bad &lt;name&gt;",
+        ] {
+            assert!(name.contains(part), "{name}");
+        }
+        let role = shown(form.select("r", "role", "Role", [("viewer", "V"), ("admin", "A")]));
+        assert!(role.contains(r#"value="admin" selected"#), "{role}");
+        assert!(!role.contains("aria-invalid"), "{role}");
+        assert!(!shown(form.checkbox("c", "keep", "Keep").value("yes")).contains("checked"));
+
+        let other = shown(
+            state
+                .of("rename")
+                .input("n", "name", "Name")
+                .value("initial"),
+        );
+        assert!(
+            other.contains(r#"value="initial""#) && !other.contains("bad"),
+            "{other}"
+        );
+    }
+
+    #[test]
+    fn a_password_is_not_sent_back() {
+        let fields = sent(&[("password", "hunter2")]);
+        let form = FormState::refused(&fields, "password", &Error::Invalid("too short".into()));
+        let field = shown(form.input("p", "password", "Password").kind("password"));
+        assert!(
+            field.contains("too short") && !field.contains("hunter2"),
+            "{field}"
+        );
+    }
+
+    #[test]
+    fn a_typed_name_may_differ_only_in_spacing() {
+        let check = |typed| check_typed_name(&sent(&[("name", typed)]), "my  cache", "deleted");
+        assert!(check(" my cache ").is_ok());
+        for wrong in ["", "My cache", "mycache"] {
+            let error = check(wrong).unwrap_err().to_string();
+            assert!(error.ends_with("nothing was deleted"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The server-sent events that keep open pages up to date.
+//!
+//! An event is named after the element whose content it carries. Three events have no content:
+//! `ping` shows that the console is reachable, `reload` that the page must be loaded again, and
+//! `gone` that its service was deleted.
+//!
+//! Invariants:
+//! - A stream starts with all parts of its page, and then sends only those that change.
+//! - A stream is never silent for much longer than [`REFRESH_INTERVAL`].
+//! - A stream ends with its session, or when the member's role changes.
+
+use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, Query};
+use axum::http::StatusCode;
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use futures_util::stream;
+use maud::{Markup, html};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::layout::{Fields, field};
+use super::user::SessionUser;
+use super::{events, pages, service};
+use crate::{Console, Error, limits, now_ms};
+
+/// How often a stream checks its session and sends `ping`.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// How long changes are collected, because a change to any service renders all open pages again.
+const UPDATE_DEBOUNCE: Duration = Duration::from_millis(200);
+/// The value of the parameter `parts` that asks for a service's overview as well as its header.
+pub const OVERVIEW: &str = "overview";
+
+/// The id of an element that is kept up to date, and its content.
+pub type Part = (&'static str, Markup);
+
+/// A part as it first appears in its page.
+pub fn region((id, content): Part) -> Markup {
+    html! { div id=(id) data-part { (content) } }
+}
+
+pub fn routes() -> Router<Arc<Console>> {
+    Router::new()
+        .route("/live", get(follow_services))
+        .route("/events/live", get(follow_events))
+        .route("/services/{id}/live", get(follow_service))
+}
+
+async fn follow_services(person: Option<SessionUser>, Query(query): Query<Fields>) -> Response {
+    follow(person, Page::Services(query))
+}
+
+async fn follow_events(person: Option<SessionUser>, Query(query): Query<Fields>) -> Response {
+    follow(person, Page::Events(field(&query, "service").into()))
+}
+
+async fn follow_service(
+    person: Option<SessionUser>,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+) -> Response {
+    // Only the pages of earlier releases send `shape`. They have other parts, and must reload.
+    let person = person.filter(|_| !query.contains_key("shape"));
+    let with_overview = field(&query, "parts") == OVERVIEW;
+    follow(person, Page::Service { id, with_overview })
+}
+
+fn follow(person: Option<SessionUser>, page: Page) -> Response {
+    // A reload leads to the sign-in page, which a redirect of this request would not.
+    let Some(person) = person else {
+        let reload = Ok::<_, Infallible>(signal("reload"));
+        return Sse::new(stream::iter([reload])).into_response();
+    };
+    if person.console().followers() > limits::FOLLOWERS_MAX {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    }
+    let follower = Follower {
+        changes: person.console().changes(),
+        person,
+        page,
+        sent: HashMap::new(),
+        queue: VecDeque::new(),
+        next_ping: None,
+        has_ended: false,
+    };
+    let events = stream::unfold(follower, |mut follower| async move {
+        let event = follower.next().await?;
+        Some((Ok::<_, Infallible>(event), follower))
+    });
+    Sse::new(events).into_response()
+}
+
+/// An event without content. Browsers drop events whose data is empty.
+fn signal(name: &str) -> Event {
+    Event::default().event(name).data("-")
+}
+
+enum Page {
+    /// The list of services, with the query of its search and page number.
+    Services(Fields),
+    /// The newest events of a service, or of all if the id is empty.
+    Events(String),
+    Service {
+        id: String,
+        with_overview: bool,
+    },
+}
+
+impl Page {
+    fn parts(&self, person: &SessionUser) -> Result<Vec<Part>, Error> {
+        Ok(match self {
+            Page::Services(query) => pages::live_parts(person, query)?.into(),
+            Page::Events(service) => vec![("events", events::one_page(person, service, None)?)],
+            Page::Service { id, with_overview } => {
+                let seen = person.desk.overview(id)?;
+                let mut parts = vec![("now", service::header(person, &seen))];
+                if *with_overview {
+                    parts.extend(service::live_parts(person, &seen)?);
+                }
+                parts
+            }
+        })
+    }
+}
+
+/// The stream to one browser.
+struct Follower {
+    person: SessionUser,
+    page: Page,
+    changes: watch::Receiver<u64>,
+    /// The content that the browser has of each part.
+    sent: HashMap<&'static str, String>,
+    /// Holds at most one event per part, and a signal.
+    queue: VecDeque<Event>,
+    /// `None` until the first update.
+    next_ping: Option<Instant>,
+    has_ended: bool,
+}
+
+impl Follower {
+    async fn next(&mut self) -> Option<Event> {
+        while self.queue.is_empty() && !self.has_ended {
+            if let Some(deadline) = self.next_ping {
+                if let Ok(changed) = timeout_at(deadline, self.changes.changed()).await {
+                    changed.ok()?;
+                }
+                sleep(UPDATE_DEBOUNCE).await;
+            }
+            self.update();
+        }
+        self.queue.pop_front()
+    }
+
+    /// Queues the parts that have changed, or the end of the stream.
+    fn update(&mut self) {
+        self.changes.mark_unchanged();
+        let store = &self.person.console().store;
+        let session = store.session(&self.person.session, now_ms());
+        if !matches!(session, Ok(Some((who, _))) if who == self.person.desk.who) {
+            return self.end(Some("reload"));
+        }
+        let parts = match self.page.parts(&self.person) {
+            Ok(parts) => parts,
+            Err(Error::NoService(_)) => return self.end(Some("gone")),
+            // The browser connects again, and warns if the failure lasts.
+            Err(_) => return self.end(None),
+        };
+        for (id, content) in parts {
+            let content = content.into_string();
+            if self.sent.get(id) != Some(&content) {
+                // Browsers would drop the event of a part that has become empty.
+                let data = if content.is_empty() {
+                    "<!---->"
+                } else {
+                    &content
+                };
+                self.queue.push_back(Event::default().event(id).data(data));
+                self.sent.insert(id, content);
+            }
+        }
+        if self.next_ping.is_none_or(|due| due <= Instant::now()) {
+            self.queue.push_back(signal("ping"));
+            self.next_ping = Some(Instant::now() + REFRESH_INTERVAL);
+        }
+    }
+
+    fn end(&mut self, last: Option<&str>) {
+        self.queue.extend(last.map(signal));
+        self.has_ended = true;
+    }
+}

@@ -1,0 +1,260 @@
+//! Plans and locations as the pages show them, and the picker of the create and resize forms.
+//!
+//! Invariant: a service that runs as local processes is never shown with a price, or as being in a
+//! cloud. Its cloud and region appear only as a label.
+
+use maud::{Markup, html};
+
+use pontoon_control::model::{Overview, Service};
+
+use super::forms::FormState;
+use super::layout::{bytes, capitalized, count};
+use crate::Console;
+use crate::catalog::{Cloud, Plan, Region, Runtime};
+
+const THIS_MACHINE: &str = "This machine";
+
+/// The display name of a service's plan.
+pub fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
+    let plan = console.catalog().plan(&service.plan);
+    plan.map_or(service.plan.as_str(), |plan| plan.name.as_str())
+}
+
+pub fn mib(mebibytes: u64) -> String {
+    bytes(mebibytes.saturating_mul(1 << 20))
+}
+
+pub fn failover(plan: &Plan) -> &'static str {
+    if plan.has_failover() {
+        "Automatic"
+    } else {
+        "None"
+    }
+}
+
+/// Where a service runs.
+pub fn location(console: &Console, seen: &Overview) -> String {
+    let service = &seen.service;
+    if console.runtime_of(seen) == Runtime::Local {
+        return THIS_MACHINE.into();
+    }
+    match console.catalog().region(&service.cloud, &service.region) {
+        Some((cloud, region)) => format!("{}, {}", cloud.name, region.name),
+        None if service.region.is_empty() => "Docker hosts".into(),
+        None => format!("{}, {}", service.cloud, service.region),
+    }
+}
+
+/// The same, with the label of a local service.
+pub fn location_with_label(console: &Console, seen: &Overview) -> String {
+    let service = &seen.service;
+    if console.runtime_of(seen) == Runtime::Local && !service.region.is_empty() {
+        return labeled(&format!("{}/{}", service.cloud, service.region));
+    }
+    location(console, seen)
+}
+
+fn labeled(place: &str) -> String {
+    format!("{THIS_MACHINE} (label: {place})")
+}
+
+/// A region in which a service can be created.
+pub struct Place<'a> {
+    cloud: &'a Cloud,
+    region: &'a Region,
+    pub runtime: Runtime,
+}
+
+impl<'a> Place<'a> {
+    /// All regions, in the catalog's order.
+    pub fn all(console: &'a Console) -> Vec<Place<'a>> {
+        let mut all = Vec::new();
+        for cloud in &console.catalog().clouds {
+            all.extend(cloud.regions.iter().map(|region| Place {
+                cloud,
+                region,
+                runtime: console.runtime(&cloud.id, &region.id),
+            }));
+        }
+        all
+    }
+
+    /// The value of the create form's field `place`.
+    pub fn id(&self) -> String {
+        format!("{}/{}", self.cloud.id, self.region.id)
+    }
+
+    pub fn label(&self) -> String {
+        match self.runtime {
+            Runtime::Local => labeled(&self.id()),
+            _ => format!("{}, {}", self.cloud.name, self.region.name),
+        }
+    }
+}
+
+/// The tiers side by side, and the sizes of each. It sends the field `plan`.
+pub struct Picker<'a> {
+    console: &'a Console,
+    /// The places for which prices and refusals are rendered. The script shows the chosen one's.
+    places: Vec<Place<'a>>,
+    chosen_place: String,
+    /// The plan of the service that is being resized.
+    current: Option<&'a str>,
+}
+
+impl<'a> Picker<'a> {
+    pub fn for_new(console: &'a Console, chosen_place: &str) -> Picker<'a> {
+        Picker {
+            console,
+            places: Place::all(console),
+            chosen_place: chosen_place.into(),
+            current: None,
+        }
+    }
+
+    pub fn for_service(console: &'a Console, seen: &'a Overview) -> Picker<'a> {
+        let service = &seen.service;
+        let found = console.catalog().region(&service.cloud, &service.region);
+        let place = found.map(|(cloud, region)| Place {
+            cloud,
+            region,
+            runtime: console.runtime_of(seen),
+        });
+        Picker {
+            console,
+            chosen_place: place.as_ref().map(Place::id).unwrap_or_default(),
+            places: place.into_iter().collect(),
+            current: Some(&service.plan),
+        }
+    }
+
+    pub fn render(&self, form: &FormState) -> Markup {
+        let catalog = self.console.catalog();
+        let tiers = catalog.tiers();
+        let wanted = [form.value("plan", ""), self.current.unwrap_or_default()];
+        let chosen = wanted.into_iter().find_map(|id| catalog.chosen(id).ok());
+        let chosen = chosen.or(tiers.last().map(|sizes| sizes[0]));
+        let is_chosen = |plan: &Plan| chosen.is_some_and(|chosen| chosen.id == plan.id);
+        let has_chosen = |sizes: &[&Plan]| sizes.iter().any(|plan| is_chosen(plan));
+        let is_invalid = form.message_at("plan").is_some();
+        html! {
+            div.picker data-keep-memory[self.current.is_some()] {
+                fieldset {
+                    legend { "Tier" }
+                    div.tiers { @for sizes in &tiers { (tier(sizes, has_chosen(sizes))) } }
+                }
+                @for sizes in &tiers {
+                    fieldset.sizes.chosen[has_chosen(sizes)] data-tier=(sizes[0].tier().name()) {
+                        legend { "Size of each " (sizes[0].name) " node" }
+                        @if has_chosen(sizes) { (form.error_at("plan")) }
+                        @for plan in sizes {
+                            (self.size(plan, is_chosen(plan), is_chosen(plan) && is_invalid))
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    fn size(&self, plan: &Plan, is_chosen: bool, is_at_fault: bool) -> Markup {
+        let cpus = plan.cpu_percent as f64 / 100.0;
+        html! {
+            label.size {
+                input type="radio" name="plan" value=(plan.id) data-memory=(plan.memory_mib)
+                    checked[is_chosen] autofocus[is_at_fault];
+                strong {
+                    (plan.name)
+                    @if self.current == Some(plan.id.as_str()) { " " span.badge { "current" } }
+                }
+                span.specs {
+                    span { (mib(plan.memory_mib.into())) " memory" }
+                    @if plan.cpu_percent > 0 {
+                        span { (cpus) (if cpus > 1.0 { " CPUs" } else { " CPU" }) }
+                    }
+                    @if plan.disk_mib > 0 { span { (mib(plan.disk_mib)) " disk" } }
+                    span { (count(plan.max_connections())) " connections" }
+                    span { @for place in &self.places { (self.offer(plan, place)) } }
+                }
+            }
+        }
+    }
+
+    /// The price of a plan in a place, or that it is not available there.
+    fn offer(&self, plan: &Plan, place: &Place) -> Markup {
+        let id = place.id();
+        let is_hidden = id != self.chosen_place;
+        html! {
+            @if let Err(reason) = self.console.check_size(plan, place.runtime) {
+                span.unfit data-place=(id) hidden[is_hidden] title=(reason.to_string()) {
+                    @if place.runtime == Runtime::Local { "Too large for this machine" }
+                    @else { "Not available here" }
+                }
+            } @else if place.runtime != Runtime::Local {
+                span.price data-place=(id) hidden[is_hidden] {
+                    (plan.price_in(place.cloud, place.region))
+                }
+            }
+        }
+    }
+}
+
+/// The card of the tier that has these sizes, smallest first.
+fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
+    let (smallest, largest) = (sizes[0], sizes[sizes.len() - 1]);
+    let (least, most) = (smallest.max_connections(), largest.max_connections());
+    html! {
+        label.tier {
+            span {
+                input type="radio" name="tier" value=(smallest.tier().name()) checked[is_chosen];
+                strong { (smallest.name) }
+            }
+            span { small { "Nodes " } (capitalized(&smallest.nodes)) }
+            span { small { "Failover " } (failover(smallest)) }
+            span { small { "Backup history " } (capitalized(&smallest.history)) }
+            span {
+                small { "Connection limit " }
+                (count(least)) @if most > least { " to " (count(most)) }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::forks::tests::console;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn prices_and_clouds_are_shown_only_where_they_are_real() {
+        let dir = tempfile::tempdir().unwrap();
+        let console = console(dir.path());
+        let mut picker = Picker::for_new(&console, "aws/us-east-1");
+        let local = picker.render(&FormState::default()).into_string();
+        assert!(
+            local.contains(r#"value="premium-16""#) && !local.contains('$'),
+            "{local}"
+        );
+        assert_eq!(
+            picker.places[0].label(),
+            "This machine (label: aws/us-east-1)"
+        );
+
+        let (cloud, mut region) = (picker.places[1].cloud, picker.places[1].region.clone());
+        region.prices.insert("premium".into(), "$99 / month".into());
+        let place = Place {
+            cloud,
+            region: &region,
+            runtime: Runtime::Docker,
+        };
+        assert_eq!(place.label(), "AWS, EU (Frankfurt)");
+        let premium = console.catalog().plan("premium").unwrap();
+        let elsewhere = picker.offer(premium, &place).into_string();
+        assert!(elsewhere.contains(" hidden>$99 / month"), "{elsewhere}");
+        picker.chosen_place = place.id();
+        let there = picker.offer(premium, &place).into_string();
+        assert!(
+            there.contains(r#""aws/eu-central-1">$99 / month"#),
+            "{there}"
+        );
+    }
+}

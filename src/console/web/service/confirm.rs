@@ -1,0 +1,84 @@
+//! The pages that ask before a service is powered off or deleted, and name the consequences.
+
+use axum::extract::Path;
+use axum::response::Response;
+use maud::html;
+
+use pontoon_control::model::{Overview, Role};
+
+use super::{Tab, tab_error, tab_page};
+use crate::Error;
+use crate::backups::GRACE_MS;
+use crate::web::forms::{Confirmation, FormState};
+use crate::web::layout::plural;
+use crate::web::user::SessionUser;
+
+const DAY_MS: u64 = 86_400_000;
+
+pub async fn power_off(person: SessionUser, Path(id): Path<String>) -> Response {
+    power_off_page(&person, &id).unwrap_or_else(|e| tab_error(&person, &id, Tab::Overview, &e))
+}
+
+pub async fn delete(person: SessionUser, Path(id): Path<String>) -> Response {
+    let page = delete_page(&person, &id, &FormState::default());
+    page.unwrap_or_else(|e| tab_error(&person, &id, Tab::Overview, &e))
+}
+
+/// A service that the user may change.
+pub fn changeable(person: &SessionUser, id: &str) -> Result<Overview, Error> {
+    let seen = person.desk.overview(id)?;
+    person.desk.may(Role::Operator)?;
+    Ok(seen)
+}
+
+fn power_off_page(person: &SessionUser, id: &str) -> Result<Response, Error> {
+    let name = changeable(person, id)?.service.name;
+    let path = Tab::Overview.path(id);
+    let card = Confirmation {
+        title: &format!("Power off {name}?"),
+        consequences: html! {
+            ul {
+                li {
+                    "All clients are disconnected, and the service is unavailable until you "
+                    "power it on again."
+                }
+                li { "No backups are taken while it is off." }
+                li { "Its data, URI and password are kept." }
+            }
+        },
+        action: &path,
+        hidden: &[("action", "off")],
+        type_name: None,
+        button: "Power off",
+        cancel: &path,
+    }
+    .card(person, &FormState::default());
+    tab_page(person, id, Tab::Overview, &card)
+}
+
+pub fn delete_page(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    let name = changeable(person, id)?.service.name;
+    let path = Tab::Overview.path(id);
+    let grace = plural(GRACE_MS.unsigned_abs() / DAY_MS, "day");
+    let card = Confirmation {
+        title: &format!("Delete {name}?"),
+        consequences: html! {
+            ul {
+                li { "All clients are disconnected, and the service's URI stops working for good." }
+                li { "Its nodes are deleted, together with the data on their disks." }
+                li {
+                    "If the service has backups, they are kept for " (grace) ". Until then you "
+                    "can restore it, with a new URI, from the list of services. After that, its "
+                    "data is permanently lost."
+                }
+            }
+        },
+        action: &path,
+        hidden: &[("action", "delete")],
+        type_name: Some(&name),
+        button: "Delete service",
+        cancel: &path,
+    }
+    .card(person, form);
+    Ok(form.respond(tab_page(person, id, Tab::Overview, &card)?))
+}

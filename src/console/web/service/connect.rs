@@ -1,0 +1,189 @@
+//! A service's connection details: the Connect card and the download of its CA certificate.
+//!
+//! Invariant: the password is not in the page's text until the user asks for it. Copy buttons
+//! always copy the real value.
+
+use axum::extract::Path;
+use axum::http::header;
+use axum::response::IntoResponse;
+use maud::{Markup, html};
+
+use pontoon_control::model::{Connection, Health, Overview, Role, Service};
+
+use crate::Error;
+use crate::web::layout::{Answer, copy_button, failed};
+use crate::web::snippets;
+use crate::web::user::SessionUser;
+
+const MASK: &str = "••••••••";
+/// Characters of a service's name that go into the name of its CA file.
+const FILE_NAME_PREFIX_LEN: usize = 30;
+
+/// The Connect card. `is_revealed` serves browsers without JavaScript.
+pub fn card(person: &SessionUser, seen: &Overview, is_revealed: bool) -> Markup {
+    let Some(connection) = &seen.connection else {
+        return html! {
+            section.card {
+                h2 { "Connect" }
+                p.empty.hint {
+                    @if person.desk.may(Role::Operator).is_err() {
+                        "Viewers cannot see connection details. Ask an operator for them."
+                    } @else if seen.health == Health::Off {
+                        "Power the service on to see its connection details."
+                    } @else {
+                        "Connection details appear here as soon as the service has started."
+                    }
+                }
+            }
+        };
+    };
+    let (id, ca_file) = (&seen.service.id, ca_file_name(&seen.service));
+    let masked = masked(connection);
+    let rows = parameters(connection).into_iter().zip(parameters(&masked));
+    let examples = snippets::all(connection, &ca_file).into_iter();
+    let examples = examples.zip(snippets::all(&masked, &ca_file));
+    let text = |real: &str, masked: &str| {
+        html! {
+            @if real == masked { (real) } @else {
+                span data-secret=(real) data-masked=(masked) {
+                    (if is_revealed { real } else { masked })
+                }
+            }
+        }
+    };
+    html! {
+        section.card {
+            div.card-head {
+                h2 { "Connect" }
+                form.actions method="get" action={ "/services/" (id) } {
+                    @let (next, label) = if is_revealed { ("no", "Hide") } else { ("yes", "Show") };
+                    input type="hidden" name="reveal" value=(next);
+                    button.plain.small data-reveal { (label) " password" }
+                    a.button.plain.small href={ "/services/" (id) "/ca.pem" } download=(ca_file) {
+                        "Download CA certificate"
+                    }
+                }
+            }
+            dl.connection {
+                @for ((name, real), (_, masked)) in rows {
+                    dt { (name) }
+                    dd { code { (text(&real, &masked)) } (copy_button(&real, name)) }
+                }
+                dt { "CA certificate" }
+                dd {
+                    code { (ca_file) }
+                    (copy_button(&connection.ca, "the contents of the CA certificate"))
+                }
+            }
+            h3 { "Test the connection" }
+            div.snippets {
+                @for (i, ((name, real), (_, masked))) in examples.enumerate() {
+                    details.snippet name="snippet" open[i == 0] {
+                        summary { (name) }
+                        div {
+                            pre { (text(&real, &masked)) }
+                            (copy_button(&real, &format!("the {name} example")))
+                        }
+                    }
+                }
+            }
+            p.hint { "Run an example in the directory that contains the downloaded certificate." }
+        }
+    }
+}
+
+/// The labels and values of the parameters that the service has.
+fn parameters(connection: &Connection) -> Vec<(&'static str, String)> {
+    let all = [
+        ("URI", Some(connection.uri.clone())),
+        ("Replica URI", connection.replica_uri.clone()),
+        ("URI (DNS name)", connection.name_uri.clone()),
+        (
+            "Replica URI (DNS name)",
+            connection.replica_name_uri.clone(),
+        ),
+        ("Host", Some(connection.host.clone())),
+        ("Port", Some(connection.port.to_string())),
+        ("User", Some(connection.user.clone())),
+        ("Password", Some(connection.password.clone())),
+    ];
+    let given = |(name, value): (&'static str, Option<String>)| Some((name, value?));
+    all.into_iter().filter_map(given).collect()
+}
+
+fn masked(connection: &Connection) -> Connection {
+    Connection {
+        uri: masked_uri(&connection.uri),
+        password: MASK.into(),
+        replica_uri: connection.replica_uri.as_deref().map(masked_uri),
+        name_uri: connection.name_uri.as_deref().map(masked_uri),
+        replica_name_uri: connection.replica_name_uri.as_deref().map(masked_uri),
+        ..connection.clone()
+    }
+}
+
+/// Masks by position, because the password in a URI may be percent-encoded.
+fn masked_uri(uri: &str) -> String {
+    let masked = || {
+        let (scheme, rest) = uri.split_once("://")?;
+        let (credentials, address) = rest.rsplit_once('@')?;
+        let user = credentials.split_once(':').map_or("", |(user, _)| user);
+        Some(format!("{scheme}://{user}:{MASK}@{address}"))
+    };
+    masked().unwrap_or_else(|| uri.to_string())
+}
+
+/// A file name that tells the service's CA from the console's `ca.pem` and from other services'.
+/// It is safe in a header and in a shell command.
+fn ca_file_name(service: &Service) -> String {
+    let name: String = service.name.chars().take(FILE_NAME_PREFIX_LEN).collect();
+    let name = name.to_ascii_lowercase();
+    let words = name.split(|c: char| !c.is_ascii_alphanumeric());
+    let mut words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    words.extend([service.id.as_str(), "ca.pem"]);
+    words.join("-")
+}
+
+/// Serves the service's CA certificate as a download.
+pub async fn download_ca(person: SessionUser, Path(id): Path<String>) -> Answer {
+    let fail = |e: Error| failed(Some(&person), &e);
+    let seen = person.desk.overview(&id).map_err(fail)?;
+    person.desk.may(Role::Operator).map_err(fail)?;
+    let missing = "the service has no CA certificate yet; try again when it has started";
+    let connection = seen
+        .connection
+        .ok_or_else(|| Error::Conflict(missing.into()));
+    let attachment = format!("attachment; filename=\"{}\"", ca_file_name(&seen.service));
+    let headers = [
+        (header::CONTENT_TYPE, "application/x-pem-file".to_string()),
+        (header::CONTENT_DISPOSITION, attachment),
+    ];
+    Ok((headers, connection.map_err(fail)?.ca).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::forks::tests::console_with_one;
+
+    #[test]
+    fn only_the_password_of_a_uri_is_masked() {
+        let masked = masked_uri("rediss://default:a%40:b@[::1]:7100");
+        assert_eq!(masked, format!("rediss://default:{MASK}@[::1]:7100"));
+        assert_eq!(masked_uri("rediss://host:1"), "rediss://host:1");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn any_service_name_gives_a_safe_file_name() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut service = console_with_one(dir.path()).service("s-1").unwrap();
+        for (name, file) in [
+            ("Sessions EU", "sessions-eu-s-1-ca.pem"),
+            ("-../\"$(rm)\"", "rm-s-1-ca.pem"),
+            ("缓存", "s-1-ca.pem"),
+        ] {
+            service.name = name.into();
+            assert_eq!(ca_file_name(&service), file);
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The Logs tab: the nodes' logs, the primary's slow log and its connected clients.
+
+use axum::extract::Path;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use maud::{Markup, html};
+
+use super::confirm::changeable;
+use super::{Tab, tab_page, unavailable};
+use crate::Error;
+use crate::web::layout::{copy_button, count, failed, table, time};
+use crate::web::problem::kind;
+use crate::web::user::SessionUser;
+
+/// Clients that the page lists. It shows the number of all of them.
+const CLIENTS_SHOWN_MAX: usize = 500;
+const VIEWS: [(&str, &str); 3] = [
+    ("logs", "Node logs"),
+    ("slow", "Slow log"),
+    ("clients", "Clients"),
+];
+/// Fields of CLIENT LIST, with their headings.
+const CLIENT_COLUMNS: [(&str, &str); 8] = [
+    ("addr", "Address"),
+    ("name", "Name"),
+    ("user", "User"),
+    ("age", "Age (s)"),
+    ("idle", "Idle (s)"),
+    ("db", "Database"),
+    ("cmd", "Last command"),
+    ("lib-name", "Library"),
+];
+
+/// One of the tab's views. The links to the others remain if it fails.
+fn view(person: &SessionUser, id: &str, current: &str, content: Result<Markup, Error>) -> Response {
+    let path = Tab::Overview.path(id);
+    let body = html! {
+        div.card-head {
+            nav.segments aria-label="Logs" {
+                @for (to, label) in VIEWS {
+                    a href={ (path) "/" (to) } aria-current=[(to == current).then_some("page")] {
+                        (label)
+                    }
+                }
+            }
+            a.button.plain.small href={ (path) "/" (current) } { "Refresh" }
+        }
+        @match &content {
+            Ok(content) => { (content) }
+            Err(error) => { div.card { (unavailable(error)) } }
+        }
+    };
+    match (tab_page(person, id, Tab::Logs, &body), content) {
+        (Ok(page), Ok(_)) => page,
+        (Ok(page), Err(error)) => (kind(&error).0, page).into_response(),
+        (Err(error), _) => failed(Some(person), &error),
+    }
+}
+
+pub async fn node_logs(person: SessionUser, Path(id): Path<String>) -> Response {
+    let content = log_cards(&person, &id).await;
+    view(&person, &id, "logs", content)
+}
+
+async fn log_cards(person: &SessionUser, id: &str) -> Result<Markup, Error> {
+    let nodes = changeable(person, id)?.nodes;
+    let ids: Vec<u64> = nodes.iter().map(|node| node.id).collect();
+    let logs = join_all(ids.into_iter().map(|node| person.desk.node_log(id, node))).await;
+    Ok(html! {
+        @if nodes.is_empty() { div.card { p.empty.hint { "The service has no nodes." } } }
+        @for (node, log) in nodes.iter().zip(&logs) {
+            @let label = format!("the log of node {}", node.id);
+            section.card {
+                div.card-head {
+                    h2 { "Node " (node.id) " " span.badge { (node.role) } }
+                    @if let Ok(text) = log { (copy_button(text, &label)) }
+                }
+                @match log {
+                    Ok(text) => {
+                        pre.log role="group" aria-label=(label) tabindex="0" { span { (text) } }
+                    }
+                    Err(error) => { p.problem { (error.to_string()) } }
+                }
+            }
+        }
+    })
+}
+
+pub async fn slow_log(person: SessionUser, Path(id): Path<String>) -> Response {
+    let content = person.desk.slow(&id).await.map(|commands| {
+        let rows = html! {
+            thead {
+                tr { th { "Time" } th.number { "Duration" } th { "Command" } th { "Client" } }
+            }
+            tbody {
+                @for slow in &commands {
+                    tr {
+                        td.nowrap { (time(slow.at_s * 1000)) }
+                        td.number { (format!("{:.1} ms", slow.micros as f64 / 1000.0)) }
+                        td.command { code { (slow.command) } }
+                        td.nowrap { (slow.client) }
+                    }
+                }
+            }
+        };
+        html! {
+            section.card {
+                h2 { "Slow commands" }
+                @if commands.is_empty() {
+                    p.empty.hint { "No command has exceeded slowlog-log-slower-than." }
+                } @else {
+                    (table("Slow commands", &rows))
+                }
+            }
+        }
+    });
+    view(&person, &id, "slow", content)
+}
+
+pub async fn clients(person: SessionUser, Path(id): Path<String>) -> Response {
+    let content = person.desk.clients(&id).await.map(|clients| {
+        let rows = html! {
+            thead { tr { @for (_, heading) in CLIENT_COLUMNS { th { (heading) } } } }
+            tbody {
+                @for line in clients.iter().take(CLIENTS_SHOWN_MAX) {
+                    tr { @for (name, _) in CLIENT_COLUMNS { td { (client_field(line, name)) } } }
+                }
+            }
+        };
+        html! {
+            section.card {
+                h2 { "Clients connected to the primary: " (count(clients.len() as u64)) }
+                (table("Clients", &rows))
+                @if clients.len() > CLIENTS_SHOWN_MAX {
+                    p.hint { "Only the first " (CLIENTS_SHOWN_MAX) " are listed." }
+                }
+            }
+        }
+    });
+    view(&person, &id, "clients", content)
+}
+
+/// A field of a line of CLIENT LIST.
+fn client_field<'a>(line: &'a str, name: &str) -> &'a str {
+    let mut words = line.split(' ');
+    let found = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
+    found.unwrap_or_default()
+}

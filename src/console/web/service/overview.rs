@@ -1,0 +1,235 @@
+//! The Overview tab: connection details, a summary with the main actions, nodes and recent events.
+//!
+//! Invariant: the page and its live updates are rendered by the same function.
+
+use axum::extract::{Path, Query};
+use axum::response::Response;
+use maud::{Markup, html};
+
+use pontoon_control::model::{DesiredState, Node, Overview, Role};
+
+use super::{Tab, connect, diagram, framed, general};
+use crate::Error;
+use crate::web::forms::FormState;
+use crate::web::layout::{
+    Answer, Fields, bytes, capitalized, count, failed, field, link, plural, token,
+};
+use crate::web::user::SessionUser;
+use crate::web::{events, live, plans};
+
+/// Events on the overview. The events page has the older ones.
+const EVENTS_SHOWN: usize = 8;
+
+pub async fn show(
+    person: SessionUser,
+    Path(id): Path<String>,
+    Query(query): Query<Fields>,
+) -> Answer {
+    let is_revealed = field(&query, "reveal") == "yes";
+    render(&person, &id, &FormState::default(), is_revealed).map_err(|e| failed(Some(&person), &e))
+}
+
+pub fn render(
+    person: &SessionUser,
+    id: &str,
+    form: &FormState,
+    is_revealed: bool,
+) -> Result<Response, Error> {
+    let seen = person.desk.overview(id)?;
+    let [recover, connection, summary, nodes, events] =
+        parts(person, &seen, form, is_revealed)?.map(live::region);
+    let body = html! {
+        (form.alert())
+        // A live update would remove the error of a refused form, so this copy is not updated.
+        @if form.of("recover").is_refused() && !seen.left.is_empty() {
+            (recover_form(person, &seen, form))
+        } @else {
+            (form.error_at("name"))
+            (recover)
+        }
+        div.columns.lead { (connection) (summary) }
+        (nodes)
+        section.card {
+            div.card-head {
+                h2 { "Recent events" }
+                a href=(link("/events", &[("service", id)])) { "All events" }
+            }
+            (events)
+        }
+    };
+    Ok(form.respond(framed(person, &seen, Tab::Overview, &body, live::OVERVIEW)))
+}
+
+/// The parts of the overview that are kept up to date.
+pub fn live_parts(person: &SessionUser, seen: &Overview) -> Result<[live::Part; 5], Error> {
+    parts(person, seen, &FormState::default(), false)
+}
+
+fn parts(
+    person: &SessionUser,
+    seen: &Overview,
+    form: &FormState,
+    is_revealed: bool,
+) -> Result<[live::Part; 5], Error> {
+    let recent = person.desk.events(Some(&seen.service.id), EVENTS_SHOWN)?;
+    Ok([
+        ("recover", recover_form(person, seen, form)),
+        ("connection", connect::card(person, seen, is_revealed)),
+        ("summary", summary(person, seen)),
+        ("nodes", nodes(person, seen)),
+        ("events", events::list(&recent, |_| html! {})),
+    ])
+}
+
+fn may_change(person: &SessionUser, seen: &Overview) -> bool {
+    person.desk.may(Role::Operator).is_ok() && seen.service.wanted != DesiredState::Gone
+}
+
+fn summary(person: &SessionUser, seen: &Overview) -> Markup {
+    let (console, service) = (person.console(), &seen.service);
+    let path = Tab::Overview.path(&service.id);
+    let plan = console.catalog().plan(&service.plan);
+    let primary = seen.nodes.iter().find(|node| node.role == "primary");
+    html! {
+        section.card.summary {
+            h2 { "Service" }
+            dl.facts {
+                dt { "Plan" } dd { (plans::name(console, service)) }
+                dt { "Memory" }
+                dd {
+                    @if let Some(primary) = primary { (bytes(primary.used_memory)) " used of " }
+                    (plans::mib(service.memory_mib.into()))
+                }
+                @if let Some(primary) = primary { dt { "Keys" } dd { (count(primary.keys)) } }
+                @if let Some(plan) = plan {
+                    dt { "Failover" } dd { (plans::failover(plan)) }
+                    dt { "Backups" } dd { (capitalized(&plan.history)) }
+                    dt { "Connections" } dd { "Up to " (count(plan.max_connections())) }
+                }
+                dt { "Location" } dd { (plans::location_with_label(console, seen)) }
+                dt { "Release" } dd { (general::release_name(console, &service.release)) }
+                @if !service.next_release.is_empty() {
+                    dt { "Upgrade" }
+                    dd {
+                        (general::release_name(console, &service.next_release)) ", "
+                        (capitalized(&service.window.text()))
+                    }
+                }
+            }
+            @if !seen.limits.is_empty() { p.hint { (seen.limits.join(" ")) } }
+            @if may_change(person, seen) {
+                form.actions method="post" action=(path) {
+                    (token(person))
+                    a.button.plain href={ (path) "/resize" } { "Resize" }
+                    @if service.wanted == DesiredState::On {
+                        a.button.plain href={ (path) "/power-off" } { "Power off" }
+                    } @else {
+                        button name="action" value="on" { "Power on" }
+                    }
+                    a.button.plain.danger href={ (path) "/delete" } { "Delete" }
+                }
+            }
+        }
+    }
+}
+
+fn nodes(person: &SessionUser, seen: &Overview) -> Markup {
+    let has_standby = seen.nodes.iter().any(|node| node.role == "standby");
+    html! {
+        section.card {
+            div.card-head {
+                h2 { "Nodes" }
+                @if has_standby && may_change(person, seen) {
+                    form method="post" action=(Tab::Overview.path(&seen.service.id)) {
+                        (token(person))
+                        button.plain.small name="action" value="hand-over" { "Switch over" }
+                    }
+                }
+            }
+            @if seen.nodes.len() > 1 { (diagram::cluster(&seen.nodes)) }
+            @if seen.nodes.is_empty() { p.hint { "No nodes are running." } }
+            div.nodes { @for node in &seen.nodes { (node_card(person, seen, node)) } }
+        }
+    }
+}
+
+fn node_card(person: &SessionUser, seen: &Overview, node: &Node) -> Markup {
+    let state = match (node.lost, node.answers, node.running) {
+        (true, _, _) => "disk lost or corrupt",
+        (_, true, _) => "healthy",
+        (_, _, true) => "running but unreachable",
+        _ => "stopped",
+    };
+    let is_failed = node.lost || (!node.answers && seen.service.wanted == DesiredState::On);
+    let lag = match node.lag {
+        0 => "none".to_string(),
+        1 => "1 entry".to_string(),
+        lag => format!("{} entries", count(lag)),
+    };
+    html! {
+        div.node.failed[is_failed] id={ "node-" (node.id) } {
+            div.card-head {
+                h3 { "Node " (node.id) }
+                @if node.role != "unknown" {
+                    span.badge.accent[node.role == "primary"] { (node.role) }
+                }
+            }
+            dl.facts {
+                dt { "State" } dd.problem[is_failed] { (state) }
+                @if node.answers {
+                    dt { "Lag" } dd { (lag) }
+                    @if node.role != "witness" {
+                        dt { "Data" }
+                        dd { (plural(node.keys, "key")) ", " (bytes(node.used_memory)) }
+                    }
+                }
+                @if !node.client_addr.is_empty() { dt { "Address" } dd { (node.client_addr) } }
+                @if !node.host.is_empty() { dt { "Host" } dd { (node.host) } }
+            }
+            @for trouble in &node.troubles { p.problem { (trouble) } }
+            @if node.answers && may_change(person, seen) {
+                form.actions method="post" action=(Tab::Overview.path(&seen.service.id)) {
+                    (token(person))
+                    input type="hidden" name="node" value=(node.id);
+                    button.plain.small name="action" value="restart"
+                        aria-label={ "Restart node " (node.id) } { "Restart" }
+                    @if node.role == "standby" {
+                        button.plain.small name="action" value="hand-over"
+                            aria-label={ "Promote node " (node.id) } { "Promote" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The choice of a source to recover from, if the service has lost a majority of its disks.
+fn recover_form(person: &SessionUser, seen: &Overview, form: &FormState) -> Markup {
+    if seen.left.is_empty() || !may_change(person, seen) {
+        return html! {};
+    }
+    let form = form.of("recover");
+    let label = format!("Type the service name ({}) to confirm", seen.service.name);
+    html! {
+        form.card.confirm method="post" action=(Tab::Overview.path(&seen.service.id)) {
+            (token(person))
+            h2 { "A majority of the disks is lost or unreachable" }
+            p {
+                "The service cannot elect a primary. Choose a source to recover from. Writes that "
+                "this source does not contain are permanently lost."
+            }
+            fieldset {
+                legend { "Recover from" }
+                @for source in &seen.left {
+                    label.choice {
+                        input type="radio" name="confirm" value=(source.confirm) required
+                            checked[form.value("confirm", "") == source.confirm];
+                        (source.text())
+                    }
+                }
+            }
+            (form.input("recover-name", "name", &label).required())
+            div.actions { button.danger name="action" value="recover" { "Recover" } }
+        }
+    }
+}
