@@ -363,7 +363,9 @@ impl Reconciler {
         for text in self.diagnoses.update(Instant::now(), &self.sick) {
             self.note("problem", text);
         }
+        let outdated = self.console.provider.outdated_nodes(&id);
         for node in &mut observed.nodes {
+            node.outdated |= outdated.contains(&node.id);
             node.silent = self.diagnoses.lasts(node.id, alerts::Kind::Silent);
             // Where its engine alone is silent, a moment in which it is not heard either gives it up as little.
             node.away &= node.silent || !view.nodes.contains_key(&node.id);
@@ -512,6 +514,7 @@ impl Reconciler {
                 // An import that has nothing to carry over would not notice, and of a service that is gone nobody can end it.
                 let _ = console.stop_import(&id);
                 console.refresh_rules(&id).await;
+                console.archive_before_stop(&self.service).await;
                 provider.stop(&id).await?;
                 (self.watch, self.primary) = (None, None);
                 if provider

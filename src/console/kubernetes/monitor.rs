@@ -143,6 +143,7 @@ impl Monitor {
         let summary = |c: &Resource| (c.status.cluster_id.clone(), c.status.phase.clone());
         has_news |= self.cache.as_deref().map(summary) != Some(summary(&cache));
         self.note_archiving(&cache)?;
+        self.remote.record_verification(&console, &cache)?;
         self.cache = Some(cache.clone());
         if has_news {
             self.remote.secrets_are_stale.store(true, Ordering::Relaxed);
@@ -186,7 +187,15 @@ impl Monitor {
 
     async fn write(&mut self, cluster: &Cluster, mut cache: Arc<Resource>) -> anyhow::Result<()> {
         let (console, service) = (&self.console, &self.service);
-        if let Some(patch) = manifest::patch(&console.catalog, cluster.config(), service, &cache) {
+        let held_days = console.held_days(&service.id)?;
+        let patch = manifest::patch(
+            &console.catalog,
+            cluster.config(),
+            service,
+            held_days,
+            &cache,
+        );
+        if let Some(patch) = patch {
             cache = Arc::new(cluster.api.patch_cache(&service.id, &patch).await?);
             self.cache = Some(cache.clone());
         }
@@ -261,6 +270,7 @@ impl Monitor {
         let (id, name) = (&self.service.id, &self.service.name);
         let text = match &self.remote.cluster {
             Some(cluster) => {
+                self.remote.archive_before_deletion(&self.console).await;
                 cluster.api.delete_cache(id).await?;
                 let kept = match self.cache.as_ref().filter(|cache| cache.has_backups()) {
                     Some(_) => format!("; its backups are kept for seven days under the name {id}"),
