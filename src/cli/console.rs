@@ -1,6 +1,9 @@
 //! `pontoon console`: parses the arguments, prepares the console directory and runs the control
 //! plane.
 
+pub mod address;
+mod check;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
@@ -8,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 
 use pontoon_backup::scratch::{self, MEMORY};
 use pontoon_common::telemetry;
@@ -16,7 +19,7 @@ use pontoon_common::{lock_file, secret};
 use pontoon_console::backups::{Archives, MASTER_KEY};
 use pontoon_console::dns::{self, Dns};
 use pontoon_console::provider::Local;
-use pontoon_console::webhooks::Hooks;
+use pontoon_console::webhooks::{self, Hooks};
 use pontoon_console::{CATALOG, Console, acme, auth, web};
 use pontoon_net::tls::ca::{Authority, CA_CERT};
 use pontoon_net::tls::client::Certificate;
@@ -41,6 +44,7 @@ Examples:
       --name console.example.com
   pontoon console --dir ./console --service-host cache.example.com
   pontoon console --dir ./console --engines ./engines.toml
+  pontoon console --dir ./console --engines ./engines.toml --check
   pontoon console --dir ./console --dns 0.0.0.0:53 --zone cache.example.com
   pontoon console --dir ./console \\
       --acme https://acme-v02.api.letsencrypt.org/directory \\
@@ -51,6 +55,10 @@ pub struct Args {
     /// Console directory
     #[arg(long, value_name = "DIR", env = "PONTOON_CONSOLE_DIR")]
     dir: PathBuf,
+    /// Validate the flags and the files that a start would read, then exit; changes nothing and
+    /// contacts no other host
+    #[arg(long)]
+    check: bool,
     /// Address to listen on for HTTPS
     #[arg(
         long,
@@ -87,6 +95,19 @@ pub struct Args {
         value_delimiter = ' '
     )]
     webhooks: Vec<String>,
+    /// Like --webhook, in the format of Slack's incoming webhooks (repeatable)
+    #[arg(
+        long = "slack-webhook",
+        value_name = "URL",
+        env = "PONTOON_SLACK_WEBHOOK",
+        hide_env_values = true,
+        value_delimiter = ' '
+    )]
+    slack_webhooks: Vec<String>,
+    /// File with the secret that signs webhook requests [default: DIR/webhook-secret, generated on
+    /// first use]
+    #[arg(long, value_name = "FILE", env = "PONTOON_WEBHOOK_SECRET_FILE")]
+    webhook_secret_file: Option<PathBuf>,
     /// Run a DNS server on this address (UDP and TCP) for services created from now on; requires
     /// --zone
     #[arg(long, value_name = "ADDR:PORT", requires = "zone", env = "PONTOON_DNS")]
@@ -121,6 +142,25 @@ pub struct Args {
     /// Log to this file, rotated by size, instead of standard error
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
+}
+
+impl Args {
+    fn catalog_file(&self) -> PathBuf {
+        let default = || self.dir.join(CATALOG);
+        self.catalog.clone().unwrap_or_else(default)
+    }
+
+    fn engines_file(&self) -> std::io::Result<Option<PathBuf>> {
+        self.engines.as_ref().map(std::path::absolute).transpose()
+    }
+
+    fn webhook_options(&self) -> webhooks::Options {
+        webhooks::Options {
+            urls: self.webhooks.clone(),
+            slack_urls: self.slack_webhooks.clone(),
+            secret_file: self.webhook_secret_file.clone(),
+        }
+    }
 }
 
 // The ACME flags. A doc comment here would replace the command's description.
@@ -167,20 +207,20 @@ struct AcmeArgs {
 }
 
 impl AcmeArgs {
-    fn options(self, zone: Option<&String>) -> anyhow::Result<Option<acme::Options>> {
-        let Some(directory) = self.acme else {
+    fn options(&self, zone: Option<&String>) -> anyhow::Result<Option<acme::Options>> {
+        let Some(directory) = self.acme.clone() else {
             return Ok(None);
         };
         let gateway = zone.map(|zone| format!("{}.{zone}", dns::GATEWAY));
-        let host = self.acme_host.or(gateway);
+        let host = self.acme_host.clone().or(gateway);
         Ok(Some(acme::Options {
             directory,
-            contact: self.acme_contact,
-            server_ca: self.acme_ca,
+            contact: self.acme_contact.clone(),
+            server_ca: self.acme_ca.clone(),
             host: host.context("--acme requires --acme-host NAME, or --dns and --zone")?,
             http: self.acme_http,
             zone: zone.cloned(),
-            root: self.acme_root,
+            root: self.acme_root.clone(),
         }))
     }
 }
@@ -206,15 +246,12 @@ fn certify(dir: &Path, names: &[String], within: Duration) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Makes sure that no cluster has the folder: both have a CA and a lock, in files of the same names.
-fn ensure_no_cluster(dir: &Path) -> anyhow::Result<()> {
-    ensure!(
-        !dir.join("cluster.json").exists(),
-        "{0} is a cluster directory; choose another --dir, or start that cluster with a console: \
-         `pontoon cluster start --dir {0} --console 8443`",
-        dir.display()
-    );
-    Ok(())
+/// The console's own certificate and key.
+fn certificate_files(dir: &Path) -> Pair {
+    Pair {
+        cert: dir.join("console.pem"),
+        key: dir.join("console.key"),
+    }
 }
 
 /// Where services listen unless they are told: they take clients from everywhere, and their allow-list says from where not. The names
@@ -230,10 +267,14 @@ fn default_bind(has_names: bool) -> IpAddr {
 
 /// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
-    ensure_no_cluster(&args.dir)?;
-    if let Some(path) = args.catalog.as_ref().filter(|path| !path.is_file()) {
-        bail!("--catalog {} is not a file", path.display());
+    if args.check {
+        // This validates PONTOON_LOG.
+        telemetry::start(args.log_format.into(), "warn", None).map_err(|e| anyhow!(e))?;
+        check::all(&args)?;
+        eprintln!("the configuration of the console is valid");
+        return Ok(ExitStatus::Yes);
     }
+    check::required(&args)?;
     // Before the log, which may be within it.
     std::fs::DirBuilder::new()
         .recursive(true)
@@ -244,6 +285,11 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let filter = "info,kube_client=off";
     telemetry::start(args.log_format.into(), filter, args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
+    if let Err(error) = check::advisable(&args) {
+        tracing::warn!("{error:#}");
+    }
+    let (catalog, engines) = (args.catalog_file(), args.engines_file()?);
+    let webhooks = args.webhook_options();
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");
     let Some(_lock) = lock_file::take(&path).with_context(|| path.display().to_string())? else {
@@ -254,12 +300,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     } else {
         Authority::create(&dir, "Pontoon console")?
     };
-    let pair = Pair {
-        cert: dir.join("console.pem"),
-        key: dir.join("console.key"),
-    };
     certify(&dir, &args.names, certs::RENEW_BEFORE)?;
-    let certificate = Certificate::open(pair)?;
+    let certificate = Certificate::open(certificate_files(&dir))?;
     let key = match args.master_key {
         Some(path) => path,
         None => {
@@ -311,6 +353,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 )
             })?;
         let at = listener.local_addr()?;
+        if let Err(error) = address::record(&dir, at) {
+            tracing::warn!("cannot record the address; `pontoon service` needs --url: {error:#}");
+        }
         let acme = args.acme.options(args.zone.as_ref())?;
         let names = args.dns.zip(args.zone);
         let has_names = args.dns.is_some();
@@ -321,18 +366,14 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             zone,
             gateway: Some(gateway).filter(|ip| !ip.is_unspecified()),
         });
-        let hooks = Hooks::begin(&args.webhooks)?;
+        let hooks = Hooks::start(&dir, &webhooks)?;
         let endpoint = match &acme {
             Some(options) => options.endpoint(&dir, &authority)?,
             None => Endpoint::from(args.endpoint).checked()?,
         };
-        let engines = args.engines.map(std::path::absolute).transpose()?;
         let provider = Arc::new(Local::new(dir.join("services"), bind, endpoint)?);
         let engines = engines.as_deref();
-        let (catalog, dns) = (
-            args.catalog.unwrap_or_else(|| dir.join(CATALOG)),
-            names.clone(),
-        );
+        let dns = names.clone();
         let console =
             Console::with_catalog(&dir, &catalog, archives, hooks, dns, engines, provider)?;
         let dns = match &names {
@@ -383,15 +424,6 @@ mod tests {
     fn services_take_clients_from_everywhere_unless_names_lead_to_their_nodes() {
         assert!(default_bind(false).is_unspecified());
         assert!(default_bind(true).is_loopback());
-    }
-
-    #[test]
-    fn a_clusters_folder_is_left_alone() {
-        let dir = tempfile::tempdir().unwrap();
-        ensure_no_cluster(dir.path()).unwrap();
-        std::fs::write(dir.path().join("cluster.json"), "").unwrap();
-        let error = ensure_no_cluster(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("--console 8443"), "{error}");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! - Results go to standard output; progress, warnings and errors go to standard error.
 //! - Exit codes: 0 success; 1 failure, with the reason; 2 invalid usage; 3 the command ran and the
 //!   result is negative (digests differ, there is no primary, nothing is running).
+//! - With `--output json`, an error is a line of JSON.
 //! - Nothing is retried silently.
 
 mod admin;
@@ -14,9 +15,11 @@ mod console;
 mod dev;
 mod doctor;
 mod export;
+mod failure;
 mod gateway;
 mod health;
 mod import;
+mod lenient;
 mod man;
 mod node;
 mod operator;
@@ -50,7 +53,8 @@ Examples:
   pontoon node --print-config                               print every configuration key
 
 Logging: set PONTOON_LOG to a level, or to a filter such as warn,pontoon_raft=debug.
-Exit codes: 0 success, 1 failure, 2 invalid usage, 3 negative result (such as no primary).";
+Exit codes: 0 success, 1 failure, 2 invalid usage, 3 negative result (such as no primary).
+With --output json, an error is a line of JSON with a code and a message on standard error.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -84,9 +88,10 @@ enum Command {
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
-    let line = match Cli::try_parse() {
+    let format = failure::format(std::env::args_os());
+    let line = match lenient::parse::<Cli>() {
         Ok(line) => line,
-        Err(error) => return redact::exit_with_usage(&error),
+        Err(error) => return failure::report_usage(format, &error),
     };
     let done = match line.command {
         Command::Node(args) => node::run(args),
@@ -120,12 +125,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(ExitStatus::Yes) => ExitCode::SUCCESS,
         Ok(ExitStatus::No) => ExitCode::from(3),
-        Err(error) => {
-            let shown = redact::error(&format!("{error:#}"));
-            pontoon_supervisor::self_exec::report_failure(&error, &shown);
-            eprintln!("pontoon: {shown}");
-            ExitCode::FAILURE
-        }
+        Err(error) => failure::report(format, &error),
     }
 }
 

@@ -1,25 +1,23 @@
-//! `pontoon service` subcommands for settings, users and the password, and `api` for requests that
-//! have no subcommand.
+//! `pontoon service` subcommands for settings, users and the password.
 
 use std::collections::BTreeMap;
 
-use anyhow::Context;
-use clap::Subcommand;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
-use pontoon_term::print;
-use pontoon_term::table;
+use pontoon_common::input;
 
-use super::{One, Where, word};
+use super::client::encoded;
+use super::lookup::One;
+use super::text::{items, titled, word};
 
-#[derive(Debug, Subcommand)]
-pub(super) enum Action {
+#[derive(Debug, clap::Subcommand)]
+pub enum Action {
     /// Show or change a service's settings
     ///
     /// Changes are applied online to all nodes. If one setting is invalid, none is applied.
     #[command(
-        after_help = "Examples:\n  pontoon service settings s-0123456789 --dir ./console\n  pontoon service settings s-0123456789 --set maxmemory-policy=allkeys-lru \\\n      --set timeout=300 --dir ./console"
+        after_help = "Examples:\n  pontoon service settings sessions --dir ./console\n  pontoon service settings sessions --set maxmemory-policy=allkeys-lru \\\n      --set timeout=300 --dir ./console"
     )]
     Settings {
         #[command(flatten)]
@@ -33,21 +31,21 @@ pub(super) enum Action {
     },
     /// Rotate the password in the service URI; the old one stays valid for a while
     #[command(
-        after_help = "Example:\n  pontoon service password s-0123456789 --overlap 3600 --dir ./console"
+        after_help = "Example:\n  pontoon service password sessions --overlap 1h --dir ./console"
     )]
     Password {
         #[command(flatten)]
         one: One,
-        /// How long the old password stays valid, in seconds [default: one day]
-        #[arg(long, value_name = "S")]
+        /// How long the old password stays valid, such as 1h, or a number of seconds [default: 1d]
+        #[arg(long, value_name = "DURATION", value_parser = input::seconds)]
         overlap: Option<u64>,
     },
     /// List a service's users
-    #[command(after_help = "Example:\n  pontoon service users s-0123456789 --dir ./console")]
+    #[command(after_help = "Example:\n  pontoon service users sessions --dir ./console")]
     Users(One),
     /// Create a user and print its password, which is shown only once
     #[command(
-        after_help = "Example:\n  pontoon service add-user s-0123456789 --name reports --preset read-only \\\n      --dir ./console"
+        after_help = "Example:\n  pontoon service add-user sessions --name reports --preset read-only \\\n      --dir ./console"
     )]
     AddUser {
         #[command(flatten)]
@@ -61,7 +59,7 @@ pub(super) enum Action {
     },
     /// Delete a user and close its connections
     #[command(
-        after_help = "Example:\n  pontoon service remove-user s-0123456789 --name reports --dir ./console"
+        after_help = "Example:\n  pontoon service remove-user sessions --name reports --dir ./console"
     )]
     RemoveUser {
         #[command(flatten)]
@@ -69,35 +67,6 @@ pub(super) enum Action {
         /// User name
         #[arg(long)]
         name: String,
-    },
-    /// Set the hour of a service's daily full backup
-    #[command(
-        after_help = "Example:\n  pontoon service backup-hour s-0123456789 --hour 3 --dir ./console"
-    )]
-    BackupHour {
-        #[command(flatten)]
-        one: One,
-        /// Hour in UTC, 0 to 23
-        #[arg(long, value_name = "HOUR", value_parser = clap::value_parser!(u8).range(0..24))]
-        hour: u8,
-    },
-    /// Send a request to the console's REST API
-    ///
-    /// Use this for operations that have no subcommand, such as members, tokens, clients and slow
-    /// commands.
-    #[command(
-        after_help = "Examples:\n  pontoon service api GET members --dir ./console\n  pontoon service api POST tokens \\\n      '{\"name\": \"build\", \"role\": \"operator\", \"days\": 90}' --dir ./console"
-    )]
-    Api {
-        #[command(flatten)]
-        place: Where,
-        /// HTTP method
-        #[arg(value_parser = ["GET", "POST", "PATCH", "DELETE"])]
-        method: String,
-        /// Path after /api/v1/, as listed in the console's /openapi.json
-        path: String,
-        /// Request body (JSON)
-        body: Option<String>,
     },
 }
 
@@ -107,61 +76,46 @@ fn pair(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().to_string(), value.to_string()))
 }
 
-/// Carries it out.
-pub(super) async fn act(action: Action) -> anyhow::Result<()> {
+/// Runs the subcommand.
+pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Settings { one, set, confirm } => {
+            let service = one.find().await?;
             let settings: BTreeMap<String, String> = set.into_iter().collect();
-            let sets = if settings.is_empty() {
-                one.ask(Method::GET, "/settings", None).await?
+            let all = if settings.is_empty() {
+                service.get("/settings").await?
             } else {
-                let wish = json!({ "settings": settings, "confirm": confirm });
-                one.ask(Method::PATCH, "/settings", Some(wish)).await?
+                let request = Some(json!({ "settings": settings, "confirm": confirm }));
+                service.send(Method::PATCH, "/settings", request).await?
             };
-            let text = || rows_of(&sets, ["name", "value"]);
-            print(one.place.output, text, || sets.clone());
+            let text = rows_of(&all, ["name", "value"]);
+            service.console.print(&all, &text);
         }
         Action::Password { one, overlap } => {
-            let wish = json!({ "overlap_s": overlap });
-            let seen = one.ask(Method::POST, "/password", Some(wish)).await?;
-            let text = || word(&seen["connection"], "uri").to_string();
-            print(one.place.output, text, || seen.clone());
+            let service = one.find().await?;
+            let request = json!({ "overlap_s": overlap });
+            let seen = service.post("/password", request).await?;
+            let uri = word(&seen["connection"], "uri");
+            service.console.print(&seen, uri);
         }
         Action::Users(one) => {
-            let users = one.ask(Method::GET, "/users", None).await?;
-            let text = || rows_of(&users, ["name", "rules"]);
-            print(one.place.output, text, || users.clone());
+            let service = one.find().await?;
+            let users = service.get("/users").await?;
+            let text = rows_of(&users, ["name", "rules"]);
+            service.console.print(&users, &text);
         }
         Action::AddUser { one, name, preset } => {
-            let wish = json!({ "name": name, "preset": preset });
-            let made = one.ask(Method::POST, "/users", Some(wish)).await?;
-            let text = || word(&made, "password").to_string();
-            print(one.place.output, text, || made.clone());
+            let service = one.find().await?;
+            let request = json!({ "name": name, "preset": preset });
+            let user = service.post("/users", request).await?;
+            service.console.print(&user, word(&user, "password"));
         }
         Action::RemoveUser { one, name } => {
-            let what = format!("/users/{name}");
-            let done = one.ask(Method::DELETE, &what, None).await?;
-            let text = || format!("user {name} removed");
-            print(one.place.output, text, || done.clone());
-        }
-        Action::BackupHour { one, hour } => {
-            one.change(json!({ "backup_hour": hour }), false).await?
-        }
-        Action::Api {
-            place,
-            method,
-            path,
-            body,
-        } => {
-            let method = Method::from_bytes(method.as_bytes())?;
-            let body = body.as_deref().map(serde_json::from_str).transpose();
-            let body = body.context("the request body is not valid JSON")?;
-            // Also as it stands in the document.
-            let path = path.trim_start_matches('/');
-            let path = path.strip_prefix("api/v1/").unwrap_or(path);
-            let answer = place.ask(method, path, body).await?;
-            let text = || serde_json::to_string_pretty(&answer).unwrap_or_default();
-            print(place.output, text, || answer.clone());
+            let service = one.find().await?;
+            let path = format!("/users/{}", encoded(&name));
+            let done = service.send(Method::DELETE, &path, None).await?;
+            let text = format!("user {name} removed");
+            service.console.print(&done, &text);
         }
     }
     Ok(())
@@ -169,8 +123,6 @@ pub(super) async fn act(action: Action) -> anyhow::Result<()> {
 
 /// A list of objects, as a table of two of their fields.
 fn rows_of(all: &Json, fields: [&str; 2]) -> String {
-    let mut rows = vec![fields.map(String::from).to_vec()];
-    let all = all.as_array().into_iter().flatten();
-    rows.extend(all.map(|one| fields.map(|name| word(one, name).to_string()).to_vec()));
-    table(&rows)
+    let row = |one: &Json| fields.map(|name| word(one, name).to_string()).to_vec();
+    titled(&fields, items(all).map(row))
 }

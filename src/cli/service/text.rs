@@ -3,40 +3,99 @@
 use serde_json::Value as Json;
 
 use pontoon_common::time::stamp;
+use pontoon_console::catalog::mib_text;
 use pontoon_term::table;
 
-/// A text in it; empty where there is none.
+use super::catalog::region_in;
+
+/// A string field; empty if there is none.
 pub fn word<'a>(json: &'a Json, key: &str) -> &'a str {
     json[key].as_str().unwrap_or("")
 }
 
-/// All services, a line each.
-pub fn rows_of(all: &Json) -> String {
-    let mut rows = vec![
-        ["id", "name", "plan", "cloud", "region", "port", "health"]
-            .map(String::from)
-            .to_vec(),
-    ];
-    for seen in all.as_array().into_iter().flatten() {
-        let s = &seen["service"];
-        let mut row: Vec<String> = ["id", "name", "plan", "cloud", "region"]
-            .map(|k| word(s, k).to_string())
-            .to_vec();
-        row.extend([s["port"].to_string(), word(seen, "health").to_string()]);
-        rows.push(row);
-    }
-    table(&rows)
+/// The elements of an array; none for any other value.
+pub fn items(json: &Json) -> std::slice::Iter<'_, Json> {
+    json.as_array().map_or(&[][..], Vec::as_slice).iter()
 }
 
-/// One of them: how to connect, its nodes, what is wrong and what is being done.
-pub fn text_of(seen: &Json) -> String {
+/// A table with a row of titles.
+pub fn titled(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    let mut all: Vec<Vec<String>> = vec![titles.iter().map(ToString::to_string).collect()];
+    all.extend(rows);
+    table(&all)
+}
+
+/// All services, one per line. `regions` is null for a console that does not list them.
+pub fn rows_of(all: &Json, regions: &Json) -> String {
+    let rows = items(all).map(|seen| {
+        let s = &seen["service"];
+        let mut row = ["id", "name", "plan", "cloud", "region"].map(|key| word(s, key));
+        if is_local(seen, regions) {
+            (row[3], row[4]) = ("local", "-");
+        }
+        let mut row = row.map(String::from).to_vec();
+        row.extend([s["port"].to_string(), word(seen, "health").to_string()]);
+        row
+    });
+    let titles = ["id", "name", "plan", "cloud", "region", "port", "health"];
+    titled(&titles, rows)
+}
+
+/// Whether a service's nodes are processes on the console's machine, whatever its cloud is called.
+fn is_local(seen: &Json, regions: &Json) -> bool {
+    let service = &seen["service"];
+    let region = region_in(regions, word(service, "cloud"), word(service, "region"));
+    // The nodes take precedence: a region may have gained or lost its Docker hosts since.
+    match (word(region, "runtime"), items(&seen["nodes"]).next()) {
+        ("kubernetes", _) => false,
+        (_, Some(node)) => word(node, "host").is_empty(),
+        (runtime, None) => runtime != "docker",
+    }
+}
+
+/// The deleted services that can still be restored.
+pub fn deleted_of(all: &Json) -> String {
+    let time = |ms: &Json| ms.as_u64().map_or("-".into(), to_the_second);
+    let rows = items(all).map(|s| {
+        let mut row = ["id", "name", "plan"]
+            .map(|key| word(s, key).to_string())
+            .to_vec();
+        row.extend([time(&s["deleted_ms"]), time(&s["until_ms"])]);
+        row
+    });
+    titled(&["id", "name", "plan", "deleted", "kept until"], rows)
+}
+
+/// The times to which a service can be restored.
+pub fn window_of(window: &Json) -> String {
+    let (Some(from), Some(to)) = (window["from_ms"].as_u64(), window["to_ms"].as_u64()) else {
+        return "none yet; it starts with the first full backup".into();
+    };
+    if window["point_in_time"] != true {
+        return format!("the latest state only ({})", to_the_second(to));
+    }
+    // Both ends are rounded inwards, so that they can be pasted into --time.
+    let from = to_the_second(from.next_multiple_of(1000).min(to));
+    let text = format!("{from} to {}", to_the_second(to));
+    match window["grace_until_ms"].as_u64().map(to_the_second) {
+        Some(until) => format!("{text}; the previous plan's history is kept until {until}"),
+        None => text,
+    }
+}
+
+fn to_the_second(ms: u64) -> String {
+    stamp(ms - ms % 1000)
+}
+
+/// One service: how to connect, its recovery `window`, its nodes, problems and current operation.
+pub fn text_of(seen: &Json, window: Option<&str>) -> String {
     let (s, c) = (&seen["service"], &seen["connection"]);
     let mut rows = vec![
         ["node", "role", "state", "lag", "keys", "address"]
             .map(String::from)
             .to_vec(),
     ];
-    for n in seen["nodes"].as_array().into_iter().flatten() {
+    for n in items(&seen["nodes"]) {
         let state = match (n["lost"].as_bool(), n["answers"].as_bool()) {
             (Some(true), _) => "disk lost",
             (_, Some(true)) => "reachable",
@@ -63,33 +122,35 @@ pub fn text_of(seen: &Json) -> String {
     let uris = uris.map(|(what, key)| (what, word(c, key)));
     let uris = uris.into_iter().filter(|(_, uri)| !uri.is_empty());
     let uris = uris.map(|(what, uri)| format!("{what}  {uri}\n"));
-    let ca = match word(c, "ca") {
-        "" => "",
-        _ => "CA  see `connection.ca` with --output json\n",
-    };
-    // What the page says of it, too.
-    let troubles = seen["nodes"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .flat_map(|n| {
-            let all = n["troubles"].as_array().into_iter().flatten();
-            all.filter_map(move |t| Some(format!("\nnode {}: {}", n["id"], t.as_str()?)))
-        });
-    let limits = seen["limits"].as_array().into_iter().flatten();
+    let mut facts: String = uris.collect();
+    if c.is_object() {
+        let id = word(s, "id");
+        facts += &format!("CA  pontoon service ca {id} > {id}-ca.pem\n");
+        facts += &format!("Connect  pontoon service connect {id}\n");
+    }
+    if let Some(mib) = s["memory_mib"].as_u64() {
+        facts += &format!("Memory  {} per node\n", mib_text(mib));
+    }
+    if let Some(window) = window {
+        facts += &format!("Recovery window  {window}\n");
+    }
+    let troubles = items(&seen["nodes"]).flat_map(|n| {
+        let all = items(&n["troubles"]);
+        all.filter_map(move |t| Some(format!("\nnode {}: {}", n["id"], t.as_str()?)))
+    });
+    let limits = items(&seen["limits"]);
     let limits = limits.filter_map(|l| Some(format!("\n{}", l.as_str()?)));
-    let forks = seen["forks"].as_array().into_iter().flatten();
+    let forks = items(&seen["forks"]);
     let forks = forks.map(|f| {
         let (name, said) = (word(f, "name"), word(f, "said"));
         format!("\ncreating fork {name}: {said}")
     });
     format!(
-        "{} ({}): {}, {}\n{}{ca}{}{}{}\n{}{}",
+        "{} ({}): {}, {}\n{facts}{}{}{}\n{}{}",
         word(s, "name"),
         word(s, "id"),
         word(s, "plan"),
         word(seen, "health"),
-        uris.collect::<String>(),
         table(&rows),
         troubles.collect::<String>(),
         limits.collect::<String>(),
@@ -100,7 +161,7 @@ pub fn text_of(seen: &Json) -> String {
 
 /// What a service that lost a majority of its disks can go on with.
 pub fn left_of(seen: &Json) -> String {
-    let left: Vec<&Json> = seen["left"].as_array().into_iter().flatten().collect();
+    let left: Vec<&Json> = items(&seen["left"]).collect();
     if left.is_empty() {
         return "no recovery options: either a majority of the disks is intact, or no disk or \
              archive is left"
@@ -127,7 +188,7 @@ pub fn parts_of(all: &Json) -> String {
             .map(String::from)
             .to_vec(),
     ];
-    for b in all.as_array().into_iter().flatten() {
+    for b in items(all) {
         rows.push(vec![
             b["number"].to_string(),
             match word(b, "kind") {
@@ -150,10 +211,7 @@ pub fn rfc3339(ms: &Json) -> String {
 
 /// What happened.
 pub fn events_of(all: &Json) -> String {
-    let rows: Vec<Vec<String>> = all
-        .as_array()
-        .into_iter()
-        .flatten()
+    let rows: Vec<Vec<String>> = items(all)
         .map(|e| {
             vec![
                 rfc3339(&e["at_ms"]),
@@ -186,10 +244,12 @@ mod tests {
             }],
             "limits": ["Nodes 1 and 2 share the host rack-1."],
         });
-        let text = text_of(&seen);
+        let text = text_of(&seen, Some("none"));
         for part in [
             "sessions (s-1): business, running\nURI  rediss://default:pw@localhost:7100\n",
             "Replica URI  rediss://default:pw@localhost:71001\nCA  ",
+            "\nCA  pontoon service ca s-1 > s-1-ca.pem\n",
+            "\nRecovery window  none\n",
             "10.0.0.7:31000, rack-1",
             "\nnode 2: clock is 2 s behind",
             "\nNodes 1 and 2 share the host",
@@ -199,6 +259,29 @@ mod tests {
         assert!(!text.contains("by name"), "{text}");
         // As a viewer has it.
         seen["connection"] = Json::Null;
-        assert!(!text_of(&seen).contains("URI"));
+        assert!(!text_of(&seen, Some("none")).contains("URI"));
+    }
+
+    #[test]
+    fn a_local_service_is_not_listed_in_a_cloud() {
+        let regions = json!([{ "cloud": "own", "region": "k8s", "runtime": "kubernetes" }]);
+        let of = |cloud: &str, region: &str, nodes: Json| {
+            let service = json!({ "cloud": cloud, "region": region });
+            rows_of(&json!([{ "service": service, "nodes": nodes }]), &regions)
+        };
+        let local = of("aws", "us-east-1", json!([{ "host": "" }]));
+        assert!(local.contains("local") && !local.contains("aws"), "{local}");
+        assert!(of("aws", "us-east-1", json!([{ "host": "rack-1" }])).contains("aws"));
+        assert!(of("own", "k8s", json!([])).contains("k8s"));
+    }
+
+    #[test]
+    fn the_ends_of_the_recovery_window_lie_within_it() {
+        let mut window = json!({ "from_ms": 1200, "to_ms": 9800, "point_in_time": true });
+        let expected = "1970-01-01T00:00:02Z to 1970-01-01T00:00:09Z";
+        assert_eq!(window_of(&window), expected);
+        window["point_in_time"] = json!(false);
+        assert!(window_of(&window).starts_with("the latest state only"));
+        assert!(window_of(&json!({})).starts_with("none yet"));
     }
 }

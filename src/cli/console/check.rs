@@ -1,0 +1,158 @@
+//! Validates the console's flags and files, for `--check` and at every start.
+//!
+//! **Invariant**: a check changes nothing and contacts no other host, so it can run beside the
+//! console that it checks.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::{Context, Error, ensure};
+
+use pontoon_backup::key::MasterKey;
+use pontoon_common::{input, lock_file, preflight};
+use pontoon_console::backups::MASTER_KEY;
+use pontoon_console::catalog::Catalog;
+use pontoon_console::db::Store;
+use pontoon_net::tls::ca::{Authority, CA_CERT, CA_KEY};
+use pontoon_net::tls::check;
+use pontoon_net::tls::files::{self, Pair};
+use pontoon_supervisor::Endpoint;
+
+use super::{Args, certificate_files};
+
+/// Everything that `--check` validates.
+pub fn all(args: &Args) -> anyhow::Result<()> {
+    required(args)?;
+    directory_contents(args)?;
+    for (flag, addr) in listeners(args) {
+        ensure!(
+            !preflight::is_in_use(addr) || lock_file::held(&args.dir.join("lock")),
+            "{flag}: another process listens on {addr}; stop it or choose another address"
+        );
+    }
+    advisable(args)
+}
+
+/// What the console cannot start without.
+pub fn required(args: &Args) -> anyhow::Result<()> {
+    ensure_no_cluster(&args.dir)?;
+    of_flag("--dir", preflight::directory(&args.dir))?;
+    if let Some(path) = &args.log_file {
+        of_flag("--log-file", preflight::log_file(path))?;
+    }
+    ensure!(
+        args.scratch.is_dir() || args.scratch == args.dir,
+        "--scratch {} is not a directory; choose one in memory or on an encrypted disk",
+        args.scratch.display()
+    );
+    of_flag("--scratch", preflight::directory(&args.scratch))?;
+    for (flag, addr) in listeners(args) {
+        of_flag(flag, preflight::listen_address(addr))?;
+    }
+    ensure!(
+        !args
+            .dns
+            .is_some_and(|dns| preflight::overlap(dns, args.listen)),
+        "--dns and --listen both use port {}; choose different ports",
+        args.listen.port()
+    );
+
+    if let Some(path) = &args.catalog {
+        ensure!(path.is_file(), "--catalog {} is not a file", path.display());
+    }
+    Catalog::check(&args.catalog_file(), args.engines_file()?.as_deref())?;
+    let default_key = Some(args.dir.join(MASTER_KEY)).filter(|path| path.exists());
+    if let Some(path) = args.master_key.clone().or(default_key) {
+        let what = || format!("cannot read the master key {}", path.display());
+        MasterKey::parse(&input::read_token(&path).with_context(what)?).with_context(what)?;
+    }
+    args.webhook_options().check(&args.dir)?;
+
+    if let Endpoint::External(cert) = Endpoint::from(args.endpoint.clone()).checked()? {
+        files::roots(&cert.ca).context("--service-ca")?;
+    }
+    if let Some(acme) = args.acme.options(args.zone.as_ref())? {
+        let url = url::Url::parse(&acme.directory);
+        ensure!(
+            url.is_ok_and(|url| url.scheme() == "https"),
+            "invalid --acme {:?}; use the https:// URL of an ACME directory",
+            acme.directory
+        );
+        for (flag, path) in [("--acme-ca", acme.server_ca), ("--acme-root", acme.root)] {
+            path.map(|path| files::roots(&path))
+                .transpose()
+                .context(flag)?;
+        }
+    }
+    Ok(())
+}
+
+/// What some services need. A start only warns, because the console must still repair the others.
+pub fn advisable(args: &Args) -> anyhow::Result<()> {
+    if let Some(ip) = args.bind {
+        of_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
+    }
+    if let Some(store) = args.backup_store.as_ref().filter(|s| !s.contains("://")) {
+        of_flag("--backup-store", preflight::directory(Path::new(store)))?;
+    }
+    if let Endpoint::External(cert) = Endpoint::from(args.endpoint.clone()) {
+        check::validity(&cert.cert).context("--service-cert")?;
+    }
+    // A host within the zone is validated through DNS instead.
+    if let Some(acme) = args.acme.options(args.zone.as_ref())?
+        && acme.zone.as_ref().is_none_or(|z| !acme.host.ends_with(z))
+    {
+        of_flag("--acme-http", preflight::listen_address(acme.http))?;
+    }
+    Ok(())
+}
+
+/// The files of earlier starts, which a start validates by opening them.
+fn directory_contents(args: &Args) -> anyhow::Result<()> {
+    let dir = &args.dir;
+    if dir.join(CA_CERT).exists() {
+        let (cert, key) = (dir.join(CA_CERT), dir.join(CA_KEY));
+        check::pair(&Pair { cert, key })?;
+        Authority::open(dir)?;
+    }
+    // With --name, a start issues a new certificate.
+    let own = certificate_files(dir);
+    if own.cert.exists() && args.names.is_empty() {
+        check::pair(&own)?;
+    }
+    Store::check(&dir.join("console.db"))
+}
+
+fn listeners(args: &Args) -> impl Iterator<Item = (&'static str, SocketAddr)> {
+    let dns = args.dns.map(|addr| ("--dns", addr));
+    std::iter::once(("--listen", args.listen)).chain(dns)
+}
+
+fn of_flag(flag: &'static str, result: Result<(), String>) -> anyhow::Result<()> {
+    result.map_err(Error::msg).context(flag)
+}
+
+/// A cluster and a console cannot share a directory: their CAs and locks have the same file names.
+fn ensure_no_cluster(dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !dir.join("cluster.json").exists(),
+        "{0} is a cluster directory; choose another --dir, or start that cluster with a console: \
+         `pontoon cluster start --dir {0} --console 8443`",
+        dir.display()
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_directory_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        ensure_no_cluster(dir.path()).unwrap();
+        std::fs::write(dir.path().join("cluster.json"), "").unwrap();
+        let error = ensure_no_cluster(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("--console 8443"), "{error}");
+    }
+}

@@ -1,0 +1,127 @@
+//! Reports why a command failed, as text or as JSON.
+//!
+//! **Invariants**
+//! - The report is the last thing on standard error, and the exit code is the same in both formats.
+//! - The JSON is one line with `code` and `message`, like an error of the REST API.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::io::Write;
+use std::process::ExitCode;
+
+use pontoon_common::input;
+use pontoon_term::Output;
+
+use super::redact;
+
+/// An error whose `code` a script can act on. Any other error has the code `failed`.
+#[derive(Debug)]
+struct Coded {
+    code: String,
+    message: String,
+}
+
+impl fmt::Display for Coded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Coded {}
+
+/// An error with a code.
+pub fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
+    let (code, message) = (code.into(), message.into());
+    Coded { code, message }.into()
+}
+
+/// The code of an error.
+pub fn code_of(error: &anyhow::Error) -> &str {
+    error.downcast_ref::<Coded>().map_or("failed", |e| &e.code)
+}
+
+/// The format that the arguments ask for. They are scanned, because they may not parse.
+pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
+    let args = args.into_iter().map(|a| a.to_string_lossy().into_owned());
+    let args: Vec<String> = args.take_while(|arg| arg != "--").collect();
+    // Consoles of every release show the last line of an attached import to users as it is.
+    if args.iter().any(|arg| arg == "--attached") {
+        return Output::Text;
+    }
+    let joined = args.iter().filter_map(|arg| arg.strip_prefix("--output="));
+    let pairs = args.windows(2).filter(|pair| pair[0] == "--output");
+    let mut values = joined.chain(pairs.map(|pair| pair[1].as_str()));
+    if values.any(|value| input::same(value, "json")) {
+        Output::Json
+    } else {
+        Output::Text
+    }
+}
+
+/// Reports a command that failed. A parent process gets its own report on standard output.
+pub fn report(output: Output, error: &anyhow::Error) -> ExitCode {
+    let message = redact::error(&format!("{error:#}"));
+    pontoon_supervisor::self_exec::report_failure(error, &message);
+    match output {
+        Output::Text => eprintln!("pontoon: {message}"),
+        Output::Json => print_json(code_of(error), &message),
+    }
+    ExitCode::FAILURE
+}
+
+/// Reports invalid usage, or prints the help or version that was asked for.
+pub fn report_usage(output: Output, error: &clap::Error) -> ExitCode {
+    if output == Output::Text || !error.use_stderr() {
+        return redact::exit_with_usage(error);
+    }
+    print_json("usage", &summary(&redact::error(&error.to_string())));
+    ExitCode::from(2)
+}
+
+/// clap's message on one line, without the usage text that follows it.
+fn summary(text: &str) -> String {
+    let is_message = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more");
+    let parts = text.trim_start_matches("error: ").split("\n\n");
+    let one_line = |part: &str| part.lines().map(str::trim).collect::<Vec<_>>().join(" ");
+    let parts: Vec<String> = parts.take_while(is_message).map(one_line).collect();
+    parts.join("; ")
+}
+
+fn print_json(code: &str, message: &str) {
+    let line = serde_json::json!({ "code": code, "message": message });
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn the_format_is_found_in_arguments_that_do_not_parse() {
+        let of = |line: &str| format(line.split(' ').map(OsString::from));
+        assert_eq!(of("service nonsense --output json"), Output::Json);
+        assert_eq!(of("admin --output=JSON status"), Output::Json);
+        assert_eq!(of("service show json --output"), Output::Text);
+        assert_eq!(of("service connect a -- --output json"), Output::Text);
+        assert_eq!(of("import --attached --output=json"), Output::Text);
+    }
+
+    #[test]
+    fn a_code_survives_added_context() {
+        let error = coded("no-service", "not found").context("cannot fork");
+        assert_eq!(code_of(&error), "no-service");
+        assert_eq!(code_of(&anyhow::anyhow!("other")), "failed");
+    }
+
+    #[test]
+    fn a_usage_error_becomes_one_line() {
+        let line = ["pontoon", "service", "rename", "a", "--dir", "."];
+        let error = crate::cli::Cli::try_parse_from(line).unwrap_err();
+        assert_eq!(
+            summary(&error.to_string()),
+            "the following required arguments were not provided: --name <NAME>"
+        );
+    }
+}

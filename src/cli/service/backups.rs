@@ -1,0 +1,350 @@
+//! `pontoon service` subcommands that create backups and restore from them.
+//!
+//! **Invariant**: a time such as `10m ago` is resolved here, once. The console receives RFC 3339,
+//! which every release accepts.
+
+use anyhow::bail;
+use reqwest::Method;
+use serde_json::{Value as Json, json};
+
+use pontoon_common::clock::Clock;
+use pontoon_common::input::{self, Zone};
+use pontoon_common::time::stamp;
+use pontoon_term::{ExitStatus, Output};
+
+use super::catalog;
+use super::client::{Client, Where, encoded, needs_upgrade};
+use super::lookup::{One, Service, choose, not_found};
+use super::text::{deleted_of, items, left_of, parts_of, rfc3339, word};
+use super::wait::{Goal, Wait};
+use crate::cli::failure::coded;
+
+/// The route that lists the deleted services that can still be restored.
+pub const DELETED: &str = "deleted-services";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Action {
+    /// List a service's backups
+    #[command(after_help = "Example:\n  pontoon service backups sessions --dir ./console")]
+    Backups(One),
+    /// Back up a service now: the log since the last backup, or a full backup
+    #[command(after_help = "Example:\n  pontoon service backup sessions --full --dir ./console")]
+    Backup {
+        #[command(flatten)]
+        one: One,
+        /// Create a full backup
+        #[arg(long)]
+        full: bool,
+        /// Alias for --full
+        #[arg(long)]
+        base: bool,
+    },
+    /// Set the hour of a service's daily full backup
+    #[command(
+        after_help = "Example:\n  pontoon service backup-hour sessions --hour 3 --dir ./console"
+    )]
+    BackupHour {
+        #[command(flatten)]
+        one: One,
+        /// Hour in UTC, 0 to 23
+        #[arg(long, value_name = "HOUR", value_parser = input::hour)]
+        hour: u8,
+    },
+    /// Restore a service to a point in time or log index
+    ///
+    /// This replaces the current data. The URI stays the same, and the service is unavailable
+    /// during the restore.
+    #[command(after_help = "\
+Examples:
+  pontoon service restore sessions --time '10m ago' --yes --wait --dir ./console
+  pontoon service restore sessions --time '2026-11-25 14:03 Europe/Berlin' \\
+      --yes --dir ./console")]
+    Restore {
+        #[command(flatten)]
+        one: One,
+        #[command(flatten)]
+        point: Point,
+        /// Confirm that later writes are discarded
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Create a new service from another's data at a point in time or log index
+    #[command(after_help = "\
+Example:
+  pontoon service fork sessions --name before --plan startup \\
+      --time 2026-11-25T14:03:07Z --dir ./console")]
+    Fork {
+        #[command(flatten)]
+        one: One,
+        /// Name of the new service
+        #[arg(long)]
+        name: String,
+        /// Plan and size of the new service; see `pontoon service plans`
+        #[arg(long)]
+        plan: String,
+        #[command(flatten)]
+        point: Point,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Recover a service that has permanently lost a majority of its disks
+    ///
+    /// The service continues from a surviving disk or from its archive. Without --confirm, this
+    /// changes nothing and lists the options with the last log index of each.
+    #[command(mut_arg("wait", |wait| wait.requires("confirm")), after_help = "\
+Examples:
+  pontoon service recover sessions --dir ./console
+  pontoon service recover sessions --confirm node-3@1234 --wait --dir ./console")]
+    Recover {
+        #[command(flatten)]
+        one: One,
+        /// Option to recover from, as this command prints it without --confirm
+        #[arg(long, value_name = "WHAT@INDEX")]
+        confirm: Option<String>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// List the deleted services that can still be restored
+    #[command(after_help = "Example:\n  pontoon service deleted --dir ./console")]
+    Deleted(Where),
+    /// Restore a deleted service from its backups
+    ///
+    /// The service gets its data, users and settings back. Its id, URI, password and CA are new.
+    #[command(after_help = "Example:\n  pontoon service undelete sessions --wait --dir ./console")]
+    Undelete {
+        #[command(flatten)]
+        one: One,
+        /// Name of the restored service [default: its previous name]
+        #[arg(long)]
+        name: Option<String>,
+        /// Plan and size of the restored service [default: its previous plan]
+        #[arg(long)]
+        plan: Option<String>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Point {
+    /// Restore up to this log index
+    #[arg(long, value_name = "N", conflicts_with = "time")]
+    index: Option<u64>,
+    /// Restore up to this time: "10m ago", "2026-11-25 14:03" (UTC unless a zone follows) or
+    /// RFC 3339 [default: the end of the archive]
+    #[arg(long, value_name = "TIME")]
+    time: Option<String>,
+    /// Give keys the TTL that they had at the restore point, instead of their original expiry time
+    #[arg(long)]
+    shift_expiry: bool,
+}
+
+/// A restore point whose time has been resolved.
+struct Target {
+    /// The fields of the request.
+    request: Json,
+    text: String,
+    /// The time zone that was assumed, and the sentence that says so.
+    assumed: Option<(String, String)>,
+}
+
+impl Point {
+    fn resolve(&self, now_ms: u64) -> anyhow::Result<Target> {
+        let parse = |text: &str| input::time(text, now_ms, &Zone::utc());
+        let moment = self.time.as_deref().map(parse).transpose();
+        let moment = moment.map_err(|why| coded("invalid", why))?;
+        let moment = moment.filter(|moment| !moment.is_now);
+        let time = moment.as_ref().map(|moment| stamp(moment.ms));
+        Ok(Target {
+            request: json!({ "index": self.index, "time": time, "shift_expiry": self.shift_expiry }),
+            text: match (self.index, time) {
+                (Some(index), _) => format!("log index {index}"),
+                (None, Some(time)) => time,
+                (None, None) => "the latest backup".into(),
+            },
+            assumed: moment.and_then(|moment| moment.assumed_zone.clone().zip(moment.note())),
+        })
+    }
+}
+
+impl Target {
+    /// Says which time zone was assumed. JSON output has that in its result instead.
+    fn announce(&self, console: &Client) {
+        if let (Some((_, note)), Output::Text) = (&self.assumed, console.output) {
+            console.progress(note);
+        }
+    }
+
+    fn annotate(&self, mut result: Json) -> Json {
+        if let Some((zone, _)) = &self.assumed {
+            result["assumed_zone"] = json!(zone);
+        }
+        result
+    }
+}
+
+/// Runs the subcommand.
+pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
+    match action {
+        Action::Backups(one) => {
+            let service = one.find().await?;
+            let all = service.get("/backups").await?;
+            service.console.print(&all, &parts_of(&all));
+        }
+        Action::Backup { one, full, base } => {
+            let service = one.find().await?;
+            let request = json!({ "base": full || base });
+            let created = service.post("/backups", request).await?;
+            let text = match items(&created).count() {
+                0 => format!("the log of {service} is already archived"),
+                _ => parts_of(&created),
+            };
+            service.console.print(&created, &text);
+        }
+        Action::BackupHour { one, hour } => {
+            let service = one.find().await?;
+            let seen = service.change(json!({ "backup_hour": hour })).await?;
+            let text = format!("the daily full backup of {service} is now at {hour:02}:00 UTC");
+            service.console.print(&seen, &text);
+        }
+        Action::Restore {
+            one,
+            point,
+            yes,
+            wait,
+        } => restore(&one, &point, yes, &wait).await?,
+        Action::Fork {
+            one,
+            name,
+            plan,
+            point,
+            wait,
+        } => {
+            let target = point.resolve(Clock::system().wall_ms())?;
+            let source = one.find().await?;
+            target.announce(&source.console);
+            let mut request = target.request.clone();
+            request["name"] = json!(name);
+            request["plan"] = json!(catalog::plan_id(&source.console, &plan).await?);
+            let forked = target.annotate(source.post("/fork", request).await?);
+            finish_fork(source.console, forked, &wait, "").await?;
+        }
+        Action::Recover { one, confirm, wait } => {
+            let service = one.find().await?;
+            let Some(confirm) = confirm else {
+                let seen = service.get("").await?;
+                service.console.print(&seen["left"], &left_of(&seen));
+                return Ok(ExitStatus::No);
+            };
+            let mark = wait.mark(&service).await?;
+            let request = json!({ "confirm": confirm.trim().to_lowercase() });
+            let seen = service.post("/recover", request).await?;
+            let (seen, state) = match wait.until(&service, Goal::Restored, mark).await? {
+                Some(seen) => (seen, "was"),
+                None => (seen, "is being"),
+            };
+            let text = format!("{service} {state} recovered from {confirm}");
+            service.console.print(&seen, &text);
+        }
+        Action::Deleted(place) => {
+            let console = place.open()?;
+            let all = console.get(DELETED).await.map_err(needs_upgrade)?;
+            console.print(&all, &deleted_of(&all));
+        }
+        Action::Undelete {
+            one,
+            name,
+            plan,
+            wait,
+        } => {
+            let console = one.place.open()?;
+            let all = console.get(DELETED).await.map_err(needs_upgrade)?;
+            let all: Vec<&Json> = items(&all).collect();
+            let found = choose(&all, &one.id)?;
+            let found = found.ok_or_else(|| not_found(&all, &one.id, "deleted"))?;
+            let path = format!("{DELETED}/{}/restore", encoded(word(found, "id")));
+            let request = json!({ "name": name, "plan": plan });
+            let forked = console.send(Method::POST, &path, Some(request)).await?;
+            finish_fork(console, forked, &wait, "; its URI, password and CA are new").await?;
+        }
+    }
+    Ok(ExitStatus::Yes)
+}
+
+async fn restore(one: &One, point: &Point, yes: bool, wait: &Wait) -> anyhow::Result<()> {
+    let target = point.resolve(Clock::system().wall_ms())?;
+    let service = one.find().await?;
+    target.announce(&service.console);
+    let to = &target.text;
+    if !yes {
+        bail!(
+            "this replaces the current data of service {service} with its data as of {to}; pass \
+             --yes to confirm"
+        );
+    }
+    let mark = wait.mark(&service).await?;
+    let seen = service.post("/restore", target.request.clone()).await?;
+    let (seen, state) = match wait.until(&service, Goal::Restored, mark).await? {
+        Some(seen) => (seen, "was"),
+        None => (seen, "is being"),
+    };
+    let text = format!(
+        "{service} {state} restored to {to}; see `pontoon service events {}` for the exact point",
+        service.id
+    );
+    service.console.print(&target.annotate(seen), &text);
+    Ok(())
+}
+
+/// Waits for the service that a fork or an undelete created, and prints the result with `remark`.
+async fn finish_fork(
+    console: Client,
+    mut forked: Json,
+    wait: &Wait,
+    remark: &str,
+) -> anyhow::Result<()> {
+    let service = Service::new(console, &forked["service"]);
+    if let Some(seen) = wait.until(&service, Goal::Running, 0).await? {
+        forked["overview"] = seen;
+    }
+    let text = format!(
+        "created {} with the data up to log index {} ({}){remark}",
+        service.id,
+        forked["index"],
+        rfc3339(&forked["time_ms"])
+    );
+    service.console.print(&forked, &text);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_sent_as_rfc_3339_and_an_assumed_zone_is_reported() {
+        let now_ms = pontoon_common::time::millis("2026-12-26T15:00:00Z").unwrap();
+        let of = |time: &str| {
+            let point = Point {
+                index: None,
+                time: Some(time.into()),
+                shift_expiry: false,
+            };
+            let target = point.resolve(now_ms).unwrap();
+            let zone = target.annotate(json!({}))["assumed_zone"].clone();
+            json!([target.request["time"], zone])
+        };
+        assert_eq!(of("10m ago"), json!(["2026-12-26T14:50:00Z", null]));
+        assert_eq!(
+            of("2026-12-26 14:03"),
+            json!(["2026-12-26T14:03:00Z", "UTC"])
+        );
+        assert_eq!(
+            of("2026-12-26T14:03:07+01:00"),
+            json!(["2026-12-26T13:03:07Z", null])
+        );
+        assert_eq!(of("Now"), json!([null, null]));
+    }
+}

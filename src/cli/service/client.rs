@@ -1,0 +1,327 @@
+//! Finds the console and sends requests to its REST API.
+//!
+//! **Invariant**: the token is sent only to a server whose certificate the console's CA verifies.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use reqwest::{Method, StatusCode};
+use serde_json::{Value as Json, json};
+
+use pontoon_common::input;
+use pontoon_net::tls;
+use pontoon_term::Output;
+use pontoon_term::progress::waited;
+
+use crate::cli::console::address;
+use crate::cli::failure::{code_of, coded};
+
+/// Where a console listens by default. Consoles of earlier releases do not record their address.
+const DEFAULT_URL: &str = "https://localhost:8443";
+/// Timeout for connecting to the console; also the TCP keepalive interval.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The error code for a console that does not respond.
+pub const UNREACHABLE: &str = "unreachable";
+/// The error code for a route that the console does not have.
+pub const NO_ROUTE: &str = "no-path";
+
+#[derive(Debug, clap::Args)]
+pub struct Where {
+    /// Console URL [default: the address recorded in --dir, or else https://localhost:8443]
+    #[arg(long, env = "PONTOON_CONSOLE", value_parser = parse_url)]
+    url: Option<String>,
+    /// Console directory on this machine, from which the address, CA and API token are read
+    #[arg(long, value_name = "DIR", env = "PONTOON_CONSOLE_DIR")]
+    #[arg(required_unless_present_all = ["ca", "token_file"])]
+    dir: Option<PathBuf>,
+    /// CA certificate that verifies the console (PEM)
+    #[arg(long, value_name = "FILE")]
+    ca: Option<PathBuf>,
+    /// File whose first line is an API token
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+}
+
+fn parse_url(text: &str) -> Result<String, String> {
+    match url::Url::parse(text) {
+        Ok(url) if url.scheme() == "https" && url.has_host() => {
+            Ok(text.trim().trim_end_matches('/').to_string())
+        }
+        _ => Err("expected https://HOST:PORT".into()),
+    }
+}
+
+impl Where {
+    /// A client of the console. No request is sent yet.
+    pub fn open(&self) -> anyhow::Result<Client> {
+        let (token, token_file) = self.token()?;
+        let roots = tls::files::roots(&self.file(self.ca.as_deref(), "ca.pem")?)?;
+        // Requests have no timeout, because a fork is answered only when it is complete.
+        let mut http = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls::trusting(roots)?)
+            .https_only(true)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .tcp_keepalive(CONNECT_TIMEOUT);
+        let (url, shown) = match (&self.url, self.recorded_address()?) {
+            (Some(url), _) => (url.clone(), url.clone()),
+            (None, Some(addr)) => {
+                // The certificate is always valid for localhost, but not for every address.
+                http = http.resolve("localhost", addr).no_proxy();
+                let url = format!("https://localhost:{}", addr.port());
+                (url, format!("https://{addr}"))
+            }
+            (None, None) => (DEFAULT_URL.into(), format!("{DEFAULT_URL} (the default)")),
+        };
+        Ok(Client {
+            http: http.build()?,
+            url,
+            shown,
+            token,
+            token_file,
+            output: self.output,
+        })
+    }
+
+    fn recorded_address(&self) -> anyhow::Result<Option<SocketAddr>> {
+        match (&self.url, &self.dir) {
+            (None, Some(dir)) => address::read(dir),
+            _ => Ok(None),
+        }
+    }
+
+    fn file(&self, given: Option<&Path>, name: &str) -> anyhow::Result<PathBuf> {
+        let in_dir = || self.dir.as_ref().map(|dir| dir.join(name));
+        let path = given.map(Path::to_path_buf).or_else(in_dir);
+        path.context("pass --dir, or both --ca and --token-file")
+    }
+
+    /// The token, and the file that contains it.
+    fn token(&self) -> anyhow::Result<(String, PathBuf)> {
+        let file = self.file(self.token_file.as_deref(), "token")?;
+        if let (None, Some(dir), Ok(false)) = (&self.token_file, &self.dir, file.try_exists()) {
+            let within = dir.join("console");
+            let fix = if within.join("token").exists() {
+                format!("this cluster's console uses {}", within.display())
+            } else {
+                "pass the same --dir as to `pontoon console`".into()
+            };
+            bail!("{} is not a console directory: {fix}", dir.display());
+        }
+        let text = input::read_text(&file).with_context(|| file.display().to_string())?;
+        let token = input::trim(input::trim(&text).lines().next().unwrap_or_default());
+        ensure!(
+            !token.is_empty() && !token.contains(char::is_control),
+            "{} does not contain an API token; put the token on its first line",
+            file.display()
+        );
+        Ok((token.to_string(), file))
+    }
+}
+
+/// A connection to a console, and the format in which its responses are shown.
+pub struct Client {
+    http: reqwest::Client,
+    url: String,
+    /// The address as error messages show it.
+    shown: String,
+    token: String,
+    token_file: PathBuf,
+    pub output: Output,
+}
+
+impl Client {
+    /// Reads a path below `/api/v1/`.
+    pub async fn get(&self, path: &str) -> anyhow::Result<Json> {
+        self.send(Method::GET, path, None).await
+    }
+
+    /// Like [`Client::get`], but `None` if the console is of a release without that route.
+    pub async fn get_if_supported(&self, path: &str) -> anyhow::Result<Option<Json>> {
+        match self.get(path).await {
+            Err(error) if code_of(&error) == NO_ROUTE => Ok(None),
+            response => response.map(Some),
+        }
+    }
+
+    /// Sends one request and returns the response's body.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Json>,
+    ) -> anyhow::Result<Json> {
+        let url = format!("{}/api/v1/{path}", self.url);
+        let changes = !method.is_safe();
+        let mut request = self.http.request(method, &url).bearer_auth(&self.token);
+        if let Some(body) = body {
+            request = request.json(&body);
+        }
+        let exchange = async {
+            let response = request.send().await?;
+            Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
+        };
+        let response = match self.output {
+            Output::Text => waited("waiting for the console...", exchange).await,
+            Output::Json => exchange.await,
+        };
+        let (status, body) = response.map_err(|error| {
+            let was_reached = !error.is_connect();
+            let why = anyhow::Error::from(error).root_cause().to_string();
+            let (at, fix) = (&self.shown, fix_for(&why, was_reached, changes));
+            let message = format!("no response from the console at {at}: {why}; {fix}");
+            coded(UNREACHABLE, message)
+        })?;
+        let body: Json = if body.is_empty() {
+            Json::Null
+        } else {
+            serde_json::from_slice(&body).with_context(|| {
+                format!(
+                    "{url} returned {status} with a body that is not JSON; check that --url \
+                     points to a console"
+                )
+            })?
+        };
+        if status.is_success() {
+            return Ok(body);
+        }
+        let code = body["code"].as_str().unwrap_or("failed");
+        let why = body["message"].as_str().unwrap_or(status.as_str());
+        Err(match status {
+            StatusCode::UNAUTHORIZED => {
+                coded(code, format!("{}: {why}", self.token_file.display()))
+            }
+            _ => coded(code, why),
+        })
+    }
+
+    /// Prints the command's result: `json` or `text`, as `--output` says.
+    pub fn print(&self, json: &Json, text: &str) {
+        pontoon_term::print(self.output, || text.into(), || json.clone());
+    }
+
+    /// Prints a line on standard error. With `--output json`, every line there is JSON.
+    pub fn progress(&self, text: &str) {
+        match self.output {
+            Output::Text => eprintln!("{text}"),
+            Output::Json => eprintln!("{}", json!({ "progress": text })),
+        }
+    }
+}
+
+/// Encodes text as one segment of a path, or as the value of a query parameter.
+pub fn encoded(text: &str) -> String {
+    let form: String = url::form_urlencoded::byte_serialize(text.as_bytes()).collect();
+    form.replace('+', "%20")
+}
+
+/// Explains the error with which an older console rejects a route that it does not have.
+pub fn needs_upgrade(error: anyhow::Error) -> anyhow::Error {
+    if code_of(&error) != NO_ROUTE {
+        return error;
+    }
+    let message = "the console is of a release that does not support this command; upgrade it";
+    coded(NO_ROUTE, message)
+}
+
+/// What the user can do about a console that does not respond.
+fn fix_for(why: &str, was_reached: bool, changes: bool) -> &'static str {
+    match (was_reached, changes) {
+        _ if why.contains("certificate") => {
+            "use a --url that matches the console's certificate, and pass its CA with --dir or \
+             --ca"
+        }
+        (false, _) => "start the console, or pass its address with --url",
+        // The console completes a change even if its client disconnects.
+        (true, true) => "the request may still have been applied, so check before you retry",
+        (true, false) => "try again",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn in_dir(dir: &Path) -> Where {
+        Where {
+            url: None,
+            dir: Some(dir.into()),
+            ca: None,
+            token_file: None,
+            output: Output::Text,
+        }
+    }
+
+    #[test]
+    fn a_directory_without_a_token_names_the_right_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let error = in_dir(dir.path()).token().unwrap_err().to_string();
+        assert!(
+            error.contains("same --dir as to `pontoon console`"),
+            "{error}"
+        );
+        // The layout of `pontoon dev --console`.
+        let own = dir.path().join("console");
+        std::fs::create_dir(&own).unwrap();
+        std::fs::write(own.join("token"), "secret\n").unwrap();
+        let error = in_dir(dir.path()).token().unwrap_err().to_string();
+        assert!(error.ends_with(&own.display().to_string()), "{error}");
+        assert_eq!(in_dir(&own).token().unwrap().0, "secret");
+    }
+
+    #[test]
+    fn a_token_is_read_as_editors_save_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |bytes: &[u8]| {
+            std::fs::write(dir.path().join("token"), bytes).unwrap();
+            in_dir(dir.path()).token().map(|(token, _)| token)
+        };
+        let text = "\u{feff} secret \r\nfor the build server\r\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read(text.as_bytes()).unwrap(), "secret");
+        assert_eq!(read(&utf16).unwrap(), "secret");
+        let error = read(b"\n").unwrap_err().to_string();
+        assert!(error.contains("does not contain an API token"), "{error}");
+    }
+
+    #[test]
+    fn the_url_flag_overrides_the_recorded_address_and_that_the_default() {
+        let dir = tempfile::tempdir().unwrap();
+        tls::ca::Authority::create(dir.path(), "test").unwrap();
+        std::fs::write(dir.path().join("token"), "secret\n").unwrap();
+        let mut place = in_dir(dir.path());
+        assert_eq!(place.open().unwrap().url, DEFAULT_URL);
+        address::record(dir.path(), "127.0.0.2:9000".parse().unwrap()).unwrap();
+        assert_eq!(place.open().unwrap().shown, "https://127.0.0.2:9000");
+        place.url = Some("https://localhost:1".into());
+        assert_eq!(place.open().unwrap().url, "https://localhost:1");
+    }
+
+    #[test]
+    fn a_url_must_use_https() {
+        let known = parse_url("https://console.example.com:8443/");
+        assert_eq!(known.unwrap(), "https://console.example.com:8443");
+        for wrong in ["localhost:8443", "http://localhost:8443", "https://"] {
+            assert!(parse_url(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn text_cannot_leave_its_path_segment() {
+        assert_eq!(encoded("a+b c/?#"), "a%2Bb%20c%2F%3F%23");
+    }
+
+    #[test]
+    fn an_unreachable_console_comes_with_a_fix() {
+        let refused = fix_for("Connection refused", false, true);
+        assert!(refused.starts_with("start the console"), "{refused}");
+        let lost = fix_for("connection reset", true, true);
+        assert!(lost.contains("check before you retry"), "{lost}");
+        let strange = fix_for("invalid peer certificate: UnknownIssuer", false, true);
+        assert!(strange.contains("--ca"), "{strange}");
+    }
+}

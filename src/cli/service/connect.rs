@@ -1,0 +1,161 @@
+//! `pontoon service connect` and `ca`: opens a Redis client, or prints the CA for another client.
+//!
+//! **Invariant**: the password is in the client's environment, never in its arguments, and the CA
+//! is in an anonymous file that disappears with the client.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+use std::net::{IpAddr, ToSocketAddrs};
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use anyhow::{Context, bail, ensure};
+use rustix::fs::{MemfdFlags, memfd_create};
+use serde_json::{Value as Json, json};
+
+use super::lookup::{One, Service};
+use super::text::word;
+use crate::cli::failure::coded;
+
+/// The clients to run, in order of preference.
+const CLIENTS: [&str; 2] = ["redis-cli", "valkey-cli"];
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Action {
+    /// Open redis-cli, or else valkey-cli, on a service
+    ///
+    /// The client gets the service's address, CA and password. Arguments after -- are passed to it,
+    /// and its exit code is the exit code of this command.
+    #[command(after_help = "\
+Examples:
+  pontoon service connect sessions --dir ./console
+  pontoon service connect sessions --dir ./console -- SET greeting hello
+  pontoon service connect sessions --dir ./console -- --scan --pattern 'user:*'")]
+    Connect {
+        #[command(flatten)]
+        one: One,
+        /// Connect to the replica URI
+        #[arg(long)]
+        replica: bool,
+        /// Options and a command for the client
+        #[arg(last = true, value_name = "ARGS")]
+        args: Vec<OsString>,
+    },
+    /// Print the CA certificate with which clients verify a service
+    #[command(
+        after_help = "Example:\n  pontoon service ca sessions --dir ./console > sessions-ca.pem"
+    )]
+    Ca(One),
+}
+
+/// Runs the subcommand. `connect` returns only if it fails.
+pub async fn run(action: Action) -> anyhow::Result<()> {
+    match action {
+        Action::Connect { one, replica, args } => connect(&one.find().await?, replica, &args).await,
+        Action::Ca(one) => {
+            let service = one.find().await?;
+            let seen = service.get("").await?;
+            let ca = word(connection(&service, &seen).await?, "ca");
+            service.console.print(&json!({ "ca": ca }), ca);
+            Ok(())
+        }
+    }
+}
+
+/// The connection details in the overview `seen`, or the reason why it has none.
+async fn connection<'a>(service: &Service, seen: &'a Json) -> anyhow::Result<&'a Json> {
+    if seen["connection"].is_object() {
+        return Ok(&seen["connection"]);
+    }
+    if word(&service.console.get("me").await?, "role") == "viewer" {
+        let message = "a viewer cannot see connection details; use the token of an operator";
+        return Err(coded("forbidden", message));
+    }
+    let health = word(seen, "health");
+    let message = format!("{service} has no connection details yet (it is {health})");
+    Err(coded("conflict", message))
+}
+
+async fn connect(service: &Service, replica: bool, args: &[OsString]) -> anyhow::Result<()> {
+    let seen = service.get("").await?;
+    if word(&seen["service"], "wanted") == "off" {
+        let fix = format!("pontoon service power {} on --wait", service.id);
+        let message = format!("{service} is powered off; start it with `{fix}`");
+        return Err(coded("conflict", message));
+    }
+    let details = connection(service, &seen).await?;
+    let uri = word(details, if replica { "replica_uri" } else { "uri" });
+    ensure!(!uri.is_empty(), "{service} has no replica URI");
+    let (host, port) = host_and_port(uri).context("the console returned an invalid URI")?;
+    let has_own_host = args.iter().any(|arg| arg == "-h");
+    if !has_own_host && (host.as_str(), port).to_socket_addrs().is_err() {
+        bail!(
+            "the host {host} of {service} does not resolve on this machine; if the service is \
+             inside Kubernetes, forward its port with kubectl and add `-- -h localhost -p PORT`"
+        );
+    }
+
+    let mut options = options(&host, port, word(details, "user"));
+    // Without close-on-exec, so that the client inherits it.
+    let ca = memfd_create("ca.pem", MemfdFlags::empty()).context("cannot pass on the CA")?;
+    let mut ca = File::from(ca);
+    ca.write_all(word(details, "ca").as_bytes())?;
+    if !word(details, "ca").is_empty() {
+        options.push("--cacert".into());
+        options.push(format!("/proc/self/fd/{}", ca.as_raw_fd()));
+    }
+    let password = word(details, "password");
+    for client in CLIENTS {
+        let error = Command::new(client)
+            .args(&options)
+            .args(args)
+            .env("REDISCLI_AUTH", password)
+            .env("VALKEYCLI_AUTH", password)
+            .exec();
+        if error.kind() != ErrorKind::NotFound {
+            return Err(error).with_context(|| format!("cannot run {client}"));
+        }
+    }
+    bail!(
+        "neither redis-cli nor valkey-cli is on the PATH; install one of them, for example with \
+         `apt install redis-tools`"
+    )
+}
+
+fn host_and_port(uri: &str) -> Option<(String, u16)> {
+    let (host, port) = uri.rsplit_once('@')?.1.rsplit_once(':')?;
+    Some((host.trim_matches(['[', ']']).into(), port.parse().ok()?))
+}
+
+fn options(host: &str, port: u16, user: &str) -> Vec<String> {
+    let port = port.to_string();
+    let mut options = vec!["--tls", "-h", host, "-p", &port, "--user", user];
+    // TLS does not allow an IP address as the server name.
+    if host.parse::<IpAddr>().is_err() {
+        options.extend(["--sni", host]);
+    }
+    options.into_iter().map(String::from).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_name_the_host_but_not_the_password() {
+        let of = |uri: &str| {
+            let (host, port) = host_and_port(uri).unwrap();
+            options(&host, port, "default").join(" ")
+        };
+        assert_eq!(
+            of("rediss://default:secret@cache.test:7100"),
+            "--tls -h cache.test -p 7100 --user default --sni cache.test"
+        );
+        assert_eq!(
+            of("rediss://default:secret@[::1]:7100"),
+            "--tls -h ::1 -p 7100 --user default"
+        );
+    }
+}

@@ -1,0 +1,63 @@
+//! `pontoon service` subcommands that import a running Redis into a service.
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::lookup::One;
+use super::text::word;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Action {
+    /// Import a running Redis into a service and follow it until the cut-over
+    #[command(after_help = "\
+Example:
+  PONTOON_IMPORT_SOURCE=redis://:PASSWORD@old:6379 \\
+      pontoon service import sessions --dir ./console
+  pontoon service show sessions --dir ./console
+  pontoon service cut-over sessions --dir ./console")]
+    Import {
+        #[command(flatten)]
+        one: One,
+        /// Source URI: redis://[user:password@]host:port, or rediss:// for TLS
+        #[arg(long, value_name = "URI")]
+        #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
+        source: String,
+        /// Delete the service's existing data first
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Finish an import: pause the source's writers, apply the last changes and compare
+    #[command(after_help = "Example:\n  pontoon service cut-over sessions --dir ./console")]
+    CutOver(One),
+}
+
+/// Runs the subcommand.
+pub async fn run(action: Action) -> anyhow::Result<()> {
+    match action {
+        Action::Import {
+            one,
+            source,
+            replace,
+        } => {
+            let service = one.find().await?;
+            let request = json!({ "source": source, "replace": replace });
+            let import = service.post("/import", request).await?;
+            let text = format!(
+                "importing from {}; finish with `pontoon service cut-over {}`",
+                word(&import, "source"),
+                service.id
+            );
+            service.console.print(&import, &text);
+        }
+        Action::CutOver(one) => {
+            let service = one.find().await?;
+            let done = service.send(Method::POST, "/import/cut-over", None).await?;
+            let text = format!(
+                "cut-over of {service} requested; see `pontoon service events {}` for the result",
+                service.id
+            );
+            service.console.print(&done, &text);
+        }
+    }
+    Ok(())
+}

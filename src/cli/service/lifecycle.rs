@@ -1,0 +1,179 @@
+//! `pontoon service` subcommands that list, show, create, rename, power and delete services.
+
+use anyhow::bail;
+use reqwest::Method;
+use serde_json::{Value as Json, json};
+
+use pontoon_term::ExitStatus;
+
+use super::catalog::{self, Location, REGIONS};
+use super::client::{NO_ROUTE, Where};
+use super::lookup::{One, Service};
+use super::text::{rows_of, text_of, window_of, word};
+use super::wait::{Goal, Wait};
+use crate::cli::failure::code_of;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Action {
+    /// List all services
+    #[command(after_help = "Example:\n  pontoon service list --dir ./console")]
+    List(Where),
+    /// Show a service's connection details, recovery window and nodes; exit with 3 if it is
+    /// unavailable
+    #[command(after_help = "Example:\n  pontoon service show sessions --dir ./console")]
+    Show(One),
+    /// Create a service
+    #[command(after_help = "\
+Examples:
+  pontoon service create --name sessions --plan premium --wait --dir ./console
+  pontoon service create --name carts --plan startup-4 --region eu-central-1 \\
+      --dir ./console")]
+    Create {
+        #[command(flatten)]
+        place: Where,
+        /// Display name
+        #[arg(long)]
+        name: String,
+        /// Plan and size, such as hobbyist, business or premium-16; see `pontoon service plans`
+        #[arg(long)]
+        plan: String,
+        #[command(flatten)]
+        location: Location,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Rename a service
+    #[command(
+        after_help = "Example:\n  pontoon service rename sessions --name carts --dir ./console"
+    )]
+    Rename {
+        #[command(flatten)]
+        one: One,
+        /// New name
+        #[arg(long)]
+        name: String,
+    },
+    /// Power a service off or on; its data and URI are kept
+    #[command(after_help = "Example:\n  pontoon service power sessions off --wait --dir ./console")]
+    Power {
+        #[command(flatten)]
+        one: One,
+        /// Power state
+        #[arg(value_parser = ["on", "off"])]
+        power: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Delete a service and its data
+    ///
+    /// Its backups are kept for seven days, during which `pontoon service undelete` restores it.
+    #[command(after_help = "Example:\n  pontoon service delete sessions --yes --dir ./console")]
+    Delete {
+        #[command(flatten)]
+        one: One,
+        /// Confirm that the data is deleted
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+}
+
+/// Runs the subcommand.
+pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
+    match action {
+        Action::List(place) => {
+            let console = place.open()?;
+            let all = console.get("services").await?;
+            let regions = console.get_if_supported(REGIONS).await?;
+            console.print(&all, &rows_of(&all, &regions.unwrap_or_default()));
+        }
+        Action::Show(one) => return show(&one.find().await?).await,
+        Action::Create {
+            place,
+            name,
+            plan,
+            location,
+            wait,
+        } => {
+            let console = place.open()?;
+            let plan = catalog::plan_id(&console, &plan).await?;
+            let (cloud, region) = location.resolve(&console).await?;
+            let request = json!({ "name": name, "plan": plan, "cloud": cloud, "region": region });
+            let created = console.send(Method::POST, "services", Some(request));
+            let created = created.await?;
+            let service = Service::new(console, &created);
+            match wait.until(&service, Goal::Running, 0).await? {
+                Some(mut seen) => {
+                    // Scripts find the id in the same place with and without --wait.
+                    seen["id"] = json!(service.id);
+                    service.console.print(&seen, &text_of(&seen, None));
+                }
+                // Scripts take the first word as the id.
+                None => {
+                    let text = format!("{} is being created", service.id);
+                    service.console.print(&created, &text);
+                }
+            }
+        }
+        Action::Rename { one, name } => {
+            let service = one.find().await?;
+            let seen = service.change(json!({ "name": name })).await?;
+            let text = format!(
+                "{service} was renamed to {}",
+                word(&seen["service"], "name")
+            );
+            service.console.print(&seen, &text);
+        }
+        Action::Power { one, power, wait } => {
+            let service = one.find().await?;
+            let mark = wait.mark(&service).await?;
+            let seen = service.change(json!({ "power": power })).await?;
+            let (goal, state) = match (power.as_str(), wait.wait) {
+                ("on", true) => (Goal::Running, "running"),
+                ("on", false) => (Goal::Running, "powering on"),
+                (_, true) => (Goal::Off, "powered off; its data and URI are kept"),
+                (_, false) => (Goal::Off, "powering off; its data and URI are kept"),
+            };
+            let seen = wait.until(&service, goal, mark).await?.unwrap_or(seen);
+            let text = format!("{service} is {state}");
+            service.console.print(&seen, &text);
+        }
+        Action::Delete { one, yes, wait } => {
+            let service = one.find().await?;
+            if !yes {
+                bail!("this deletes service {service} and its data; pass --yes to confirm");
+            }
+            let mark = wait.mark(&service).await?;
+            let seen = service.send(Method::DELETE, "", None).await?;
+            let text = match wait.until(&service, Goal::Deleted, mark).await? {
+                Some(_) => format!("{service} was deleted"),
+                None => format!("{service} is being deleted"),
+            };
+            service.console.print(&seen, &text);
+        }
+    }
+    Ok(ExitStatus::Yes)
+}
+
+async fn show(service: &Service) -> anyhow::Result<ExitStatus> {
+    let mut seen = service.get("").await?;
+    // A backup store that cannot be read must not hide the connection details.
+    let (window, text) = match service.get("/recovery-window").await {
+        Ok(window) => {
+            let text = window_of(&window);
+            (window, text)
+        }
+        Err(error) if code_of(&error) == NO_ROUTE => {
+            let text = format!("see `pontoon service backups {}`", service.id);
+            (Json::Null, text)
+        }
+        Err(error) => (Json::Null, format!("unknown: {error:#}")),
+    };
+    seen["recovery_window"] = window;
+    service.console.print(&seen, &text_of(&seen, Some(&text)));
+    Ok(match word(&seen, "health") {
+        "running" | "changing" | "degraded" => ExitStatus::Yes,
+        _ => ExitStatus::No,
+    })
+}

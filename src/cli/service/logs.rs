@@ -1,0 +1,241 @@
+//! `pontoon service logs` and `events`: what the nodes logged, and what the console recorded.
+//!
+//! The console returns only the end of each log. Following a log reads that end repeatedly, and
+//! says so if lines were missed in between.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::ensure;
+use serde_json::{Value as Json, json};
+
+use pontoon_term::Output;
+
+use super::backups::DELETED;
+use super::client::{Client, UNREACHABLE, Where, encoded};
+use super::lookup::{NO_SERVICE, One, Service, choose, not_found, services_of};
+use super::text::{events_of, items, word};
+use crate::cli::failure::code_of;
+
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Action {
+    /// Show the end of the logs of a service's nodes
+    #[command(after_help = "\
+Examples:
+  pontoon service logs sessions --dir ./console
+  pontoon service logs sessions --node 2 --follow --dir ./console")]
+    Logs {
+        #[command(flatten)]
+        one: One,
+        /// Node id [default: all nodes]
+        #[arg(long, value_name = "ID")]
+        node: Option<u64>,
+        /// Maximum number of lines from each node
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 100)]
+        lines: usize,
+        /// Keep printing new lines; with --output json, one object per line
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// List events, newest first
+    #[command(after_help = "Example:\n  pontoon service events sessions --dir ./console")]
+    Events {
+        /// Service name or id [default: all services]
+        #[arg(value_name = "SERVICE")]
+        id: Option<String>,
+        #[command(flatten)]
+        place: Where,
+        /// Maximum number of events
+        #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        count: u16,
+    },
+}
+
+/// Runs the subcommand.
+pub async fn run(action: Action) -> anyhow::Result<()> {
+    match action {
+        Action::Logs {
+            one,
+            node,
+            lines,
+            follow,
+        } => {
+            let service = one.find().await?;
+            let logs = read(&service, node).await?;
+            if follow {
+                return keep_printing(&service, node, lines, logs).await;
+            }
+            print(&service, lines, logs)
+        }
+        Action::Events { id, place, count } => {
+            let console = place.open()?;
+            let path = format!("events?count={count}");
+            let all = match id {
+                Some(wanted) => events_about(&console, &path, &wanted).await?,
+                None => console.get(&path).await?,
+            };
+            console.print(&all, &events_of(&all));
+            Ok(())
+        }
+    }
+}
+
+/// The events of one service, which may have been deleted.
+async fn events_about(console: &Client, path: &str, wanted: &str) -> anyhow::Result<Json> {
+    let of = |id: &str| format!("{path}&service={}", encoded(id));
+    let all = console.get("services").await?;
+    let services = services_of(&all);
+    if let Some(service) = choose(&services, wanted)? {
+        return console.get(&of(word(service, "id"))).await;
+    }
+    let deleted = console.get_if_supported(DELETED).await?.unwrap_or_default();
+    let deleted: Vec<&Json> = items(&deleted).collect();
+    // Events outlive the grace period, after which only the id finds them.
+    let id = choose(&deleted, wanted)?.map_or(wanted, |service| word(service, "id"));
+    match console.get(&of(id)).await {
+        Err(error) if code_of(&error) == NO_SERVICE => Err(not_found(&services, wanted, "list")),
+        events => events,
+    }
+}
+
+/// The end of each node's log, or why it cannot be read.
+type Logs = Vec<(u64, anyhow::Result<String>)>;
+
+/// The end of one node's log.
+pub async fn node_log(service: &Service, node: u64) -> anyhow::Result<String> {
+    let log = service.get(&format!("/nodes/{node}/log")).await?;
+    Ok(log.as_str().unwrap_or_default().to_string())
+}
+
+async fn read(service: &Service, node: Option<u64>) -> anyhow::Result<Logs> {
+    let nodes: Vec<u64> = match node {
+        Some(node) => vec![node],
+        None => {
+            let seen = service.get("").await?;
+            let nodes = items(&seen["nodes"]);
+            nodes.filter_map(|node| node["id"].as_u64()).collect()
+        }
+    };
+    let mut logs = Vec::new();
+    for node in nodes {
+        logs.push((node, node_log(service, node).await));
+    }
+    Ok(logs)
+}
+
+fn print(service: &Service, lines: usize, mut logs: Logs) -> anyhow::Result<()> {
+    let id = &service.id;
+    ensure!(
+        !logs.is_empty(),
+        "{service} has no nodes yet; see `pontoon service events {id}`"
+    );
+    if logs.iter().all(|(_, log)| log.is_err()) {
+        return logs.swap_remove(0).1.map(drop);
+    }
+    let (mut json, mut text) = (Vec::new(), String::new());
+    for (node, log) in &logs {
+        match log {
+            Ok(log) => {
+                let lines = last_lines(log, lines);
+                text.extend(lines.iter().map(|line| format!("node {node} | {line}\n")));
+                json.push(json!({ "node": node, "lines": lines }));
+            }
+            Err(error) => service.console.progress(&format!("warning: {error:#}")),
+        }
+    }
+    service.console.print(&Json::Array(json), &text);
+    Ok(())
+}
+
+/// Prints `logs`, and then new lines until standard output is closed.
+async fn keep_printing(
+    service: &Service,
+    only: Option<u64>,
+    lines: usize,
+    mut logs: Logs,
+) -> anyhow::Result<()> {
+    // The last line printed of each node, and the last warning about it.
+    let mut printed = BTreeMap::<u64, String>::new();
+    let mut warned = BTreeMap::<u64, String>::new();
+    loop {
+        printed.retain(|node, _| logs.iter().any(|(id, _)| id == node));
+        warned.retain(|node, _| logs.iter().any(|(id, _)| id == node));
+        for (node, log) in logs {
+            let log = match log {
+                Ok(log) => log,
+                Err(error) if ends_following(&error, only) => return Err(error),
+                Err(error) => {
+                    let warning = format!("warning: {error:#}");
+                    if warned.insert(node, warning.clone()).as_ref() != Some(&warning) {
+                        service.console.progress(&warning);
+                    }
+                    continue;
+                }
+            };
+            let new = match printed.get(&node) {
+                None => last_lines(&log, lines),
+                Some(last) => lines_after(&log, last).unwrap_or_else(|| {
+                    let warning = format!("warning: some lines of node {node} may be missing");
+                    service.console.progress(&warning);
+                    last_lines(&log, usize::MAX)
+                }),
+            };
+            for line in new {
+                let line = match service.console.output {
+                    Output::Text => format!("node {node} | {line}"),
+                    Output::Json => json!({ "node": node, "line": line }).to_string(),
+                };
+                if writeln!(std::io::stdout(), "{line}").is_err() {
+                    return Ok(());
+                }
+            }
+            match last_lines(&log, 1).pop() {
+                Some(last) => printed.insert(node, last.into()),
+                None => printed.remove(&node),
+            };
+        }
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
+        logs = read(service, only).await?;
+    }
+}
+
+/// Whether reading the log again is pointless. A node that restarts has no log only for a moment.
+fn ends_following(error: &anyhow::Error, only: Option<u64>) -> bool {
+    match code_of(error) {
+        "not-there" => only.is_some(),
+        code => [UNREACHABLE, NO_SERVICE, "forbidden", "unauthorized"].contains(&code),
+    }
+}
+
+/// The last `count` complete lines. The node may be writing the one after them.
+fn last_lines(log: &str, count: usize) -> Vec<&str> {
+    let complete = log.rsplit_once('\n').map_or("", |(complete, _)| complete);
+    let mut lines: Vec<&str> = complete.lines().rev().take(count).collect();
+    lines.reverse();
+    lines
+}
+
+/// The lines that follow `last`, or `None` if the log no longer contains it.
+fn lines_after<'a>(log: &'a str, last: &str) -> Option<Vec<&'a str>> {
+    let mut lines = last_lines(log, usize::MAX);
+    let at = lines.iter().rposition(|line| *line == last)?;
+    Some(lines.split_off(at + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_complete_and_new_lines_are_printed() {
+        let log = "a\nb\nc\nhalf";
+        assert_eq!(last_lines(log, 2), ["b", "c"]);
+        assert!(last_lines("half", 2).is_empty());
+        assert_eq!(lines_after(log, "a"), Some(vec!["b", "c"]));
+        assert_eq!(lines_after(log, "c"), Some(vec![]));
+        assert_eq!(lines_after(log, "rotated away"), None);
+    }
+}

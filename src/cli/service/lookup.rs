@@ -1,0 +1,197 @@
+//! Finds the service that a user means by a name or an id.
+//!
+//! **Invariant**: an id takes precedence over a name, and a name that fits several services selects
+//! none of them. Requests always carry the id, so they work with consoles of every release.
+
+use std::fmt;
+
+use reqwest::Method;
+use serde_json::Value as Json;
+
+use pontoon_common::input;
+use pontoon_common::suggest::nearest;
+
+use super::client::{Client, Where, encoded};
+use super::text::{items, word};
+use crate::cli::failure::coded;
+
+/// The error code for an unknown service, as the console has it.
+pub const NO_SERVICE: &str = "no-service";
+
+#[derive(Debug, clap::Args)]
+pub struct One {
+    /// Service name or id
+    #[arg(value_name = "SERVICE")]
+    pub id: String,
+    #[command(flatten)]
+    pub place: Where,
+}
+
+impl One {
+    /// Finds the service.
+    pub async fn find(&self) -> anyhow::Result<Service> {
+        let console = self.place.open()?;
+        let all = console.get("services").await?;
+        let services = services_of(&all);
+        let found = choose(&services, &self.id)?;
+        let found = found.ok_or_else(|| not_found(&services, &self.id, "list"))?;
+        Ok(Service::new(console, found))
+    }
+}
+
+/// A service, and the console that manages it.
+pub struct Service {
+    pub console: Client,
+    pub id: String,
+    pub name: String,
+}
+
+impl Service {
+    /// The service that `service`, an object with `id` and `name`, describes.
+    pub fn new(console: Client, service: &Json) -> Service {
+        Service {
+            console,
+            id: word(service, "id").into(),
+            name: word(service, "name").into(),
+        }
+    }
+
+    /// Reads the service's overview, or the path `below` it.
+    pub async fn get(&self, below: &str) -> anyhow::Result<Json> {
+        self.send(Method::GET, below, None).await
+    }
+
+    /// Posts to a path `below` the service.
+    pub async fn post(&self, below: &str, body: Json) -> anyhow::Result<Json> {
+        self.send(Method::POST, below, Some(body)).await
+    }
+
+    /// Changes the service and returns its overview.
+    pub async fn change(&self, change: Json) -> anyhow::Result<Json> {
+        self.send(Method::PATCH, "", Some(change)).await
+    }
+
+    /// Sends a request to the service's path, or to a path `below` it.
+    pub async fn send(
+        &self,
+        method: Method,
+        below: &str,
+        body: Option<Json>,
+    ) -> anyhow::Result<Json> {
+        let path = format!("services/{}{below}", encoded(&self.id));
+        self.console.send(method, &path, body).await
+    }
+}
+
+impl fmt::Display for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.name, self.id)
+    }
+}
+
+/// The `service` objects of a list of overviews.
+pub fn services_of(overviews: &Json) -> Vec<&Json> {
+    items(overviews).map(|seen| &seen["service"]).collect()
+}
+
+/// The one of `services` that has the id or name `wanted`, in any letter case.
+///
+/// # Errors
+/// When several have that name.
+pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<&'a Json>> {
+    let wanted = input::trim(wanted);
+    let lowercase = wanted.to_lowercase();
+    let with = |key: &str| -> Vec<&'a Json> {
+        let mut found = services.to_vec();
+        found.retain(|service| word(service, key).to_lowercase() == lowercase);
+        found
+    };
+    if let Some(service) = with("id").first() {
+        return Ok(Some(*service));
+    }
+    let mut named = with("name");
+    prefer(&mut named, |service| word(service, "wanted") != "gone");
+    prefer(&mut named, |service| word(service, "name") == wanted);
+    if named.len() <= 1 {
+        return Ok(named.pop());
+    }
+    let describe = |s: &&Json| format!("{} ({})", word(s, "id"), word(s, "plan"));
+    let ids: Vec<String> = named.iter().map(describe).collect();
+    let (count, ids) = (ids.len(), ids.join(", "));
+    let message = format!("{count} services are named {wanted:?}; use one of their ids: {ids}");
+    Err(coded("ambiguous", message))
+}
+
+/// Keeps only the services that are preferred, if there are any.
+fn prefer(services: &mut Vec<&Json>, is_preferred: impl Fn(&Json) -> bool) {
+    if services.iter().any(|service| is_preferred(service)) {
+        services.retain(|service| is_preferred(service));
+    }
+}
+
+/// The error for a name or id that none of `services` has. `listing` is the subcommand that lists
+/// them.
+pub fn not_found(services: &[&Json], wanted: &str, listing: &str) -> anyhow::Error {
+    let known = services.iter();
+    let known = known.flat_map(|service| [word(service, "name"), word(service, "id")]);
+    let hint = match nearest(wanted, known) {
+        Some(meant) => format!("did you mean {meant}?"),
+        None => format!("see `pontoon service {listing}`"),
+    };
+    let message = format!("service {wanted} was not found; {hint}");
+    coded(NO_SERVICE, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn chosen(wanted: &str) -> Result<String, String> {
+        let all = [
+            ("s-1", "Größe", "on"),
+            ("s-2", "s-1", "on"),
+            ("s-3", "twin", "on"),
+            ("s-4", "twin", "off"),
+            ("s-5", "carts", "gone"),
+            ("s-6", "carts", "on"),
+            ("s-7", "queue", "on"),
+            ("s-8", "Queue", "on"),
+        ];
+        let all = all.map(
+            |(id, name, state)| json!({ "id": id, "name": name, "wanted": state, "plan": "startup" }),
+        );
+        let all: Vec<&Json> = all.iter().collect();
+        match choose(&all, wanted) {
+            Ok(Some(service)) => Ok(word(service, "id").into()),
+            Ok(None) => Err(not_found(&all, wanted, "list").to_string()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    #[test]
+    fn a_name_or_id_is_found_in_any_case_and_an_id_wins() {
+        for (wanted, id) in [(" GRÖßE ", "s-1"), ("s-1", "s-1"), ("S-3", "s-3")] {
+            assert_eq!(chosen(wanted).as_deref(), Ok(id), "{wanted}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_name_lists_the_ids() {
+        let expected = "2 services are named \"twin\"; use one of their ids: s-3 (startup), s-4 \
+                        (startup)";
+        assert_eq!(chosen("twin").unwrap_err(), expected);
+        assert!(chosen("QUEUE").unwrap_err().contains("s-7 (startup), s-8"));
+        assert_eq!(chosen("Queue").as_deref(), Ok("s-8"));
+        assert_eq!(chosen("carts").as_deref(), Ok("s-6"));
+    }
+
+    #[test]
+    fn a_misspelled_name_gets_a_suggestion() {
+        let error = chosen("cartss").unwrap_err();
+        assert_eq!(error, "service cartss was not found; did you mean carts?");
+        let error = chosen("something else").unwrap_err();
+        assert!(error.ends_with("see `pontoon service list`"), "{error}");
+    }
+}

@@ -1,0 +1,464 @@
+//! `--wait`: polls a service until a change is complete, and shows its progress.
+//!
+//! **Invariants**
+//! - Only the copying of data, which takes as long as the data is large, is awaited without a limit.
+//! - A failure names its cause, as far as the console's events and the nodes' logs have one.
+//! - Giving up does not undo the change; the console keeps trying.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value as Json, json};
+
+use pontoon_common::input;
+use pontoon_term::progress::NOTICE_DELAY;
+
+use super::client::{UNREACHABLE, encoded};
+use super::logs::node_log;
+use super::lookup::{NO_SERVICE, Service};
+use super::text::{items, word};
+use crate::cli::failure::{code_of, coded};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const EVENTS_INTERVAL: Duration = Duration::from_secs(1);
+/// How many of the newest events are searched for a problem.
+const EVENTS_MAX: usize = 50;
+/// How often the status is repeated while it stays the same.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a problem may last without progress. The console retries a step every few seconds.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a service may make no progress for an unknown reason.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// The same while nodes are changed one at a time: a restarted node loads all its data.
+const CHANGE_STALL_TIMEOUT: Duration = Duration::from_secs(900);
+/// How many states are remembered in order to tell progress from a loop.
+const STATES_MAX: usize = 1024;
+/// How the problems begin with which a restore in Kubernetes is abandoned after it has started.
+const RESTORE_FAILURES: [&str; 3] = [
+    "the restore failed,",
+    "the restore was not carried out",
+    "cannot carry out spec.restoreInPlace",
+];
+
+#[derive(Debug, clap::Args)]
+pub struct Wait {
+    /// Wait until the change is complete and show its progress; fail with the cause if it is stuck
+    #[arg(long)]
+    pub wait: bool,
+    /// Stop waiting after this long, such as 90s or 10m [default: no limit while there is progress]
+    #[arg(long, value_name = "DURATION", requires = "wait", value_parser = input::seconds)]
+    timeout: Option<u64>,
+}
+
+/// The state to wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Goal {
+    Running,
+    /// Running, with the data of the restore that was requested.
+    Restored,
+    Off,
+    Deleted,
+}
+
+impl Goal {
+    fn name(self) -> &'static str {
+        match self {
+            Goal::Running => "running",
+            Goal::Restored => "restored",
+            Goal::Off => "powered off",
+            Goal::Deleted => "deleted",
+        }
+    }
+
+    fn is_reached(self, seen: &Json) -> bool {
+        let health = word(seen, "health");
+        match self {
+            Goal::Running | Goal::Restored => health == "running" && !is_restoring(seen),
+            Goal::Off => health == "off" && items(&seen["nodes"]).all(|n| n["running"] != true),
+            Goal::Deleted => false,
+        }
+    }
+
+    /// Why the goal cannot be reached, if somebody has asked for the opposite.
+    fn obstacle(self, seen: &Json) -> Option<&'static str> {
+        match (self, word(&seen["service"], "wanted")) {
+            (Goal::Deleted, _) => None,
+            (_, "gone") => Some("it is being deleted"),
+            (Goal::Off, "on") => Some("it was powered on again"),
+            (Goal::Running | Goal::Restored, "off") => {
+                Some("it is powered off; the change takes effect when it is powered on")
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Wait {
+    /// The id of the service's newest event. Call this before a change, for [`Wait::until`].
+    pub async fn mark(&self, service: &Service) -> anyhow::Result<i64> {
+        if !self.wait {
+            return Ok(0);
+        }
+        Ok(events(service, 1).await?[0]["id"].as_i64().unwrap_or(0))
+    }
+
+    /// With `--wait`, waits for `goal` and returns the service's last overview. Events up to the id
+    /// `mark` are from before the change.
+    pub async fn until(
+        &self,
+        service: &Service,
+        goal: Goal,
+        mark: i64,
+    ) -> anyhow::Result<Option<Json>> {
+        if !self.wait {
+            return Ok(None);
+        }
+        let (console, state) = (&service.console, goal.name());
+        console.progress(&format!(
+            "{service}: waiting until it is {state} (Ctrl-C stops only the wait)"
+        ));
+        let mut watch = Watch::new(mark, Instant::now());
+        let failure =
+            |code: &str, why: &str| coded(code, format!("{service} is not {state}: {why}"));
+        loop {
+            let seen = match poll(service).await {
+                Err(error) if goal == Goal::Deleted && code_of(&error) == NO_SERVICE => {
+                    return Ok(Some(watch.seen));
+                }
+                seen => seen.map_err(|error| failure(code_of(&error), &format!("{error:#}")))?,
+            };
+            let (now, is_reached) = (Instant::now(), goal.is_reached(&seen));
+            watch.observe(seen, now);
+            if is_reached && goal == Goal::Restored {
+                let recent = events(service, EVENTS_MAX).await?;
+                if let Some(why) = restore_failure(&recent, mark) {
+                    return Err(failure("failed", why));
+                }
+            }
+            if is_reached {
+                return Ok(Some(watch.seen));
+            }
+            if let Some(why) = goal.obstacle(&watch.seen) {
+                return Err(failure("conflict", why));
+            }
+            // If this request fails, so will the next poll, which reports the reason.
+            if watch.events_are_due(now)
+                && let Ok(recent) = events(service, EVENTS_MAX).await
+                && let Some(problem) = watch.note_events(&recent, now)
+            {
+                console.progress(&format!("{service}: problem: {problem}"));
+            }
+            if let Some(status) = watch.status_line(now) {
+                console.progress(&format!("{service}: {status}"));
+            }
+            let elapsed = (now - watch.started).as_secs();
+            let is_late = self.timeout.is_some_and(|timeout| elapsed >= timeout);
+            if is_late || watch.is_stuck(now) {
+                let cause = watch.cause() + &logged_error(service, &watch.seen).await;
+                let message = format!(
+                    "{service} is not {state} after {elapsed} s: {cause}; the console keeps \
+                     trying, see `pontoon service events {}`",
+                    service.id
+                );
+                return Err(coded(if is_late { "timeout" } else { "stuck" }, message));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The service's overview. A console that restarts is given time to come back.
+async fn poll(service: &Service) -> anyhow::Result<Json> {
+    let mut since = None;
+    loop {
+        match service.get("").await {
+            Err(error) if code_of(&error) == UNREACHABLE => {
+                let since = since.get_or_insert_with(|| {
+                    let notice = format!("{service}: the console does not respond; retrying");
+                    service.console.progress(&notice);
+                    Instant::now()
+                });
+                if since.elapsed() >= PROBLEM_TIMEOUT {
+                    return Err(error);
+                }
+            }
+            seen => return seen,
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The service's newest events, newest first.
+async fn events(service: &Service, count: usize) -> anyhow::Result<Json> {
+    let path = format!("events?count={count}&service={}", encoded(&service.id));
+    service.console.get(&path).await
+}
+
+/// The last error in the log of a node that does not respond, as a clause; otherwise empty.
+async fn logged_error(service: &Service, seen: &Json) -> String {
+    let mut nodes = items(&seen["nodes"]);
+    let silent = nodes.find(|node| node["answers"] == false);
+    let Some(node) = silent.and_then(|node| node["id"].as_u64()) else {
+        return String::new();
+    };
+    let log = node_log(service, node).await.unwrap_or_default();
+    let line = log.lines().rfind(|line| line.contains("ERROR"));
+    line.map_or(String::new(), |line| {
+        format!("; node {node} logged: {line}")
+    })
+}
+
+fn is_restoring(seen: &Json) -> bool {
+    !word(&seen["service"], "restore").is_empty()
+}
+
+fn is_problem(event: &Json) -> bool {
+    word(event, "kind") == "problem" && !word(event, "text").contains("resolved: ")
+}
+
+/// Why the restore after the event `mark` failed. The service then runs with its previous data.
+fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
+    let is_restore = |event: &Json| word(event, "kind") == "restore";
+    let is_request = |event: &Json| is_restore(event) && !word(event, "by").is_empty();
+    let since_request: Vec<&Json> = items(events)
+        .take_while(|event| event["id"].as_i64() > Some(mark) && !is_request(event))
+        .collect();
+    let was_performed = since_request.iter().any(|event| is_restore(event));
+    let is_failure = |text: &&str| RESTORE_FAILURES.iter().any(|start| text.starts_with(start));
+    let problems = since_request.into_iter().filter(|event| is_problem(event));
+    let mut texts = problems.map(|event| word(event, "text"));
+    texts.rfind(|text| !was_performed || is_failure(text))
+}
+
+/// What has been observed during a wait, and when.
+struct Watch {
+    started: Instant,
+    /// The newest overview.
+    seen: Json,
+    states: HashSet<String>,
+    /// When the service last entered a state that it had not been in.
+    progressed: Instant,
+    /// The id of the newest event that has been read.
+    mark: i64,
+    events_read: Option<Instant>,
+    /// The newest problem, and when it was noticed.
+    problem: Option<(String, Instant)>,
+    /// The last status that was printed, and when.
+    shown: Option<(String, Instant)>,
+}
+
+impl Watch {
+    fn new(mark: i64, now: Instant) -> Watch {
+        Watch {
+            started: now,
+            seen: Json::Null,
+            states: HashSet::new(),
+            progressed: now,
+            mark,
+            events_read: None,
+            problem: None,
+            shown: None,
+        }
+    }
+
+    fn observe(&mut self, seen: Json, now: Instant) {
+        // The keys of a voter change with its clients' writes, which are not progress.
+        let node = |n: &Json| {
+            let copied = (n["voter"] == false).then(|| &n["keys"]);
+            json!([n["id"], n["role"], n["answers"], copied])
+        };
+        let nodes: Vec<Json> = items(&seen["nodes"]).map(node).collect();
+        let state = json!([seen["health"], seen["doing"], nodes]).to_string();
+        if self.states.len() >= STATES_MAX {
+            self.states.clear();
+        }
+        if self.states.insert(state) {
+            self.progressed = now;
+        }
+        self.seen = seen;
+    }
+
+    fn events_are_due(&self, now: Instant) -> bool {
+        let last = self.events_read;
+        last.is_none_or(|at| now - at >= EVENTS_INTERVAL)
+    }
+
+    /// Returns a problem among `events` that is new and may block the change.
+    fn note_events<'a>(&mut self, events: &'a Json, now: Instant) -> Option<&'a str> {
+        let mark = self.mark;
+        self.mark = events[0]["id"].as_i64().unwrap_or(mark);
+        self.events_read = Some(now);
+        // Alerts about nodes that respond, such as high memory usage, block nothing.
+        let responsive = items(&self.seen["nodes"]).filter(|node| node["answers"] == true);
+        let troubles = responsive.flat_map(|node| items(&node["troubles"]));
+        let alerts: Vec<&str> = troubles.filter_map(Json::as_str).collect();
+        // A problem from before the change counts if the service is still blocked by it.
+        let doing = word(&self.seen, "doing");
+        let text = items(events)
+            .filter(|event| is_problem(event))
+            .filter(|event| event["id"].as_i64() > Some(mark) || word(event, "text") == doing)
+            .map(|event| word(event, "text"))
+            .find(|text| !alerts.iter().any(|alert| text.ends_with(alert)))?;
+        let is_known = self.problem.as_ref().is_some_and(|(t, _)| t == text);
+        if is_known && self.blocked_since().is_some() {
+            return None;
+        }
+        self.problem = Some((text.into(), now));
+        (!is_known).then_some(text)
+    }
+
+    /// When the newest problem was noticed, unless there has been progress since.
+    fn blocked_since(&self) -> Option<Instant> {
+        let (_, since) = self.problem.as_ref()?;
+        (*since >= self.progressed).then_some(*since)
+    }
+
+    fn is_stuck(&self, now: Instant) -> bool {
+        let is_catching_up = |node: &Json| node["answers"] == true && node["voter"] == false;
+        let is_copying = is_restoring(&self.seen) || items(&self.seen["nodes"]).any(is_catching_up);
+        let is_changing = word(&self.seen, "health") == "changing";
+        match self.blocked_since() {
+            Some(since) if is_copying => now - since >= STALL_TIMEOUT,
+            Some(since) => now - since >= PROBLEM_TIMEOUT,
+            None if is_copying => false,
+            None if is_changing => now - self.progressed >= CHANGE_STALL_TIMEOUT,
+            None => now - self.progressed >= STALL_TIMEOUT,
+        }
+    }
+
+    fn status(&self) -> String {
+        let nodes = || items(&self.seen["nodes"]);
+        let mut status = word(&self.seen, "health").to_string();
+        if nodes().count() > 0 {
+            let up = nodes().filter(|node| node["answers"] == true).count();
+            status += &format!(", {up} of {} nodes up", nodes().count());
+        }
+        match word(&self.seen, "doing") {
+            "" => status,
+            doing => format!("{status}, {doing}"),
+        }
+    }
+
+    /// The status, if it is time to print it.
+    fn status_line(&mut self, now: Instant) -> Option<String> {
+        let status = self.status();
+        let is_due = match &self.shown {
+            None => true,
+            Some((shown, at)) if *shown == status => now - *at >= HEARTBEAT_INTERVAL,
+            Some((_, at)) => now - *at >= NOTICE_DELAY,
+        };
+        is_due.then(|| {
+            let line = format!("{status} ({} s)", (now - self.started).as_secs());
+            self.shown = Some((status, now));
+            line
+        })
+    }
+
+    fn cause(&self) -> String {
+        match (&self.problem, self.blocked_since()) {
+            (Some((problem, _)), Some(_)) => problem.clone(),
+            (Some((problem, _)), None) => {
+                format!("it is {}; the last problem was: {problem}", self.status())
+            }
+            (None, _) => format!("it is {}", self.status()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn overview(health: &str, doing: &str, node: Json) -> Json {
+        json!({ "service": { "restore": "" }, "health": health, "doing": doing, "nodes": [node] })
+    }
+
+    fn voter(answers: bool) -> Json {
+        json!({ "id": 1, "voter": true, "answers": answers, "troubles": ["memory is full"] })
+    }
+
+    /// Events with the ids 1, 2 and so on, newest first as the console returns them.
+    fn history(events: &[(&str, &str, &str)]) -> Json {
+        let event = |(at, (kind, text, by)): (usize, &(&str, &str, &str))| json!({ "id": at + 1, "kind": kind, "text": text, "by": by });
+        events.iter().enumerate().rev().map(event).collect()
+    }
+
+    fn watching(mark: i64, seen: Json) -> (Watch, Instant) {
+        let start = Instant::now();
+        let mut watch = Watch::new(mark, start);
+        watch.observe(seen, start);
+        (watch, start)
+    }
+
+    #[test]
+    fn a_lasting_problem_ends_the_wait_with_its_text() {
+        let (mut watch, start) = watching(0, overview("starting", "", voter(false)));
+        let events = history(&[("problem", "port 7100 is in use", "")]);
+        assert!(watch.note_events(&events, start).is_some());
+        assert_eq!(watch.note_events(&events, start), None);
+        assert!(!watch.is_stuck(start + PROBLEM_TIMEOUT / 2));
+        assert!(watch.is_stuck(start + PROBLEM_TIMEOUT));
+        assert_eq!(watch.cause(), "port 7100 is in use");
+
+        let later = start + PROBLEM_TIMEOUT;
+        watch.observe(overview("starting", "", voter(true)), later);
+        assert!(!watch.is_stuck(later + PROBLEM_TIMEOUT));
+        // A node that keeps crashing only returns to earlier states.
+        let end = later + STALL_TIMEOUT;
+        watch.observe(overview("starting", "", voter(false)), end);
+        assert!(watch.is_stuck(end));
+        let cause = "it is starting, 0 of 1 nodes up; the last problem was: port 7100 is in use";
+        assert_eq!(watch.cause(), cause);
+    }
+
+    #[test]
+    fn alerts_and_earlier_problems_count_only_if_they_block_the_service() {
+        let events = history(&[
+            ("problem", "no disk is left", ""),
+            ("problem", "node 1: memory is full", ""),
+            ("problem", "node 2: resolved: unreachable", ""),
+        ]);
+        let (mut watch, start) = watching(1, overview("changing", "", voter(true)));
+        assert_eq!(watch.note_events(&events, start), None);
+        assert!(!watch.is_stuck(start + STALL_TIMEOUT));
+        watch.observe(overview("down", "no disk is left", voter(false)), start);
+        assert_eq!(watch.note_events(&events, start), Some("no disk is left"));
+    }
+
+    #[test]
+    fn copying_data_has_no_time_limit() {
+        let learner = json!({ "id": 2, "voter": false, "answers": true });
+        let (watch, start) = watching(0, overview("changing", "catching up", learner));
+        assert!(!watch.is_stuck(start + 10 * CHANGE_STALL_TIMEOUT));
+    }
+
+    #[test]
+    fn the_status_is_printed_when_it_changes_and_repeated_when_it_does_not() {
+        let (mut watch, start) = watching(0, overview("starting", "", voter(false)));
+        let first = watch.status_line(start);
+        assert_eq!(first.as_deref(), Some("starting, 0 of 1 nodes up (0 s)"));
+        assert_eq!(watch.status_line(start + NOTICE_DELAY), None);
+        assert!(watch.status_line(start + HEARTBEAT_INTERVAL).is_some());
+        let later = start + HEARTBEAT_INTERVAL + NOTICE_DELAY;
+        watch.observe(overview("changing", "adding a node", voter(true)), later);
+        let line = watch.status_line(later).unwrap();
+        assert_eq!(line, "changing, 1 of 1 nodes up, adding a node (12 s)");
+    }
+
+    #[test]
+    fn a_service_that_runs_with_its_previous_data_was_not_restored() {
+        let before = ("problem", "cannot archive the latest log", "");
+        let request = ("restore", "restore requested", "ada");
+        let performed = ("restore", "restoring the latest backup", "");
+        let of = |after: &[(&str, &str, &str)]| {
+            let events = history(&[&[before, request], after].concat());
+            restore_failure(&events, 0).map(String::from)
+        };
+        assert_eq!(of(&[performed, ("problem", "slow disk", "")]), None);
+        let corrupt = "backup file 3 is corrupt";
+        assert_eq!(of(&[("problem", corrupt, "")]).as_deref(), Some(corrupt));
+        let returned = "the restore failed, so the cache returns to its previous data";
+        let failed = of(&[performed, ("problem", returned, "")]);
+        assert_eq!(failed.as_deref(), Some(returned));
+    }
+}
