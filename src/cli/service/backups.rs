@@ -157,9 +157,10 @@ impl Point {
         let moment = moment.map_err(|why| coded("invalid", why))?;
         let moment = moment.filter(|moment| !moment.is_now);
         let time = moment.as_ref().map(|moment| stamp(moment.ms));
+        let (index, shift_expiry) = (self.index, self.shift_expiry);
         Ok(Target {
-            request: json!({ "index": self.index, "time": time, "shift_expiry": self.shift_expiry }),
-            text: match (self.index, time) {
+            request: json!({ "index": index, "time": time, "shift_expiry": shift_expiry }),
+            text: match (index, time) {
                 (Some(index), _) => format!("log index {index}"),
                 (None, Some(time)) => time,
                 (None, None) => "the latest backup".into(),

@@ -16,9 +16,11 @@ pub enum Action {
     /// Show or change a service's settings
     ///
     /// Changes are applied online to all nodes. If one setting is invalid, none is applied.
-    #[command(
-        after_help = "Examples:\n  pontoon service settings sessions --dir ./console\n  pontoon service settings sessions --set maxmemory-policy=allkeys-lru \\\n      --set timeout=300 --dir ./console"
-    )]
+    #[command(after_help = "\
+Examples:
+  pontoon service settings sessions --dir ./console
+  pontoon service settings sessions --set maxmemory-policy=allkeys-lru \\
+      --set timeout=300 --dir ./console")]
     Settings {
         #[command(flatten)]
         one: One,
@@ -44,9 +46,10 @@ pub enum Action {
     #[command(after_help = "Example:\n  pontoon service users sessions --dir ./console")]
     Users(One),
     /// Create a user and print its password, which is shown only once
-    #[command(
-        after_help = "Example:\n  pontoon service add-user sessions --name reports --preset read-only \\\n      --dir ./console"
-    )]
+    #[command(after_help = "\
+Example:
+  pontoon service add-user sessions --name reports --preset read-only \\
+      --dir ./console")]
     AddUser {
         #[command(flatten)]
         one: One,
@@ -58,9 +61,9 @@ pub enum Action {
         preset: String,
     },
     /// Delete a user and close its connections
-    #[command(
-        after_help = "Example:\n  pontoon service remove-user sessions --name reports --dir ./console"
-    )]
+    #[command(after_help = "\
+Example:
+  pontoon service remove-user sessions --name reports --dir ./console")]
     RemoveUser {
         #[command(flatten)]
         one: One,

@@ -160,7 +160,7 @@ mod tests {
             ("s-8", "Queue", "on"),
         ];
         let all = all.map(
-            |(id, name, state)| json!({ "id": id, "name": name, "wanted": state, "plan": "startup" }),
+            |(id, name, on)| json!({ "id": id, "name": name, "wanted": on, "plan": "startup" }),
         );
         let all: Vec<&Json> = all.iter().collect();
         match choose(&all, wanted) {

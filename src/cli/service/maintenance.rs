@@ -31,10 +31,9 @@ Examples:
     /// Upgrade a service online, one node at a time
     ///
     /// The upgrade starts in the next maintenance window, unless --now is given.
-    #[command(
-        mut_arg("wait", |wait| wait.requires("now")),
-        after_help = "Example:\n  pontoon service upgrade sessions --to 0.2.0 --now --wait --dir ./console"
-    )]
+    #[command(mut_arg("wait", |wait| wait.requires("now")), after_help = "\
+Example:
+  pontoon service upgrade sessions --to 0.2.0 --now --wait --dir ./console")]
     Upgrade {
         #[command(flatten)]
         one: One,
@@ -48,9 +47,9 @@ Examples:
         wait: Wait,
     },
     /// Set the weekly maintenance window in which pending upgrades start
-    #[command(
-        after_help = "Example:\n  pontoon service window sessions --day sunday --hour 3 --dir ./console"
-    )]
+    #[command(after_help = "\
+Example:
+  pontoon service window sessions --day sunday --hour 3 --dir ./console")]
     Window {
         #[command(flatten)]
         one: One,

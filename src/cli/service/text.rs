@@ -237,9 +237,10 @@ mod tests {
         let mut seen = json!({
             "service": { "name": "sessions", "id": "s-1", "plan": "business" },
             "health": "running",
-            "connection": { "uri": uri, "replica_uri": format!("{uri}1"), "name_uri": null, "ca": "PEM" },
+            "connection": { "uri": uri, "replica_uri": format!("{uri}1"), "name_uri": null },
             "nodes": [{
-                "id": 2, "role": "standby", "answers": true, "lag": 0, "keys": 3, "client_addr": "10.0.0.7:31000", "host": "rack-1",
+                "id": 2, "role": "standby", "answers": true, "lag": 0, "keys": 3,
+                "client_addr": "10.0.0.7:31000", "host": "rack-1",
                 "troubles": ["clock is 2 s behind the console's"],
             }],
             "limits": ["Nodes 1 and 2 share the host rack-1."],

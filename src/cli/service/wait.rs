@@ -1,7 +1,7 @@
 //! `--wait`: polls a service until a change is complete, and shows its progress.
 //!
 //! **Invariants**
-//! - Only the copying of data, which takes as long as the data is large, is awaited without a limit.
+//! - Only the copying of data, whose duration depends on its size, is awaited without a limit.
 //! - A failure names its cause, as far as the console's events and the nodes' logs have one.
 //! - Giving up does not undo the change; the console keeps trying.
 
@@ -379,8 +379,11 @@ mod tests {
 
     /// Events with the ids 1, 2 and so on, newest first as the console returns them.
     fn history(events: &[(&str, &str, &str)]) -> Json {
-        let event = |(at, (kind, text, by)): (usize, &(&str, &str, &str))| json!({ "id": at + 1, "kind": kind, "text": text, "by": by });
-        events.iter().enumerate().rev().map(event).collect()
+        let mut all = Vec::new();
+        for (id, (kind, text, by)) in (1..).zip(events) {
+            all.insert(0, json!({ "id": id, "kind": kind, "text": text, "by": by }));
+        }
+        Json::Array(all)
     }
 
     fn watching(mark: i64, seen: Json) -> (Watch, Instant) {
