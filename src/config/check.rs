@@ -1,12 +1,11 @@
 //! Validates a configuration as a whole: ranges, required keys, and relations between keys.
 //!
-//! Certificate paths only have to be set. The TLS code checks that the files are readable and match
-//! when it opens them.
+//! Paths only have to be set. The node's preflight checks the files that they name.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
 
-use pontoon_common::limits;
+use pontoon_common::{input, limits};
 
 use super::keys::Node;
 use super::load::Problem;
@@ -14,6 +13,7 @@ use super::types::Role;
 
 /// The longest cluster id: with `node-<id>.` before it and `.pontoon` behind, each label stays within DNS's 63.
 const CLUSTER_ID_LEN_MAX: usize = 40;
+const CLUSTER_ID_RULE: &str = "use 1 to 40 lower-case letters, digits and hyphens";
 
 impl Node {
     pub(super) fn check(&self, problems: &mut Vec<Problem>) {
@@ -30,11 +30,7 @@ impl Node {
             );
         }
         if let Some(wrong) = cluster_id_wrong(&self.cluster_id) {
-            problem(
-                "cluster_id",
-                wrong,
-                "use 1 to 40 lower-case letters, digits and hyphens",
-            );
+            problem("cluster_id", wrong, CLUSTER_ID_RULE);
         }
         let witness = self.role == Role::Witness;
         for (name, path) in [
@@ -303,7 +299,7 @@ impl Node {
                 problem(
                     "restricted_commands",
                     format!("{name:?} is not a valid command name"),
-                    "use lower-case names",
+                    "use names such as flushall or config|set",
                 );
             }
         }
@@ -316,6 +312,18 @@ impl Node {
 /// What is wrong with it.
 pub fn check_cluster_id(id: &str) -> Result<(), String> {
     cluster_id_wrong(id).map_or(Ok(()), Err)
+}
+
+/// Parses a cluster id, in any letter case.
+///
+/// # Errors
+/// What is wrong with it, and the fix.
+pub fn parse_cluster_id(text: &str) -> Result<String, String> {
+    let id = input::trim(text).to_ascii_lowercase();
+    match cluster_id_wrong(&id) {
+        Some(wrong) => Err(format!("{wrong}; {CLUSTER_ID_RULE}")),
+        None => Ok(id),
+    }
 }
 
 fn cluster_id_wrong(id: &str) -> Option<String> {

@@ -7,10 +7,13 @@ use std::path::Path;
 
 use serde::de::DeserializeOwned;
 
+use pontoon_common::input;
 use pontoon_common::suggest::nearest;
 
 use super::keys::{KEYS, Node};
-use super::types::{Kind, Secret};
+use super::normalize;
+use super::source::Source;
+use super::types::{Kind, Role, Secret};
 
 /// One thing wrong with a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +40,12 @@ impl Problem {
     }
 }
 
+impl std::fmt::Display for Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}; {}", self.key, self.wrong, self.right)
+    }
+}
+
 /// Everything wrong with a configuration, at least one problem.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
@@ -52,7 +61,7 @@ impl std::fmt::Display for Error {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} is invalid:", self.source)?;
         for p in &self.problems {
-            write!(f, "\n  {}: {}; {}", p.key, p.wrong, p.right)?;
+            write!(f, "\n  {p}")?;
         }
         Ok(())
     }
@@ -70,25 +79,7 @@ impl Node {
         variables: &[(String, String)],
         flags: &[(String, String)],
     ) -> Result<Node, Error> {
-        let source = file.map_or_else(
-            || "the configuration".to_string(),
-            |p| p.display().to_string(),
-        );
-        let fail = |problem| Error {
-            source: source.clone(),
-            problems: vec![problem],
-        };
-        let text = match file {
-            None => String::new(),
-            Some(path) => std::fs::read_to_string(path).map_err(|e| {
-                fail(Problem::new(
-                    "cannot read the file",
-                    e.to_string(),
-                    "specify a readable TOML file",
-                ))
-            })?,
-        };
-        Node::parse(&text, variables, flags).map_err(|e| Error { source, ..e })
+        Source::read(file, variables, flags)?.parse()
     }
 
     /// As `load`, with the text of the file.
@@ -101,23 +92,14 @@ impl Node {
         flags: &[(String, String)],
     ) -> Result<Node, Error> {
         let source = || "the configuration".to_string();
-        let mut table: toml::Table = toml::from_str(text).map_err(|e| {
-            let line = e.span().map_or(0, |s| {
-                text[..s.start.min(text.len())].matches('\n').count() + 1
-            });
-            let wrong = e.message().to_string();
-            Error {
-                source: source(),
-                problems: vec![Problem::new(
-                    format!("line {line}"),
-                    wrong,
-                    "use TOML syntax: key = value",
-                )],
-            }
+        let table: toml::Table = toml::from_str(text).map_err(|error| Error {
+            source: source(),
+            problems: vec![syntax_problem(text, &error)],
         })?;
         let mut problems = Vec::new();
+        let mut table = normalize::keys(table, &mut problems);
         for (name, value) in variables.iter().chain(flags) {
-            overlay(&mut table, name, value, &mut problems);
+            table.insert(name.clone(), value.as_str().into());
         }
         let mut node = Node::take_from(&mut table, &mut problems);
         for unknown in table.keys() {
@@ -158,6 +140,10 @@ pub(super) fn take<T: DeserializeOwned>(
 ) {
     let Some(value) = table.remove(name) else {
         return;
+    };
+    let value = match normalize::value(name, kind, value) {
+        Ok(value) => value,
+        Err(problem) => return problems.push(problem),
     };
     let fits = match kind {
         Kind::Text | Kind::Hidden => value.is_str(),
@@ -208,34 +194,15 @@ pub(super) fn take<T: DeserializeOwned>(
     }
 }
 
-/// Puts the text of a variable or flag into `table`, as its kind wants it written.
-fn overlay(table: &mut toml::Table, name: &str, text: &str, problems: &mut Vec<Problem>) {
-    let Some(key) = KEYS.iter().find(|k| k.name == name) else {
-        return problems.push(Problem::new(name, "unknown key", meant(name)));
+fn syntax_problem(text: &str, error: &toml::de::Error) -> Problem {
+    let line = input::line_at(text, error.span().map_or(0, |span| span.start));
+    let is_assignment = text.lines().nth(line - 1).is_some_and(|l| l.contains('='));
+    let right = if is_assignment && !error.message().contains("duplicate") {
+        "use TOML syntax, with text and units in straight quotes: key = \"value\""
+    } else {
+        "use TOML syntax: key = value"
     };
-    let value = match key.kind {
-        Kind::Text | Kind::Hidden => Some(toml::Value::String(text.to_string())),
-        Kind::Number => text.trim().parse().ok().map(toml::Value::Integer),
-        Kind::Switch => text.trim().parse().ok().map(toml::Value::Boolean),
-        Kind::Texts => Some(toml::Value::Array(
-            text.split(',')
-                .map(str::trim)
-                .filter(|s| !s.is_empty())
-                .map(|s| s.to_string().into())
-                .collect(),
-        )),
-        Kind::Tables => toml::from_str::<toml::Table>(&format!("v = {text}"))
-            .ok()
-            .and_then(|mut t| t.remove("v")),
-    };
-    match value {
-        Some(v) => drop(table.insert(name.to_string(), v)),
-        None => problems.push(Problem::new(
-            name,
-            format!("invalid value {text:?}"),
-            format!("expected {}", key.kind.wanted()),
-        )),
-    }
+    Problem::new(format!("line {line}"), error.message(), right)
 }
 
 fn read_password(path: &Path, node: &mut Node, problems: &mut Vec<Problem>) {
@@ -246,10 +213,16 @@ fn read_password(path: &Path, node: &mut Node, problems: &mut Vec<Problem>) {
             "set only one of password and password_file",
         ));
     }
-    match std::fs::read_to_string(path) {
-        Ok(text) => {
-            node.password = Secret::new(text.lines().next().unwrap_or("").trim_end_matches('\r'))
+    match input::read_password(path) {
+        Ok(password) if password.is_empty() && node.role != Role::Witness => {
+            let wrong = format!("the first line of {} is empty", path.display());
+            problems.push(Problem::new(
+                "password_file",
+                wrong,
+                "write the password there",
+            ));
         }
+        Ok(password) => node.password = Secret::new(password),
         Err(e) => problems.push(Problem::new(
             "password_file",
             format!("{}: {e}", path.display()),

@@ -2,7 +2,7 @@
 
 use expect_test::{Expect, expect};
 
-use super::{Eviction, KEYS, Node, documented};
+use super::{Eviction, KEYS, Node, Source, documented};
 
 const GOOD: &str = r#"
 node_id = 1
@@ -61,7 +61,7 @@ fn what_is_wrong_is_named_with_what_would_be_right() {
             "node_id = \"one\"",
             expect![[r#"
             the configuration is invalid:
-              node_id: invalid type string; expected a non-negative integer"#]],
+              node_id: invalid value "one"; expected a non-negative integer"#]],
         ),
         (
             "cluster_id = \"Not One\"",
@@ -154,10 +154,10 @@ fn what_is_wrong_is_named_with_what_would_be_right() {
               log_disk_cap_bytes: 67108864 is too small when log_segment_bytes is 67108864; allow at least 4 segments"#]],
         ),
         (
-            "restricted_commands = [\"FLUSHALL\"]",
+            "restricted_commands = [\"config set\"]",
             expect![[r#"
             the configuration is invalid:
-              restricted_commands: "FLUSHALL" is not a valid command name; use lower-case names"#]],
+              restricted_commands: "config set" is not a valid command name; use names such as flushall or config|set"#]],
         ),
         (
             "bootstrap = true",
@@ -251,17 +251,87 @@ fn an_override_that_cannot_be_read_is_refused() {
         "",
         &[
             ("databases", "many"),
-            ("bootstrap", "1"),
+            ("bootstrap", "maybe"),
             ("members", "id=1"),
             ("colour", "red"),
         ],
         expect![[r#"
         the configuration is invalid:
-          databases: invalid value "many"; expected a non-negative integer
-          bootstrap: invalid value "1"; expected true or false
           members: invalid value "id=1"; expected a list of tables, such as [{ id = 1, peer_addr = "host:7379", client_addr = "host:6379" }]
+          bootstrap: invalid value "maybe"; expected true or false
+          databases: invalid value "many"; expected a non-negative integer
           colour: unknown key; `pontoon node --print-config` lists all keys"#]],
     );
+}
+
+#[test]
+fn values_may_have_units_any_case_and_stray_spaces() {
+    let file = r#"
+        Memory-MiB = "1.5 GB"
+        cluster_id = " C-1"
+        log_segment_bytes = "16mb"
+        maxmemory_policy = "ALLKEYS_LRU"
+        maxmemory_percent = "60%"
+        restricted_commands = ["FLUSHALL ", "Config|Set"]
+        password = " two words "
+        functions = "Yes"
+    "#;
+    let flags = [
+        ("idle_timeout_s", "1h"),
+        ("standby_staleness_ms", "2s"),
+        ("disk_mib", " 4096\r"),
+        ("client_addr", "127.0.0.1:6400 "),
+        ("lua_scripting", "OFF"),
+    ];
+    let node = load(file, &flags).unwrap();
+    assert_eq!((node.memory_mib, node.disk_mib), (1536, 4096));
+    assert_eq!(
+        (node.log_segment_bytes, node.maxmemory_percent),
+        (16 << 20, 60)
+    );
+    assert_eq!(
+        (node.idle_timeout_s, node.standby_staleness_ms),
+        (3600, 2000)
+    );
+    assert_eq!(
+        (node.cluster_id.as_str(), node.client_addr.port()),
+        ("c-1", 6400)
+    );
+    assert_eq!(node.maxmemory_policy, Eviction::AllkeysLru);
+    assert_eq!(node.restricted_commands, ["flushall", "config|set"]);
+    assert_eq!(node.password.expose(), " two words ");
+    assert!(node.functions && !node.lua_scripting);
+
+    let list = [("restricted_commands", "KEYS, debug # slow\nacl")];
+    assert_eq!(
+        load("", &list).unwrap().restricted_commands,
+        ["keys", "debug", "acl"]
+    );
+}
+
+#[test]
+fn a_problem_names_the_line_variable_or_flag_that_set_the_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node.toml");
+    let error = |extra: &str| {
+        let text = format!("\u{feff}{GOOD}{extra}").replace('\n', "\r\n");
+        std::fs::write(&path, text).unwrap();
+        let variables = [("heartbeat_ms".into(), "1GB".into())];
+        let flags = [("databases".into(), "x".into())];
+        let source = Source::read(Some(&path), &variables, &flags).unwrap();
+        let error = source.load().unwrap_err().to_string();
+        error.replace(&format!("{}/", dir.path().display()), "")
+    };
+    expect![[r#"
+        node.toml is invalid:
+          node.toml, line 14: io_threads: set twice, in different spellings; remove one
+          node.toml, line 11: memory_mib: invalid value "1,5GB"; expected a non-negative integer, or a size such as "512MB" or "1.5GB"
+          --databases: invalid value "x"; expected a non-negative integer
+          PONTOON_HEARTBEAT_MS: invalid value "1GB"; expected a non-negative integer, or a duration such as "250ms" or "2s""#]]
+    .assert_eq(&error("memory_mib = \"1,5GB\"\ndatabases = 1\nio_threads = 1\nIO_THREADS = 2\n"));
+    let unquoted = error("memory_mib = 1GB\n");
+    assert!(unquoted.contains("node.toml, line 11: "), "{unquoted}");
+    assert!(unquoted.contains("in straight quotes"), "{unquoted}");
 }
 
 #[test]
@@ -278,7 +348,7 @@ fn members_can_be_given_in_a_variable() {
 fn the_password_comes_from_its_file_and_is_never_shown() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("password");
-    std::fs::write(&path, "sesame\nsecond line\n").unwrap();
+    std::fs::write(&path, "\u{feff}sesame\r\nsecond line\n").unwrap();
     let text = GOOD.replace(
         "password = \"a long secret\"",
         &format!("password_file = {path:?}"),
