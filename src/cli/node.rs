@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::{Arg, ArgMatches, Command, FromArgMatches};
 
-use pontoon_common::telemetry;
+use pontoon_common::{preflight, telemetry};
 use pontoon_config as config;
 use pontoon_node as node;
+use pontoon_node::preflight::{Purpose, inspect};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
 /// Run one node
@@ -20,6 +21,7 @@ use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 #[command(after_help = "\
 Examples:
   pontoon node --print-config > node.toml       write a commented configuration file
+  pontoon node --config node.toml --check
   pontoon node --config node.toml
   PONTOON_NODE_ID=2 pontoon node --config node.toml --client-addr 10.0.0.2:6379")]
 pub struct Args {
@@ -29,7 +31,7 @@ pub struct Args {
     /// Print every configuration key with its description and default, then exit
     #[arg(long)]
     print_config: bool,
-    /// Validate the configuration, then exit
+    /// Validate the configuration, and the files and addresses that it names, then exit
     #[arg(long)]
     check: bool,
     /// Log format
@@ -113,14 +115,34 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             "no configuration: pass --config FILE; `pontoon node --print-config` prints a template"
         ));
     }
-    let config = config::Node::load(args.config.as_deref(), &variables, &args.overrides.0)?;
-    node::check(&config)?;
+    let source = config::Source::read(args.config.as_deref(), &variables, &args.overrides.0)?;
+    let config = source.load()?;
+    if let Some(file) = &args.log_file {
+        preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
+    }
     if args.check {
+        let found = inspect(&config, Purpose::Check);
+        for warning in found.warnings {
+            eprintln!("warning: {}", source.locate(warning));
+        }
+        ensure!(found.errors.is_empty(), source.error(found.errors));
         eprintln!("the configuration of node {} is valid", config.node_id);
         return Ok(ExitStatus::Yes);
     }
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
+    let found = inspect(&config, Purpose::Start);
+    for warning in found.warnings {
+        tracing::warn!("{}", source.locate(warning));
+    }
+    if !found.errors.is_empty() {
+        if args.log_file.is_some() {
+            for error in &found.errors {
+                tracing::error!("node failed: {}", source.locate(error.clone()));
+            }
+        }
+        return Err(source.error(found.errors).into());
+    }
     node::process::prepare(&config)?;
     let id = config.node_id;
     let ended = pontoon_term::runtime(config.raft_threads())?.block_on(node::run(config, async {

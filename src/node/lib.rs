@@ -5,6 +5,7 @@ mod clock_anchor;
 pub mod corruption;
 pub mod env;
 pub mod limits;
+pub mod preflight;
 pub mod process;
 pub mod restore;
 pub mod verify;
@@ -27,7 +28,6 @@ use pontoon_common::data_dir;
 use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_engine::command::Settings;
-use pontoon_engine::command::table::by_full_name;
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Keyspace, evict};
 use pontoon_net::tls::proxy::Key;
@@ -58,9 +58,8 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// # Errors
 /// The first that does not.
 pub fn check(config: &config::Node) -> anyhow::Result<()> {
-    let mut names = config.restricted_commands.iter();
-    match names.find(|name| by_full_name(name.as_bytes()).is_none()) {
-        Some(name) => anyhow::bail!("restricted_commands: unknown command {name:?}"),
+    match preflight::unknown_commands(config).next() {
+        Some(problem) => anyhow::bail!("{problem}"),
         None => Ok(()),
     }
 }

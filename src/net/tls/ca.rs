@@ -101,9 +101,8 @@ impl Authority {
 
     /// Opens the CA that [`Authority::create`] wrote into `dir`.
     pub fn open(dir: &Path) -> Result<Self, Error> {
-        let text = |path: &Path| std::fs::read_to_string(path).map_err(at(path));
-        let cert_pem = text(&dir.join(CA_CERT))?;
-        let key = KeyPair::from_pem(&text(&dir.join(CA_KEY))?)?;
+        let cert_pem = super::files::read(&dir.join(CA_CERT))?;
+        let key = KeyPair::from_pem(&super::files::read(&dir.join(CA_KEY))?)?;
         let issuer = Issuer::from_ca_cert_pem(&cert_pem, key)?;
         Ok(Self {
             dir: dir.to_owned(),

@@ -9,6 +9,7 @@
 
 use super::Error;
 use base64::Engine;
+use pontoon_common::input;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -38,11 +39,12 @@ impl Pair {
     /// Reads both and checks that they belong together.
     pub fn load(&self) -> Result<CertifiedKey, Error> {
         let chain = certificates(&self.cert)?;
-        let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).map_err(|e| Error::Pem {
-            path: self.key.clone(),
-            reason: e.to_string(),
-            wanted: "a private key",
-        })?;
+        let key =
+            PrivateKeyDer::from_pem_slice(read(&self.key)?.as_bytes()).map_err(|e| Error::Pem {
+                path: self.key.clone(),
+                reason: e.to_string(),
+                wanted: "an unencrypted private key",
+            })?;
         CertifiedKey::from_der(chain, key, &super::provider()).map_err(|source| Error::Unusable {
             path: self.cert.clone(),
             source,
@@ -58,7 +60,7 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> 
         reason,
         wanted: "certificates",
     };
-    let found: Vec<_> = CertificateDer::pem_slice_iter(&text)
+    let found: Vec<_> = CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|e| wrong(e.to_string()))?;
     if found.is_empty() {
@@ -104,7 +106,7 @@ pub fn renewal(path: &Path) -> Option<i64> {
 }
 
 /// From when until when a certificate is valid, Unix seconds; `None` where it cannot be read.
-fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
+pub(super) fn validity(der: &CertificateDer<'_>) -> Option<(i64, i64)> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let valid = certificate.validity();
     Some((valid.not_before.timestamp(), valid.not_after.timestamp()))
@@ -168,11 +170,19 @@ pub fn names(path: &Path) -> Result<Vec<String>, Error> {
     }))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|source| Error::Io {
+/// Reads a PEM file. Each line is trimmed, because the parser would skip a certificate that is
+/// indented, or that follows a byte order mark in a concatenation of files.
+pub(super) fn read(path: &Path) -> Result<String, Error> {
+    let bytes = std::fs::read(path).map_err(|source| Error::Io {
         path: path.to_owned(),
         source,
-    })
+    })?;
+    // Comments between the certificates may be in any encoding.
+    let text = input::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
+    Ok(text
+        .lines()
+        .flat_map(|line| [input::trim(line), "\n"])
+        .collect())
 }
 
 /// What a file looked like: time of the inode's change in ns (ctime), length, inode. `None`: it was not there.

@@ -5,6 +5,7 @@
 //! stays in use.
 
 pub mod ca;
+pub mod check;
 pub mod client;
 pub mod files;
 pub mod identity;

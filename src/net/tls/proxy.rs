@@ -53,9 +53,11 @@ impl Key {
     /// When it cannot be read or is none.
     pub fn read(path: &Path) -> anyhow::Result<Key> {
         let at = || path.display().to_string();
-        let text = std::fs::read_to_string(path).with_context(at)?;
+        let text = pontoon_common::input::read_token(path).with_context(at)?;
         let mut bytes = [0; 32];
-        hex::decode_to_slice(text.trim(), &mut bytes)
+        hex::decode_to_slice(text, &mut bytes)
+            // The decoder's own message quotes a character of the key.
+            .ok()
             .context("expected 64 hexadecimal digits (openssl rand -hex 32)")
             .with_context(at)?;
         Ok(Key::of(&bytes))
