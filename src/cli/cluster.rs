@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Subcommand;
-use pontoon_common::telemetry;
+use pontoon_common::{input, preflight, telemetry};
 use pontoon_control::colocation::sharing;
 use pontoon_supervisor::{
     Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, Status,
-    StatusFile, default_dir, parse_host, parse_setting,
+    StatusFile, check_start, default_dir, parse_host, parse_setting,
 };
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime};
 use serde_json::json;
@@ -74,17 +74,17 @@ pub(super) struct Start {
     /// --port plus 10000 if that is free]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     replica_port: Option<u16>,
-    /// Memory per node, in MiB [default: the saved value, or 1024]
-    #[arg(long, value_name = "MB")]
+    /// Memory per node, in MiB or with a unit such as 4GB [default: the saved value, or 1024]
+    #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
     memory: Option<u64>,
     #[command(flatten)]
     endpoint: EndpointArgs,
     /// CPU limit per container node, in percent of one core; 0 = unlimited [default: the saved
     /// value, or 0]
-    #[arg(long, value_name = "PERCENT")]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
     cpu_percent: Option<u64>,
     /// Disk limit per data node, in MiB; 0 = unlimited [default: the saved value, or 0]
-    #[arg(long, value_name = "MB")]
+    #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
     disk: Option<u64>,
     /// Address to listen on for clients; with 0.0.0.0, remote clients also need --service-host
     /// [default: the saved value, or 127.0.0.1]
@@ -118,6 +118,9 @@ pub(super) struct Start {
     /// over hosts and zones [default: run local processes]
     #[arg(long, value_name = "FILE")]
     engines: Option<PathBuf>,
+    /// Validate the flags, and the files and ports that a start needs, then exit
+    #[arg(long)]
+    check: bool,
     /// Format of the connection details; JSON is service.json on one line
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -233,14 +236,14 @@ Example:
         /// Plan
         #[arg(long, value_enum)]
         plan: Plan,
-        /// Memory per node, in MiB
-        #[arg(long, value_name = "MB")]
+        /// Memory per node, in MiB or with a unit
+        #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
         memory: u64,
         /// CPU limit per container node, in percent of one core; 0 = unlimited [default: unchanged]
-        #[arg(long, value_name = "PERCENT")]
+        #[arg(long, value_name = "PERCENT", value_parser = parse_percent)]
         cpu_percent: Option<u64>,
         /// Disk limit per data node, in MiB; 0 = unlimited [default: unchanged]
-        #[arg(long, value_name = "MB")]
+        #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
         disk: Option<u64>,
         /// Binary or image that the nodes run [default: the supervisor's binary, or the image in
         /// the Docker hosts file]
@@ -321,6 +324,25 @@ impl Start {
 
     pub(super) fn run(&self) -> anyhow::Result<ExitStatus> {
         let dir = self.dir.clone().map_or_else(default_dir, Ok)?;
+        if let Some(file) = &self.log_file {
+            preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
+        }
+        if self.check {
+            let warnings = check_start(&dir, &self.overrides())?;
+            warnings.iter().for_each(|w| eprintln!("warning: {w}"));
+            let text = || {
+                format!(
+                    "the configuration of the cluster in {} is valid",
+                    dir.display()
+                )
+            };
+            print(
+                self.output,
+                text,
+                || json!({ "valid": true, "warnings": warnings }),
+            );
+            return Ok(ExitStatus::Yes);
+        }
         let cluster = ClusterDir::open(&dir, &self.overrides())?;
         // Only now: a log file inside the directory would create it world-readable.
         let log_file = self.log_file.as_deref();
@@ -424,6 +446,10 @@ impl Manage {
         }
         Ok(ExitStatus::Yes)
     }
+}
+
+fn parse_percent(text: &str) -> Result<u64, String> {
+    input::number(input::trim(text).trim_end_matches('%'))
 }
 
 /// Awaits `operation`, and tells the user if it takes a while.

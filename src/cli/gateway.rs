@@ -8,9 +8,10 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 
 use pontoon_admin_client::{Address, Watcher};
-use pontoon_common::telemetry;
+use pontoon_common::{input, preflight, telemetry};
 use pontoon_config as config;
 use pontoon_gateway::{Gateway, Options};
+use pontoon_net::tls::check;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_net::tls::proxy::Key;
@@ -36,9 +37,9 @@ pub struct Args {
     #[arg(long, value_name = "ADDR:PORT", env = "PONTOON_GATEWAY_REPLICA_LISTEN")]
     replica_listen: Option<SocketAddr>,
     /// A node's id, client address and peer address; repeat for each node
-    #[arg(long = "node", value_name = "ID=CLIENT,PEER", required = true, value_parser = parse_node,
-          env = "PONTOON_GATEWAY_NODES", value_delimiter = ' ')]
-    nodes: Vec<(u64, Address)>,
+    #[arg(long = "node", value_name = "ID=CLIENT,PEER", required = true, value_parser = parse_nodes,
+          env = "PONTOON_GATEWAY_NODES")]
+    nodes: Vec<Nodes>,
     /// Cluster id
     #[arg(long, env = "PONTOON_CLUSTER_ID")]
     cluster_id: String,
@@ -58,7 +59,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "operator_cert")]
     operator_key: Option<PathBuf>,
     /// How long a new connection waits for a primary, in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 5000)]
+    #[arg(long, value_name = "MS", value_parser = input::milliseconds, default_value_t = 5000)]
     wait_ms: u64,
     /// Number of forwarding threads; 0 = one per CPU core
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -66,6 +67,9 @@ pub struct Args {
     /// Let several gateway processes listen on the same address
     #[arg(long)]
     shared: bool,
+    /// Validate the flags, and the files and addresses that they name, then exit
+    #[arg(long)]
+    check: bool,
     /// Log format
     #[arg(long, value_enum, default_value_t, env = "PONTOON_LOG_FORMAT")]
     log_format: LogFormat,
@@ -78,57 +82,112 @@ pub struct Args {
     log_file: Option<PathBuf>,
 }
 
-fn parse_node(text: &str) -> Result<(u64, Address), String> {
+/// The nodes of one `--node` flag, or of the variable.
+#[derive(Debug, Clone)]
+struct Nodes(Vec<(u64, Address)>);
+
+fn parse_nodes(text: &str) -> Result<Nodes, String> {
     let wrong =
         || format!("expected ID=CLIENT,PEER, such as 1=db1:6379,db1:7379, but got {text:?}");
-    let (id, addresses) = text.split_once('=').ok_or_else(wrong)?;
-    let (client, peer) = addresses.split_once(',').ok_or_else(wrong)?;
-    let id = id.parse().ok().filter(|id| *id > 0).ok_or_else(wrong)?;
-    if !config::is_host_port(client) || !config::is_host_port(peer) {
-        return Err(wrong());
-    }
-    Ok((
-        id,
-        Address {
-            client: client.to_string(),
-            peer: peer.to_string(),
-        },
-    ))
+    let node = |words: &[&str]| {
+        let [id, "=", client, peer] = *words else {
+            return None;
+        };
+        let id = id.parse::<u64>().ok().filter(|id| *id > 0)?;
+        let is_valid = config::is_host_port(client) && config::is_host_port(peer);
+        let (client, peer) = (client.to_string(), peer.to_string());
+        is_valid.then_some((id, Address { client, peer }))
+    };
+    let spaced = text.replace('=', " = ");
+    let nodes: Option<Vec<_>> = input::list(&spaced).chunks(4).map(node).collect();
+    nodes
+        .filter(|all| !all.is_empty())
+        .map(Nodes)
+        .ok_or_else(wrong)
 }
 
-/// Whether two listeners would compete for the same clients.
-fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
-    let same_host = a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified();
-    same_host && a.port() == b.port() && a.port() != 0
+impl Args {
+    fn nodes(&self) -> anyhow::Result<BTreeMap<u64, Address>> {
+        let mut all = BTreeMap::new();
+        for (id, address) in self.nodes.iter().flat_map(|nodes| &nodes.0) {
+            let earlier = all.insert(*id, address.clone());
+            ensure!(
+                earlier.is_none_or(|earlier| earlier == *address),
+                "--node: node {id} is listed with different addresses; give each node its own id"
+            );
+        }
+        Ok(all)
+    }
+
+    /// Checks the addresses and files without listening or connecting, and returns warnings.
+    fn preflight(&self) -> anyhow::Result<Vec<String>> {
+        // With --shared both would bind, and the kernel would mix their clients.
+        ensure!(
+            self.replica_listen
+                .is_none_or(|replica| !preflight::overlap(self.listen, replica)),
+            "--listen and --replica-listen both use port {}; give each its own port",
+            self.listen.port()
+        );
+        preflight::listen_address(self.listen).map_err(|e| anyhow!("--listen: {e}"))?;
+        if let Some(addr) = self.replica_listen {
+            preflight::listen_address(addr).map_err(|e| anyhow!("--replica-listen: {e}"))?;
+        }
+        if let Some(file) = &self.log_file {
+            preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
+        }
+        check::certificate(&self.ca).context("--ca")?;
+        let operator = self.operator_cert.as_ref().zip(self.operator_key.as_ref());
+        let mut warnings = Vec::new();
+        for (prefix, files) in [("", Some((&self.cert, &self.key))), ("operator-", operator)] {
+            let Some((cert, key)) = files else { continue };
+            let flag = format!("--{prefix}cert");
+            check::certificate(cert).context(flag.clone())?;
+            let (cert, key) = (cert.clone(), key.clone());
+            let pair = Pair { cert, key };
+            check::pair(&pair).context(format!("--{prefix}key"))?;
+            check::peer_issuer(&pair.cert, &self.ca).context(flag.clone())?;
+            // A start only warns, because the certificate is reloaded once it is renewed.
+            match check::validity(&pair.cert).context(flag) {
+                Err(error) if !self.check => warnings.push(format!("{error:#}")),
+                checked => checked?,
+            }
+        }
+        Ok(warnings)
+    }
 }
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
-    // With --shared both would bind, and the kernel would mix their clients.
-    ensure!(
-        args.replica_listen
-            .is_none_or(|replica| !overlap(args.listen, replica)),
-        "--listen and --replica-listen both use port {}; give each its own port",
-        args.listen.port()
-    );
-    telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
-        .map_err(|e| anyhow!(e))?;
+    let nodes = args.nodes()?;
+    let warnings = args.preflight()?;
+    let cluster_id = input::trim(&args.cluster_id).to_ascii_lowercase();
+    let proxy_key = args.proxy_key.as_deref().map(Key::read);
+    let proxy_key = proxy_key.transpose().context("--proxy-key")?;
     let files = |cert, key| Files {
         ca: args.ca.clone(),
         pair: Pair { cert, key },
     };
-    let credentials = Credentials::open(&args.cluster_id, files(args.cert, args.key))?;
+    let credentials = Credentials::open(&cluster_id, files(args.cert, args.key))
+        .context("--cert and --cluster-id")?;
+    if args.check {
+        eprintln!("the configuration of the gateway is valid");
+        return Ok(ExitStatus::Yes);
+    }
+    telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
+        .map_err(|e| anyhow!(e))?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
     let operator = args.operator_cert.zip(args.operator_key);
     let operator = operator.map(|(cert, key)| files(cert, key));
-    let nodes: BTreeMap<u64, Address> = args.nodes.into_iter().collect();
     let options = Options {
         listen: args.listen,
         wait: Duration::from_millis(args.wait_ms),
         connections_max: pontoon_common::rlimit::gateway_capacity(),
         threads: args.threads,
         shared: args.shared,
-        proxy_key: args.proxy_key.as_deref().map(Key::read).transpose()?,
-        cluster: Some(args.cluster_id),
+        proxy_key,
+        cluster: Some(cluster_id),
     };
     let connections_max = options.connections_max;
     // The bytes move on the gateway's own threads; this one accepts and watches.
@@ -151,18 +210,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_listeners_may_share_a_port_only_on_different_addresses() {
-        let overlaps = |a: &str, b: &str| overlap(a.parse().unwrap(), b.parse().unwrap());
-        assert!(overlaps("127.0.0.1:6379", "127.0.0.1:6379"));
-        assert!(overlaps("0.0.0.0:6379", "127.0.0.1:6379"));
-        assert!(!overlaps("127.0.0.2:6379", "127.0.0.1:6379"));
-        assert!(!overlaps("0.0.0.0:6379", "0.0.0.0:16379"));
-        assert!(!overlaps("127.0.0.1:0", "127.0.0.1:0"));
-    }
-
-    #[test]
     fn a_node_is_an_id_and_two_addresses() {
-        let (id, address) = parse_node("3=db3:6379,[::1]:7379").unwrap();
+        let text = "1 = db1:6379, db1:7379 # east\r\n3=db3:6379,[::1]:7379 ";
+        let [(1, _), (id, ref address)] = parse_nodes(text).unwrap().0[..] else {
+            panic!("expected nodes 1 and 3");
+        };
         assert_eq!(
             (id, address.client.as_str(), address.peer.as_str()),
             (3, "db3:6379", "[::1]:7379")
@@ -176,7 +228,7 @@ mod tests {
             "1=a,b:2",
             "1=a:1,b:0",
         ] {
-            assert!(parse_node(wrong).is_err(), "{wrong:?}");
+            assert!(parse_nodes(wrong).is_err(), "{wrong:?}");
         }
     }
 }

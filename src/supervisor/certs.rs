@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 
-use pontoon_common::secret;
+use pontoon_common::{input, secret};
 use pontoon_net::tls::ca::{Authority, CA_CERT, Issued, LEAF_VALID};
 use pontoon_net::tls::{Identity, files};
 
@@ -108,8 +108,7 @@ pub const PASSWORD: &str = "password";
 /// When it cannot be read or is empty.
 pub fn password(dir: &Path) -> anyhow::Result<String> {
     let path = dir.join(PASSWORD);
-    let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    let password = text.lines().next().unwrap_or("").to_string();
+    let password = input::read_password(&path).with_context(|| path.display().to_string())?;
     ensure!(
         !password.is_empty(),
         "{} is empty; write the password on its first line",

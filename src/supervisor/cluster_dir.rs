@@ -10,7 +10,7 @@ use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 
 use pontoon_common::data_dir;
 use pontoon_common::{lock_file, secret};
@@ -51,13 +51,7 @@ impl ClusterDir {
     /// # Errors
     /// When another process holds it, when `wanted` is for another cluster, or a file cannot be written.
     pub fn open(dir: &Path, wanted: &SpecOverrides) -> anyhow::Result<ClusterDir> {
-        if dir.join("console.db").exists() {
-            // Both have a CA and a lock, in files of the same names.
-            bail!(
-                "{} is a console directory; choose another --dir",
-                dir.display()
-            );
-        }
+        refuse_console_dir(dir)?;
         std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -308,6 +302,16 @@ impl ClusterDir {
     pub fn credentials(&self) -> Files {
         credentials(&self.dir)
     }
+}
+
+/// A console and a cluster both keep a CA and a lock, in files of the same names.
+pub(crate) fn refuse_console_dir(dir: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !dir.join("console.db").exists(),
+        "{} is a console directory; choose another --dir",
+        dir.display()
+    );
+    Ok(())
 }
 
 /// Removes the folder and the certificate of a node that is no more. That they stay is in nobody's way.

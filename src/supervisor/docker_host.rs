@@ -6,9 +6,11 @@
 //! - A host is reached through its Unix socket or with mutual TLS. Unauthenticated access to the
 //!   Docker API would be root access to the host.
 
+mod file;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -17,43 +19,38 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+pub use file::check_docker_hosts;
+
 /// How long an engine has to answer, seconds.
 const REQUEST_TIMEOUT_S: u64 = 10;
 /// How long one has to say that it can run a node, before another is taken for it.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The file.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerHosts {
     /// The image of a node where the cluster has no other program.
     pub image: String,
     /// The engines, the ones to be used first in front.
-    #[serde(rename = "engine")]
     pub all: Vec<DockerHost>,
 }
 
 /// One engine.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerHost {
     /// Its name; nodes are found by it, so it stays.
     pub name: String,
     /// What fails with it: a rack, a building. Left out, it stands for itself.
-    #[serde(default)]
     pub zone: String,
     /// `unix:///var/run/docker.sock`, or `tcp://host:port` by mutual TLS.
     pub url: String,
     /// The address of its host at which nodes listen.
     pub address: IpAddr,
     /// The CA of its certificate, with tcp.
-    #[serde(default)]
     pub ca: Option<PathBuf>,
     /// What it knows us by, with tcp.
-    #[serde(default)]
     pub cert: Option<PathBuf>,
     /// The key of that.
-    #[serde(default)]
     pub key: Option<PathBuf>,
 }
 
@@ -69,60 +66,6 @@ pub struct NodePlacement {
 }
 
 impl DockerHosts {
-    /// Reads the file.
-    ///
-    /// # Errors
-    /// When it cannot be read, or what it says cannot be.
-    pub fn read(path: &Path) -> anyhow::Result<DockerHosts> {
-        let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        DockerHosts::parse(&text).with_context(|| path.display().to_string())
-    }
-
-    fn parse(text: &str) -> anyhow::Result<DockerHosts> {
-        let mut engines: DockerHosts = toml::from_str(text)?;
-        ensure!(
-            !engines.all.is_empty(),
-            "no Docker host is listed; add an [[engine]] table"
-        );
-        let mut names = std::collections::BTreeSet::new();
-        for engine in &mut engines.all {
-            let name = &engine.name;
-            let plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
-            ensure!(
-                !name.is_empty() && name.bytes().all(plain),
-                "invalid Docker host name {name:?}: use letters, digits and hyphens"
-            );
-            ensure!(
-                names.insert(name.clone()),
-                "duplicate Docker host name {name}"
-            );
-            let files = [&engine.ca, &engine.cert, &engine.key];
-            let given = files.iter().filter(|f| f.is_some()).count();
-            if engine.url.starts_with("tcp://") {
-                ensure!(
-                    given == 3,
-                    "Docker host {name}: {} requires mutual TLS; set ca, cert and key",
-                    engine.url
-                );
-            } else {
-                ensure!(
-                    engine.url.starts_with("unix:///") && given == 0,
-                    "Docker host {name}: set url = \"unix:///var/run/docker.sock\" without TLS \
-                     files, or \"tcp://host:2376\" with ca, cert and key"
-                );
-            }
-            ensure!(
-                !engine.address.is_unspecified(),
-                "Docker host {name}: {} is not a reachable address; use the host's IP address",
-                engine.address
-            );
-            if engine.zone.is_empty() {
-                engine.zone = name.clone();
-            }
-        }
-        Ok(engines)
-    }
-
     /// The engine of that name.
     ///
     /// # Errors
@@ -272,9 +215,19 @@ mod tests {
         key = "/c/key.pem"
     "#;
 
+    fn saved(text: &str) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        file
+    }
+
+    fn read(text: &str) -> anyhow::Result<DockerHosts> {
+        DockerHosts::read(saved(text).path())
+    }
+
     #[test]
     fn nodes_are_spread_over_hosts_and_then_over_zones() {
-        let engines = DockerHosts::parse(TWO).unwrap();
+        let engines = read(TWO).unwrap();
         let mut homes: Vec<NodePlacement> = Vec::new();
         for _ in 0..4 {
             let next = engines.pick(homes.iter()).unwrap();
@@ -285,20 +238,61 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_says_why() {
-        for (from, to, why) in [
+    fn an_invalid_file_is_refused_with_the_line() {
+        for (from, to, line, why) in [
             (
                 "name = \"b\"",
                 "name = \"a\"",
+                9,
                 "duplicate Docker host name a",
             ),
-            ("key = \"/c/key.pem\"", "", "set ca, cert and key"),
-            ("unix:///run/a.sock", "http://a", "set url = "),
-            ("10.0.0.1", "0.0.0.0", "0.0.0.0 is not a reachable address"),
-            ("zone = \"west\"", "sone = \"west\"", "unknown field"),
+            ("key = \"/c/key.pem\"", "", 16, "set ca, cert and key"),
+            ("unix:///run/a.sock", "http://a", 6, "set url = "),
+            (
+                "10.0.0.1",
+                "0.0.0.0",
+                7,
+                "0.0.0.0 is not a reachable address",
+            ),
+            ("zone = \"west\"", "sone = \"west\"", 15, "unknown field"),
+            ("pontoon:1", "", 2, "invalid image"),
+            ("[[engine]]", "garbage", 3, "a Docker hosts file is TOML"),
         ] {
-            let error = DockerHosts::parse(&TWO.replacen(from, to, 1)).unwrap_err();
-            assert!(format!("{error:#}").contains(why), "{error:#}");
+            let error = read(&TWO.replacen(from, to, 1)).unwrap_err().to_string();
+            assert!(error.contains(&format!(", line {line}: ")), "{error}");
+            assert!(error.contains(why), "{error}");
         }
+    }
+
+    #[test]
+    fn a_file_from_windows_with_stray_spaces_means_the_same() {
+        let text = TWO.replace("= \"", "= \" ").replace("tcp:", "TCP:");
+        let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        assert_eq!(read(&text).unwrap(), read(TWO).unwrap());
+    }
+
+    #[test]
+    fn a_check_also_reads_the_tls_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = saved(&TWO.replace("/c/", &format!("{}/", dir.path().display())));
+        let error = || check_docker_hosts(file.path()).unwrap_err().to_string();
+        assert!(
+            error().contains("line 18: Docker host c: cannot read"),
+            "{}",
+            error()
+        );
+
+        let authority = pontoon_net::tls::ca::Authority::create(dir.path(), "test").unwrap();
+        let issued = authority.issue_admin("c-1").unwrap();
+        let (_, key) = issued.write(dir.path(), "cert").unwrap();
+        let key = std::fs::read_to_string(key).unwrap();
+        std::fs::write(dir.path().join("key.pem"), format!("\u{feff}{key}")).unwrap();
+        assert!(
+            error().contains("line 20: Docker host c: the Docker client"),
+            "{}",
+            error()
+        );
+        std::fs::write(dir.path().join("key.pem"), key).unwrap();
+        check_docker_hosts(file.path()).unwrap();
     }
 }

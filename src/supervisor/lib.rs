@@ -21,6 +21,7 @@ mod error;
 mod launch;
 pub mod limits;
 mod liveness;
+mod preflight;
 mod process;
 mod replica_port;
 mod run;
@@ -33,14 +34,17 @@ use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
 use anyhow::anyhow;
+use pontoon_common::input;
 
 pub use cluster::{AddedNode, Cluster, PlanChange, Status, Stopped};
 pub use cluster_dir::{ClusterDir, credentials, hold};
 pub use container::{fetch, hold as run_container};
+pub use docker_host::{DockerHosts, check_docker_hosts};
 pub use error::Error;
 pub use launch::Endpoint;
 pub use liveness::{Liveness, SupervisorState};
 pub use pontoon_control::plan::Plan;
+pub use preflight::check_start;
 pub use process::Identity as ProcessIdentity;
 pub use replica_port::SERVICE_PORTS;
 pub use run::run;
@@ -52,11 +56,13 @@ pub fn parse_setting(text: &str) -> Result<(String, String), String> {
     let (key, value) = text
         .split_once('=')
         .ok_or_else(|| format!("expected KEY=VALUE, got {text:?}"))?;
-    Ok((key.trim().replace('-', "_"), value.to_string()))
+    let key = input::trim(key).to_ascii_lowercase().replace('-', "_");
+    Ok((key, value.to_string()))
 }
 
 /// Parses a host into the form used in a URI, where an IPv6 address has brackets.
 pub fn parse_host(text: &str) -> Result<String, String> {
+    let text = input::trim(text);
     if let Ok(ip) = text.replace(['[', ']'], "").parse::<Ipv6Addr>() {
         return Ok(format!("[{ip}]"));
     }
@@ -88,7 +94,7 @@ mod tests {
     fn a_host_stands_as_in_a_uri_and_has_no_port() {
         for (given, host) in [
             ("cache.example.com", "cache.example.com"),
-            ("192.0.2.7", "192.0.2.7"),
+            (" 192.0.2.7\r", "192.0.2.7"),
             ("2001:db8::7", "[2001:db8::7]"),
             ("[2001:db8::7]", "[2001:db8::7]"),
         ] {

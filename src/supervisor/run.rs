@@ -51,6 +51,9 @@ pub async fn run(folder: ClusterDir, announce: impl Fn(u64, &StatusFile)) -> any
     tokio::pin!(told);
 
     // All that can be wrong is found before something is begun.
+    for warning in crate::preflight::check_files(&folder.dir, &folder.spec)? {
+        tracing::warn!("{warning}");
+    }
     let gateways = gateway_count(&folder.spec)?;
     let credentials = Credentials::open(&folder.spec.cluster_id, folder.credentials())?;
     let password = status_file::password(&folder)?;
@@ -317,7 +320,7 @@ fn gateway_count(spec: &Spec) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-fn check_ports(spec: &Spec) -> anyhow::Result<()> {
+pub(crate) fn check_ports(spec: &Spec) -> anyhow::Result<()> {
     for (what, port) in [("fixed", spec.port), ("replica", spec.replica_port)] {
         let addr = SocketAddr::new(spec.bind, port);
         let fix = "stop the process that uses it";

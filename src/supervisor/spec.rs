@@ -18,12 +18,12 @@ use serde::{Deserialize, Serialize};
 
 use pontoon_common::{fs, lock_file};
 use pontoon_control::plan::Plan;
-use pontoon_net::tls::client::Certificate;
+use pontoon_net::tls::check;
 use pontoon_net::tls::files::Pair;
 
 use super::cluster_dir::is_lost;
 use super::container::{Placement, willing};
-use super::docker_host::{DockerHosts, NodePlacement};
+use super::docker_host::{DockerHosts, NodePlacement, check_docker_hosts};
 use super::{Error, replica_port};
 
 /// Checks a node's configuration before it is written.
@@ -89,7 +89,8 @@ impl ExternalCert {
             cert: given.cert.clone(),
             key: given.key.clone(),
         };
-        Certificate::open(pair)?;
+        check::pair(&pair)?;
+        check::certificate(&given.ca)?;
         Ok(given)
     }
 }
@@ -548,6 +549,12 @@ pub(super) fn resume(mut spec: Spec, wanted: &SpecOverrides, dir: &Path) -> anyh
     if let Some(bind) = wanted.bind.filter(|b| *b != spec.bind) {
         return Err(other("bind", spec.bind.to_string(), bind.to_string()));
     }
+    // The saved file stays in use, but an invalid one on the command line is a mistake.
+    wanted
+        .engines
+        .as_deref()
+        .map(DockerHosts::read)
+        .transpose()?;
     if let Some(memory_mib) = wanted.memory_mib {
         spec.memory_mib = memory_mib;
         spec.nodes.iter_mut().for_each(|n| n.memory_mib = None);
@@ -609,11 +616,9 @@ pub(super) fn create(wanted: &SpecOverrides, dir: &Path) -> anyhow::Result<Spec>
     taken.extend([port, console_port]);
     taken.extend(wanted.replica_port.or(replica_port::preferred(port)));
     let program = text_of(wanted.program.as_deref(), wanted.engines.is_some())?;
-    let engines = wanted
-        .engines
-        .as_deref()
-        .map(DockerHosts::read)
-        .transpose()?;
+    let file = wanted.engines.as_deref();
+    file.map(check_docker_hosts).transpose()?;
+    let engines = file.map(DockerHosts::read).transpose()?;
     let engines = engines.map(|e| e.able(&program)).transpose()?;
     let mut nodes: Vec<Node> = Vec::new();
     for id in 1..=plan.nodes() {

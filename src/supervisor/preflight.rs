@@ -1,0 +1,136 @@
+//! Checks that a cluster can start, before any of its processes does.
+//!
+//! Invariants: nothing is written. A fault in the files of one node or one Docker host does not
+//! keep an existing cluster from starting, because its other nodes may serve.
+
+use std::path::Path;
+
+use anyhow::{anyhow, bail};
+
+use pontoon_common::preflight;
+use pontoon_config as config;
+use pontoon_net::tls::check;
+use pontoon_net::tls::files::Pair;
+use pontoon_net::tls::proxy::Key;
+
+use crate::cluster_dir::{PROXY_KEY, config_text, held, refuse_console_dir};
+use crate::docker_host::{DockerHosts, check_docker_hosts};
+use crate::process::Identity;
+use crate::run::{check_ports, read_processes};
+use crate::spec::{self, Spec, SpecOverrides};
+use crate::status_file::node_dir;
+use crate::{certs, replica_port};
+
+/// The problems in a cluster's files. Each names the file and the fix.
+#[derive(Debug, Default)]
+struct Findings {
+    /// No node could serve.
+    errors: Vec<String>,
+    /// A part of the cluster cannot work.
+    faults: Vec<String>,
+    /// Some clients may be unable to connect.
+    warnings: Vec<String>,
+}
+
+/// Checks everything that [`ClusterDir::open`](crate::ClusterDir::open) and a start would need,
+/// and returns warnings.
+///
+/// # Errors
+/// When the cluster, or a part of it, would not start.
+pub fn check_start(dir: &Path, wanted: &SpecOverrides) -> anyhow::Result<Vec<String>> {
+    refuse_console_dir(dir)?;
+    preflight::directory(dir).map_err(|error| anyhow!("--dir: {error}"))?;
+    let mut spec = match spec::read_spec(dir)? {
+        Some(found) => spec::resume(found, wanted, dir)?,
+        None => spec::create(wanted, dir)?,
+    };
+    spec.replica_port = replica_port::choose(&spec, wanted.replica_port, dir)?;
+    if !held(dir) && !read_processes(dir).values().any(Identity::runs) {
+        check_ports(&spec)?;
+    }
+    let has_password = dir.join(certs::PASSWORD).exists();
+    for node in &spec.nodes {
+        let data = node_dir(dir, node.id).join("data");
+        let mut keys: toml::Table = config_text(&spec, node, dir, &data)?.parse()?;
+        if !has_password {
+            // A start generates the file.
+            keys.remove("password_file");
+            keys.insert("password".into(), "generated".into());
+        }
+        let parsed = config::Node::parse(&toml::to_string(&keys)?, &[], &wanted.settings)?;
+        wanted.check.map_or(Ok(()), |check| check(&parsed))?;
+    }
+    let mut found = inspect(dir, &spec);
+    found.errors.append(&mut found.faults);
+    found.into_warnings(dir)
+}
+
+/// Checks the files of a cluster that is about to start, and returns warnings.
+///
+/// # Errors
+/// When no node could serve.
+pub(crate) fn check_files(dir: &Path, spec: &Spec) -> anyhow::Result<Vec<String>> {
+    inspect(dir, spec).into_warnings(dir)
+}
+
+/// Files that are missing from the directory are skipped, because a start generates them.
+fn inspect(dir: &Path, spec: &Spec) -> Findings {
+    let mut found = Findings::default();
+    let ca = dir.join("ca.pem");
+    let pair = |name: &str| Pair {
+        cert: dir.join(format!("{name}.pem")),
+        key: dir.join(format!("{name}.key")),
+    };
+    let has_ca = ca.exists() && record(&mut found.errors, check::pair(&pair("ca")));
+    let peer = |name: &str| {
+        let pair = pair(name);
+        if has_ca && pair.cert.exists() {
+            check::pair(&pair)?;
+            check::peer_issuer(&pair.cert, &ca)?;
+        }
+        anyhow::Ok(())
+    };
+    record(&mut found.errors, peer("admin"));
+    record(&mut found.faults, peer("gateway"));
+    for node in &spec.nodes {
+        record(&mut found.faults, peer(&format!("node-{}", node.id)));
+    }
+    if let Some(given) = &spec.given {
+        let (cert, key) = (given.cert.clone(), given.key.clone());
+        if record(&mut found.errors, check::pair(&Pair { cert, key })) {
+            record(&mut found.faults, check::validity(&given.cert));
+            let issued = check::server_issuer(&given.cert, &given.ca, &given.host);
+            record(&mut found.warnings, issued);
+        }
+    } else if pair("server").cert.exists() {
+        record(&mut found.errors, check::pair(&pair("server")));
+    }
+    if dir.join(PROXY_KEY).exists() {
+        record(&mut found.errors, Key::read(&dir.join(PROXY_KEY)));
+    }
+    if let Some(placement) = &spec.engines
+        && record(&mut found.errors, DockerHosts::read(&placement.file))
+    {
+        record(&mut found.faults, check_docker_hosts(&placement.file));
+    }
+    found
+}
+
+/// Adds a failure to `list`, and returns whether the check passed.
+fn record<T>(list: &mut Vec<String>, result: anyhow::Result<T>) -> bool {
+    list.extend(result.as_ref().err().map(|error| format!("{error:#}")));
+    result.is_ok()
+}
+
+impl Findings {
+    fn into_warnings(self, dir: &Path) -> anyhow::Result<Vec<String>> {
+        if !self.errors.is_empty() {
+            let errors = self.errors.join("\n  ");
+            bail!(
+                "the cluster in {} has invalid files:\n  {errors}",
+                dir.display()
+            );
+        }
+        Ok([self.faults, self.warnings].concat())
+    }
+}
