@@ -10,6 +10,8 @@ use std::path::Path;
 
 use url::{Host, Url};
 
+use pontoon_common::input;
+
 use super::Error;
 
 /// The name of the master key in a Secret. The same Secret may hold the credentials.
@@ -72,11 +74,6 @@ fn invalid(problem: String) -> Error {
     Error::Content(format!("invalid store credentials: {problem}"))
 }
 
-/// Removes what an editor or `echo` adds around a value: a byte order mark and white space.
-pub(super) fn trimmed(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
-}
-
 impl StoreCredentials {
     /// Validates the keys and values of a Secret. Keys may be in any letter case, and an empty
     /// value counts as absent.
@@ -86,7 +83,7 @@ impl StoreCredentials {
     pub fn from_pairs(pairs: impl Iterator<Item = (String, String)>) -> Result<Self, Error> {
         let mut values = BTreeMap::new();
         for (written, value) in pairs.filter(|(key, _)| key != MASTER_KEY) {
-            let upper = trimmed(&written).to_ascii_uppercase();
+            let upper = input::trim(&written).to_ascii_uppercase();
             let alias = ALIASES.iter().find(|(alias, _)| *alias == upper);
             let name = alias.map_or(upper.as_str(), |(_, key)| key);
             let Some((key, format)) = KEYS.into_iter().find(|(key, _)| *key == name) else {
@@ -96,7 +93,7 @@ impl StoreCredentials {
                      {accepted})"
                 )));
             };
-            let value = trimmed(&value);
+            let value = input::trim(&value);
             if value.is_empty() {
                 continue;
             }
@@ -123,8 +120,8 @@ impl StoreCredentials {
             let key = entry.file_name().to_string_lossy().into_owned();
             // The kubelet keeps the versions of the Secret in entries such as `..data`.
             if !key.starts_with("..") {
-                let value = std::fs::read(entry.path()).map_err(|e| failed(&entry.path(), e))?;
-                pairs.push((key, String::from_utf8_lossy(&value).into_owned()));
+                let value = input::read_text(entry.path()).map_err(|e| failed(&entry.path(), e))?;
+                pairs.push((key, value));
             }
         }
         StoreCredentials::from_pairs(pairs.into_iter())
@@ -176,11 +173,9 @@ fn normalized(format: Format, value: &str) -> Result<String, &'static str> {
             .ok_or("a single line of printable ASCII characters"),
         Format::Label => made_of(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
             .ok_or("a name of letters, digits and hyphens"),
-        Format::Switch => match value.to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "1" => Ok("true".into()),
-            "false" | "no" | "off" | "0" => Ok("false".into()),
-            _ => Err("true or false"),
-        },
+        Format::Switch => input::switch(value)
+            .map(|on| on.to_string())
+            .or(Err("true or false")),
         Format::Endpoint => endpoint(value),
         Format::ServiceAccount => {
             service_account(value).ok_or("the content of a service account's JSON key file")

@@ -7,8 +7,9 @@ use aes_gcm::aead::{Aead, Payload};
 use aes_gcm::{Aes256Gcm, KeyInit};
 use sha2::{Digest, Sha256};
 
+use pontoon_common::input;
+
 use super::Error;
-use super::credentials::trimmed;
 
 /// Bytes of a key.
 const KEY_LEN: usize = 32;
@@ -22,7 +23,7 @@ impl MasterKey {
     /// Reads the text of a key file: 64 hexadecimal digits, white space around them.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let mut key = [0; KEY_LEN];
-        hex::decode_to_slice(trimmed(text), &mut key).map_err(|_| Error::KeyText)?;
+        hex::decode_to_slice(input::trim(text), &mut key).map_err(|_| Error::KeyText)?;
         Ok(Self(key))
     }
 

@@ -71,10 +71,10 @@ impl SavedRules {
 
     /// Reads the file; `None` if it does not exist.
     pub fn read(path: &Path) -> anyhow::Result<Option<SavedRules>> {
-        let parsed = match std::fs::read(path) {
+        let parsed = match pontoon_common::input::read_text(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => Err(error.into()),
-            Ok(text) => SavedRules::parse(&text),
+            Ok(text) => SavedRules::parse(text.as_bytes()),
         };
         let context = || format!("cannot read the rules in {}", path.display());
         parsed.map(Some).with_context(context)

@@ -17,6 +17,8 @@ use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
 use pontoon_backup::scratch::MEMORY;
 use pontoon_backup::{self as backup, Repository};
+use pontoon_common::clock::Clock;
+use pontoon_common::input::{self, Moment, Zone};
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
 use pontoon_control::plan::Plan;
@@ -99,7 +101,8 @@ enum Action {
         place: ArchiveArgs,
         #[command(flatten)]
         of: Of,
-        /// Earliest point in time that must remain restorable (RFC 3339)
+        /// Earliest point in time that must remain restorable, such as "7d ago" or
+        /// "2026-11-12 00:00"; UTC unless a zone follows
         #[arg(long, value_name = "TIME")]
         before: String,
     },
@@ -134,7 +137,7 @@ enum Action {
         #[arg(long, value_enum, default_value_t = Plan::Hobbyist)]
         plan: Plan,
         /// Memory of the node, in MiB
-        #[arg(long, value_name = "MB")]
+        #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
         memory: Option<u64>,
         /// Address on which the gateway listens [default: 127.0.0.1]
         #[arg(long, value_name = "ADDR")]
@@ -151,7 +154,8 @@ enum Action {
         /// Restore up to this log index
         #[arg(long, value_name = "N", conflicts_with = "time")]
         index: Option<u64>,
-        /// Restore up to this time by the primary's clock, such as 2026-11-25T14:03:07Z
+        /// Restore up to this time by the primary's clock, such as "10m ago" or "2026-11-25 14:03";
+        /// UTC unless a zone follows
         #[arg(long, value_name = "TIME")]
         time: Option<String>,
         /// Give keys the TTL that they had at the restore point, instead of their original expiry
@@ -240,7 +244,7 @@ struct ArchiveArgs {
 #[derive(Debug, clap::Args)]
 struct Of {
     /// Cluster id that names the archive [default: the only archive in the store]
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", value_parser = crate::cli::lenient::trimmed)]
     service: Option<String>,
     /// Highest manifest number known to exist; an archive that ends earlier is rejected
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -258,11 +262,12 @@ struct Cluster {
 
 /// Where archives are: a folder, or the URL of an object store. One that was typed wrong is not taken for a folder.
 pub fn parse_store(text: &str) -> Result<String, String> {
+    let text = input::trim_path(text);
     let is_store = match text.split_once(':') {
         Some((_, rest)) if rest.starts_with("//") => {
             url::Url::parse(text).is_ok_and(|url| ObjectStoreScheme::parse(&url).is_ok())
         }
-        Some((scheme, _)) => !["s3", "az", "gs"].contains(&scheme),
+        Some((scheme, _)) => input::find(scheme, ["s3", "az", "gs"]).is_none(),
         None => !text.is_empty(),
     };
     if is_store {
@@ -273,6 +278,16 @@ pub fn parse_store(text: &str) -> Result<String, String> {
                 .into(),
         )
     }
+}
+
+/// Parses a point in time, and tells the user which time zone was assumed.
+fn parse_time(text: &str) -> anyhow::Result<Moment> {
+    let moment = input::time(text, Clock::system().wall_ms(), &Zone::utc());
+    let moment = moment.map_err(|e| anyhow!(e))?;
+    if let Some(note) = moment.note() {
+        eprintln!("backup: {note}");
+    }
+    Ok(moment)
 }
 
 /// How long a node may take to accept a connection.
@@ -398,7 +413,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
             );
         }
         Action::Prune { place, of, before } => {
-            let before = pontoon_common::time::millis(&before).map_err(|e| anyhow!(e))?;
+            let before = parse_time(&before)?.ms;
             let vault = place.vault(of.service, false).await?;
             let gone = vault.prune(of.seen, before).await?;
             print(
@@ -431,12 +446,10 @@ async fn act(action: Action) -> anyhow::Result<()> {
                  or startup",
                 plan.name()
             );
-            let target = match (index, time) {
+            let target = match (index, time.as_deref().map(parse_time).transpose()?) {
                 (Some(index), _) => Target::Index(index),
-                (_, Some(time)) => {
-                    let ms =
-                        pontoon_common::time::millis(&time).and_then(backup::check_restore_time);
-                    Target::Time(ms.map_err(|e| anyhow!(e))?)
+                (_, Some(time)) if !time.is_now => {
+                    Target::Time(backup::check_restore_time(time.ms).map_err(|e| anyhow!(e))?)
                 }
                 _ => Target::Newest,
             };
@@ -631,7 +644,7 @@ async fn in_the_place(
 
 fn master_of(file: &Path) -> anyhow::Result<MasterKey> {
     let path = file.display().to_string();
-    let text = std::fs::read_to_string(file).with_context(|| path.clone())?;
+    let text = input::read_text(file).with_context(|| path.clone())?;
     MasterKey::parse(&text).context(path)
 }
 

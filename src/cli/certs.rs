@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use serde_json::json;
 
-use pontoon_config as config;
+use pontoon_common::input;
+use pontoon_config::parse_cluster_id;
 use pontoon_net::tls::ca::CA_CERT;
 use pontoon_net::tls::{Identity, files};
 use pontoon_supervisor::certs::{Renew, complete, known_nodes};
@@ -46,15 +47,9 @@ pub struct Args {
     output: Output,
 }
 
-/// An id that nodes take: before a CA is made for another one.
-fn parse_cluster_id(text: &str) -> Result<String, String> {
-    let right = "use 1 to 40 lower-case letters, digits and hyphens";
-    config::check_cluster_id(text).map_err(|wrong| format!("{wrong}; {right}"))?;
-    Ok(text.to_string())
-}
-
 /// What a certificate can be for: a host, all hosts of a domain (`*.`), an address.
 pub fn parse_name(text: &str) -> Result<String, String> {
+    let text = input::trim(text);
     parse_host(text.strip_prefix("*.").unwrap_or(text))?;
     Ok(text.replace(['[', ']'], ""))
 }

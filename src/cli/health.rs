@@ -9,6 +9,7 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use pontoon_common::input;
 use pontoon_net::tls;
 use pontoon_term::{ExitStatus, Output, print};
 
@@ -26,7 +27,7 @@ pub struct Args {
     /// Address to check; the server's certificate must be valid for its host
     #[arg(
         long,
-        value_name = "HOST:PORT",
+        value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed,
         default_value = "localhost:6379",
         env = "PONTOON_HEALTH_ADDR"
     )]
@@ -38,7 +39,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Timeout, in milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 2500)]
+    #[arg(long, value_name = "MS", value_parser = input::milliseconds, default_value_t = 2500)]
     timeout_ms: u64,
 }
 
@@ -71,8 +72,7 @@ async fn ask(args: &Args) -> anyhow::Result<String> {
         .connect(name, tcp)
         .await?;
     if let Some(path) = &args.password_file {
-        let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-        let password = text.lines().next().unwrap_or("");
+        let password = input::read_password(path).with_context(|| path.display().to_string())?;
         let auth = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
         let line = exchange(&mut stream, auth.as_bytes()).await?;
         ensure!(line.starts_with('+'), "AUTH failed: {line}");

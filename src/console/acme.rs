@@ -253,7 +253,7 @@ async fn renew(proofs: &Arc<Challenges>, dir: &Path, options: &Options) -> anyho
 /// What clients verify the certificate in `file` with, PEM.
 fn root(file: &Path, options: &Options) -> anyhow::Result<String> {
     if let Some(path) = &options.root {
-        return std::fs::read_to_string(path).with_context(|| path.display().to_string());
+        return pontoon_common::input::read_text(path).with_context(|| path.display().to_string());
     }
     let chain = files::certificates(file)?;
     let trusted = rustls_native_certs::load_native_certs().certs;
@@ -398,8 +398,9 @@ impl Client {
             .timeout(REQUEST_TIMEOUT)
             .https_only(true);
         if let Some(path) = &options.server_ca {
-            let text = std::fs::read(path).with_context(|| path.display().to_string())?;
-            let ca = reqwest::Certificate::from_pem_bundle(&text)?;
+            let text = pontoon_common::input::read_text(path);
+            let text = text.with_context(|| path.display().to_string())?;
+            let ca = reqwest::Certificate::from_pem_bundle(text.as_bytes())?;
             client = client.tls_certs_merge(ca);
         }
         Ok(Client(client.build()?))

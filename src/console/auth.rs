@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 
-use pontoon_common::secret;
+use pontoon_common::{input, secret};
 use pontoon_control::model::{Member, Principal, Role, Token};
 
 use super::db::Store;
@@ -155,11 +155,9 @@ fn count<K: Eq + std::hash::Hash>(
 /// When a file or the store cannot be written.
 pub fn prepare(store: &Store, dir: &Path) -> anyhow::Result<()> {
     // A database that is new while the files are not was lost: what they say holds again.
-    let kept = |name: &str| std::fs::read_to_string(dir.join(name)).ok();
     let kept = |name: &str| {
-        kept(name)
-            .map(|t| t.trim().to_string())
-            .filter(|t| !t.is_empty())
+        let secret = input::read_token(dir.join(name)).ok();
+        secret.filter(|secret| !secret.is_empty())
     };
     let write = |name: &str, secret: &str| {
         let path = dir.join(name);
@@ -248,10 +246,15 @@ pub async fn check(
     password: &str,
 ) -> anyhow::Result<Result<Principal, Refused>> {
     let guard = &console.guard;
+    // Phones capitalize a name and add a space. All spellings share one count of attempts.
+    let typed = input::trim(name);
+    let name = &typed.to_ascii_lowercase();
+    let found = console.store.member(typed)?.or(console.store.member(name)?);
+    let member = found.as_ref().map_or(typed, |(who, _)| who.name.as_str());
     // Addresses within an IPv6 network change by themselves.
     let at = network(from).to_string();
     // This machine is where the first password is.
-    let is_known = from.is_loopback() || console.store.knows(name, &at)?;
+    let is_known = from.is_loopback() || console.store.knows(member, &at)?;
     let now = Instant::now();
     let counted = guard.attempt(from, now);
     if let Err(refused) = counted.and_then(|()| guard.attempt_for(name, is_known, now)) {
@@ -263,7 +266,8 @@ pub async fn check(
         return Ok(Err(Refused::TooMany(1)));
     };
     let _one = guard.one.acquire().await?;
-    let found = console.store.member(name)?;
+    // Read again, because the password may have changed during the wait.
+    let found = console.store.member(member)?;
     let stored = found.as_ref().map_or(&guard.nobody, |(_, hash)| hash);
     let (stored, password) = (stored.clone(), password.to_string());
     let verify = tokio::task::spawn_blocking(move || {

@@ -98,7 +98,11 @@ pub fn digest(value: &Value) -> String {
 
 /// The text values of a Secret.
 pub fn data_of(secret: &core::Secret) -> Data {
-    let text = |value: &ByteString| String::from_utf8_lossy(&value.0).into_owned();
+    let text = |value: &ByteString| match pontoon_common::input::decode(&value.0) {
+        // Only UTF-16 is converted, so that the operator reads back exactly what it wrote.
+        Ok(decoded) if value.0.contains(&0) => decoded,
+        _ => String::from_utf8_lossy(&value.0).into_owned(),
+    };
     let entries = secret.data.iter().flatten();
     entries.map(|(key, v)| (key.clone(), text(v))).collect()
 }

@@ -15,7 +15,7 @@ use crate::{pod, termination};
 pub async fn open(source: &ArchiveSource) -> Result<Repository, Error> {
     let credentials = StoreCredentials::from_dir(Path::new(path::STORE_CREDENTIALS))?;
     let file = Path::new(path::MASTER_KEY).join(MASTER_KEY);
-    let key = std::fs::read_to_string(&file);
+    let key = pontoon_common::input::read_text(&file);
     let key = MasterKey::parse(&key.map_err(|e| Error::Io(file.display().to_string(), e))?)?;
     Repository::open_with(&source.store, &credentials, &key, &source.timeline, false).await
 }

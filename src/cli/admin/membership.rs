@@ -22,13 +22,13 @@ pub struct NewNode {
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
     /// Peer address of the new node
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed)]
     peer_addr: String,
     /// Client address of the new node, as gateways reach it
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed)]
     client_addr: String,
     /// Address announced to clients [default: --client-addr]
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::cli::lenient::trimmed)]
     announced: Option<String>,
     /// Role of the new node
     #[arg(long, value_enum, default_value_t)]
@@ -104,7 +104,7 @@ pub struct Replace {
     #[command(flatten)]
     new: NewNode,
     /// Time limit for the new node to catch up, in seconds
-    #[arg(long, value_name = "S", default_value_t = 600)]
+    #[arg(long, value_name = "S", value_parser = pontoon_common::input::seconds, default_value_t = 600)]
     timeout_s: u64,
 }
 

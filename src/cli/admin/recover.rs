@@ -33,7 +33,7 @@ pub struct Recover {
     #[arg(long, value_name = "ID")]
     new_cluster_id: Option<String>,
     /// Confirm the recovery with the value that this command prints without --confirm
-    #[arg(long, value_name = "NODE@TERM-INDEX")]
+    #[arg(long, value_name = "NODE@TERM-INDEX", value_parser = crate::cli::lenient::trimmed)]
     confirm: Option<String>,
 }
 
@@ -61,7 +61,7 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
             bail!("specify the surviving node with --config FILE, or with --dir and --id")
         }
     };
-    let node = config::Node::load(path.as_deref(), &variables, &[])?;
+    let node = config::Source::read(path.as_deref(), &variables, &[])?.load()?;
     let survivor = Survivor::open(&node.data_dir, node.node_id, node.log_segment_bytes as u32)?;
     let needed = survivor.confirmation();
     match &args.confirm {

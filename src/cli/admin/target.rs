@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use pontoon_admin_client::grpc::{self, Client};
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_common::input;
 use pontoon_config as config;
 use pontoon_net::tls::files::Pair;
 use pontoon_net::tls::peer::{Credentials, Files};
@@ -45,7 +46,7 @@ pub struct TargetArgs {
     #[arg(long, value_name = "FILE", global = true, env = "PONTOON_ADMIN_KEY")]
     key: Option<PathBuf>,
     /// Timeout for each request, in milliseconds
-    #[arg(long, value_name = "MS", global = true, default_value_t = 10_000)]
+    #[arg(long, value_name = "MS", value_parser = input::milliseconds, global = true, default_value_t = 10_000)]
     timeout_ms: u64,
 }
 
@@ -75,14 +76,22 @@ impl TargetArgs {
                 timeout,
             });
         }
-        for addr in &self.addr {
-            if !config::is_host_port(addr) {
-                bail!("invalid --addr {addr}: expected the host:port of a node's peer listener");
+        let mut addrs = Vec::new();
+        for list in &self.addr {
+            let items = input::list(list);
+            // The whole value is quoted, so that credentials in it can be masked.
+            if !items.iter().all(|addr| config::is_host_port(addr)) {
+                bail!("invalid --addr {list}: expected the host:port of a node's peer listener");
             }
+            addrs.extend(items.into_iter().map(String::from));
+        }
+        if addrs.is_empty() {
+            bail!("--addr is empty; specify the host:port of a node's peer listener");
         }
         let missing =
             |flag: &str| anyhow!("--addr also requires --{flag}; see `pontoon admin --help`");
         let cluster_id = self.cluster_id.ok_or_else(|| missing("cluster-id"))?;
+        let cluster_id = input::trim(&cluster_id).to_ascii_lowercase();
         let files = Files {
             ca: self.ca.ok_or_else(|| missing("ca"))?,
             pair: Pair {
@@ -93,7 +102,7 @@ impl TargetArgs {
         let credentials = Credentials::open(&cluster_id, files)?;
         Ok(Cluster {
             credentials,
-            addrs: self.addr,
+            addrs,
             timeout,
         })
     }

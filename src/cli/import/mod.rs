@@ -54,7 +54,7 @@ Examples:
 Exit codes: 0 complete; 1 failed; 3 finished but incomplete (see the report).")]
 pub struct Args {
     /// An RDB file, or redis://[user:password@]host:port (rediss:// for TLS)
-    #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
+    #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true, value_parser = crate::cli::lenient::trimmed)]
     source: String,
     #[command(flatten)]
     service: Service,
@@ -71,7 +71,7 @@ pub struct Args {
     #[arg(long, hide = true)]
     attached: bool,
     /// How long the source's writers stay paused after the cut-over, in seconds; 0 = do not pause
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_pause, default_value_t = 60)]
     pause: u32,
     /// CA certificate that verifies a TLS source (PEM)
     #[arg(long, value_name = "FILE")]
@@ -82,6 +82,11 @@ pub struct Args {
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
+}
+
+fn parse_pause(text: &str) -> Result<u32, String> {
+    let seconds = pontoon_common::input::seconds(text)?;
+    u32::try_from(seconds).map_err(|_| format!("use at most {} seconds", u32::MAX))
 }
 
 /// Carries it out.

@@ -5,6 +5,8 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use pontoon_common::input;
+
 use super::{execute, texts};
 use crate::{Console, Error};
 
@@ -24,8 +26,8 @@ const YES_NO: &[&str] = &["yes", "no"];
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "allow-list",
-        about: "IP addresses and CIDR blocks that may connect, separated by spaces, such as \
-                10.0.0.0/8 2001:db8::/32; empty allows all",
+        about: "IP addresses and CIDR blocks that may connect, separated by spaces or commas, \
+                such as 10.0.0.0/8 2001:db8::/32; empty allows all",
         choices: &[],
     },
     Setting {
@@ -64,7 +66,7 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "restricted-commands",
-        about: "Commands that are disabled for all clients, separated by spaces",
+        about: "Commands that are disabled for all clients, separated by spaces or commas",
         choices: &[],
     },
     Setting {
@@ -79,7 +81,8 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "timeout",
-        about: "Seconds after which an idle client is disconnected; 0 = never",
+        about: "Seconds, or a duration such as 5m, after which an idle client is disconnected; \
+                0 = never",
         choices: &[],
     },
     Setting {
@@ -124,17 +127,24 @@ impl Console {
         Ok(sets.collect())
     }
 
+    /// Converts names and values from the way people write them to what CONFIG SET accepts.
+    pub(crate) fn normalize_settings(
+        wanted: &[(String, String)],
+    ) -> Result<Vec<(String, String)>, Error> {
+        let names: Vec<&str> = SETTINGS.iter().map(|s| s.name).collect();
+        let normalized = wanted.iter().map(|(name, value)| {
+            let name = input::choice("setting", name, &names).map_err(Error::Invalid)?;
+            let invalid = |why| Error::Invalid(format!("{name}: {why}"));
+            Ok((name.to_string(), normalize(name, value).map_err(invalid)?))
+        });
+        normalized.collect()
+    }
+
     /// Sets all of them or none.
     pub(crate) async fn set(&self, id: &str, wanted: &[(String, String)]) -> Result<(), Error> {
+        let wanted = Console::normalize_settings(wanted)?;
         let mut words = vec!["CONFIG", "SET"];
-        for (name, value) in wanted {
-            if SETTINGS.iter().all(|s| s.name != name) {
-                let names: Vec<&str> = SETTINGS.iter().map(|s| s.name).collect();
-                return Err(Error::Invalid(format!(
-                    "unknown setting {name:?}; expected one of {}",
-                    names.join(", ")
-                )));
-            }
+        for (name, value) in &wanted {
             words.extend([name.as_str(), value.as_str()]);
         }
         if wanted.is_empty() {
@@ -144,5 +154,123 @@ impl Console {
         execute(&mut talk, &words).await?;
         self.update_rules_copy(id).await;
         Ok(())
+    }
+}
+
+/// The value of the setting `name` for CONFIG SET, which reports the mistakes that remain.
+fn normalize(name: &str, value: &str) -> Result<String, String> {
+    let value = input::trim(value);
+    let setting = SETTINGS.iter().find(|s| s.name == name);
+    let choices = setting.map_or(&[][..], |s| s.choices);
+    Ok(match name {
+        "allow-list" | "restricted-commands" => {
+            let items = input::list(value);
+            // An empty list removes a protection, so that must not happen by accident.
+            if items.is_empty() && value.contains('#') {
+                return Err("the list contains only comments; to clear it, leave it empty".into());
+            }
+            items.join(" ")
+        }
+        "timeout" => input::seconds(value)?.to_string(),
+        "lfu-decay-time" => input::duration(value, input::MINUTE)?.to_string(),
+        "client-output-buffer-limit" => buffer_limits(value)?,
+        _ if choices == YES_NO => match input::switch(value) {
+            Ok(on) => if on { "yes" } else { "no" }.into(),
+            Err(_) => value.into(),
+        },
+        _ => input::find(value, choices.iter().copied())
+            .unwrap_or(value)
+            .into(),
+    })
+}
+
+/// Normalizes groups of `CLASS HARD SOFT SECONDS`.
+fn buffer_limits(value: &str) -> Result<String, String> {
+    let mut words: Vec<String> = Vec::new();
+    for word in value
+        .split_whitespace()
+        .map(|word| word.trim_end_matches(','))
+    {
+        let is_class = input::find(word, ["normal", "slave", "replica", "pubsub"]).is_some();
+        let is_unit = !is_class && word.bytes().all(|b| b.is_ascii_alphabetic());
+        match words.last_mut().filter(|_| is_unit) {
+            Some(number) => number.push_str(word),
+            None => words.push(word.into()),
+        }
+    }
+    for [_, hard, soft, seconds] in words.as_chunks_mut::<4>().0 {
+        for size in [hard, soft] {
+            // In Redis, whose meaning these keep, 1k, 1m and 1g are powers of 1000.
+            let digits = size.strip_suffix(['k', 'm', 'g', 'K', 'M', 'G']);
+            if digits.is_none_or(|digits| digits.parse::<u64>().is_err()) {
+                *size = input::size(size, input::BYTE)?.to_string();
+            }
+        }
+        *seconds = input::seconds(seconds)?.to_string();
+    }
+    Ok(words.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn normalized(name: &str, value: &str) -> Result<String, Error> {
+        let pairs = Console::normalize_settings(&[(name.into(), value.into())])?;
+        assert_eq!(Console::normalize_settings(&pairs)?, pairs);
+        Ok(format!("{}={}", pairs[0].0, pairs[0].1))
+    }
+
+    #[test]
+    fn settings_are_accepted_as_people_type_them() {
+        for (name, value, expected) in [
+            (
+                "Allow_List",
+                "10.0.0.0/8, # office\r\n::1",
+                "allow-list=10.0.0.0/8 ::1",
+            ),
+            ("allow-list", " ", "allow-list="),
+            (
+                "restricted-commands",
+                "KEYS,debug",
+                "restricted-commands=KEYS debug",
+            ),
+            (
+                "maxmemory-policy",
+                " ALLKEYS_LRU",
+                "maxmemory-policy=allkeys-lru",
+            ),
+            ("functions", "True", "functions=yes"),
+            ("timeout", "5 min", "timeout=300"),
+            ("lfu-decay-time", "1h", "lfu-decay-time=60"),
+            (
+                "notify-keyspace-events",
+                "KEe ",
+                "notify-keyspace-events=KEe",
+            ),
+            (
+                "client-output-buffer-limit",
+                "normal 0 0 0, pubsub 1.5 KiB 1k 1m",
+                "client-output-buffer-limit=normal 0 0 0 pubsub 1536 1k 60",
+            ),
+        ] {
+            assert_eq!(normalized(name, value).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn an_error_names_the_setting() {
+        for (name, value, reason) in [
+            ("dir", "/", "unknown setting \"dir\""),
+            ("timeout", "1GB", "timeout: invalid duration"),
+            (
+                "allow-list",
+                "# office 10.0.0.0/8",
+                "allow-list: the list contains only",
+            ),
+        ] {
+            let error = normalized(name, value).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_common::secret;
+use pontoon_common::{input, secret};
 use pontoon_control::model::Service;
 
 use super::{CommandError, execute, texts};
@@ -17,18 +17,7 @@ use crate::auth::hashed;
 use crate::{Console, Error, limits, now_ms};
 
 /// A predefined set of permissions for an ACL user.
-#[derive(
-    Debug,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Serialize,
-    serde::Deserialize,
-    ToSchema,
-    strum::EnumString,
-    strum::IntoStaticStr,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, strum::IntoStaticStr)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum Preset {
@@ -63,6 +52,26 @@ impl Preset {
                 "-@dangerous",
             ],
         }
+    }
+}
+
+impl std::str::FromStr for Preset {
+    type Err = strum::ParseError;
+
+    fn from_str(text: &str) -> Result<Preset, Self::Err> {
+        let found = Preset::ALL
+            .into_iter()
+            .find(|p| input::same(text, p.name()));
+        found.ok_or(strum::ParseError::VariantNotFound)
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Preset {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Preset, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let name = input::choice("preset", &text, &Preset::ALL.map(Preset::name));
+        let name = name.map_err(serde::de::Error::custom)?;
+        name.parse().map_err(serde::de::Error::custom)
     }
 }
 
@@ -238,6 +247,8 @@ mod tests {
             assert_eq!(preset.name(), name);
             assert_eq!(name.parse(), Ok(preset));
             assert_eq!(serde_json::json!(preset), name);
+            let typed = serde_json::json!(format!(" {}", name.to_uppercase()));
+            assert_eq!(serde_json::from_value::<Preset>(typed).unwrap(), preset);
         }
         assert!("ReadOnly".parse::<Preset>().is_err());
     }
