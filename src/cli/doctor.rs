@@ -32,7 +32,8 @@ pub struct Args {
     #[arg(long, value_name = "DIR", default_value = ".")]
     data_dir: PathBuf,
     /// Memory of the node's plan, in MiB
-    #[arg(long, value_name = "MB", value_parser = pontoon_common::input::mebibytes, default_value_t = 1024)]
+    #[arg(long, value_name = "MB", default_value_t = 1024)]
+    #[arg(value_parser = pontoon_common::input::mebibytes)]
     memory: u64,
     /// Address on which the node or a gateway will listen; repeat for more
     #[arg(long = "listen", value_name = "ADDR:PORT")]

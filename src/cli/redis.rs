@@ -13,7 +13,8 @@ pub use pontoon_psync::{Conn, Uri};
 #[derive(Debug, clap::Args)]
 pub struct Service {
     /// Service URI; alternatively, use --dir
-    #[arg(long, value_name = "URI", env = "PONTOON_URI", hide_env_values = true, value_parser = crate::cli::lenient::trimmed)]
+    #[arg(long, value_name = "URI", env = "PONTOON_URI", hide_env_values = true)]
+    #[arg(value_parser = crate::cli::lenient::trimmed)]
     service: Option<String>,
     /// CA certificate that verifies the service (PEM)
     #[arg(long, value_name = "FILE", env = "PONTOON_CA")]

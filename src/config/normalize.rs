@@ -27,7 +27,7 @@ pub(super) fn keys(table: Table, problems: &mut Vec<Problem>) -> Table {
     renamed
 }
 
-/// Converts the value of the key `name`. A value of the wrong type is left for the caller to report.
+/// Converts the value of the key `name`. The caller reports a value of the wrong type.
 pub(super) fn value(name: &str, kind: Kind, value: Value) -> Result<Value, Problem> {
     match (kind, value) {
         (_, Value::String(text)) => string(name, kind, &text).ok_or_else(|| {

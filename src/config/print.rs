@@ -13,7 +13,7 @@ pub fn documented() -> String {
         "# The configuration of one Pontoon node.\n\
          # Each key can also be set by a flag (--client-addr) or an environment variable\n\
          # (PONTOON_CLIENT_ADDR). Flags override variables, and variables override this file.\n\
-         # Sizes and durations may have a unit, in quotes: memory_mib = \"4GB\", idle_timeout_s = \"1h\".\n",
+         # A size or duration may have a unit, in quotes: memory_mib = \"4GB\".\n",
     );
     for key in KEYS {
         text.push('\n');

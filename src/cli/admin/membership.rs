@@ -104,7 +104,8 @@ pub struct Replace {
     #[command(flatten)]
     new: NewNode,
     /// Time limit for the new node to catch up, in seconds
-    #[arg(long, value_name = "S", value_parser = pontoon_common::input::seconds, default_value_t = 600)]
+    #[arg(long, value_name = "S", default_value_t = 600)]
+    #[arg(value_parser = pontoon_common::input::seconds)]
     timeout_s: u64,
 }
 

@@ -46,7 +46,8 @@ pub struct TargetArgs {
     #[arg(long, value_name = "FILE", global = true, env = "PONTOON_ADMIN_KEY")]
     key: Option<PathBuf>,
     /// Timeout for each request, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = input::milliseconds, global = true, default_value_t = 10_000)]
+    #[arg(long, value_name = "MS", global = true, default_value_t = 10_000)]
+    #[arg(value_parser = input::milliseconds)]
     timeout_ms: u64,
 }
 

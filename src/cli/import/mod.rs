@@ -54,7 +54,8 @@ Examples:
 Exit codes: 0 complete; 1 failed; 3 finished but incomplete (see the report).")]
 pub struct Args {
     /// An RDB file, or redis://[user:password@]host:port (rediss:// for TLS)
-    #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true, value_parser = crate::cli::lenient::trimmed)]
+    #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
+    #[arg(value_parser = crate::cli::lenient::trimmed)]
     source: String,
     #[command(flatten)]
     service: Service,
