@@ -1,7 +1,8 @@
 //! An admin session on a node: RESP over mutual TLS on the peer port. No command is restricted in
 //! such a session.
 //!
-//! Invariants: one request runs at a time, with a timeout. A session that has failed is not reused.
+//! Invariants: one request or pipeline runs at a time, with a timeout. A session that has failed is
+//! not reused.
 
 use std::io;
 use std::sync::Arc;
@@ -49,19 +50,46 @@ impl AdminSession {
     /// # Errors
     /// When the session ends or takes too long: whether the command was carried out is not known then.
     pub async fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Value> {
-        let answered = tokio::time::timeout(REPLY_TIMEOUT, self.exchange(words));
-        answered.await.unwrap_or_else(|_| {
-            Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                format!("timed out after {} s", REPLY_TIMEOUT.as_secs()),
-            ))
+        within_timeout(async {
+            let mut out = Vec::new();
+            put_request(&mut out, words);
+            self.send(&out).await?;
+            self.receive().await
         })
+        .await
     }
 
-    async fn exchange<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Value> {
-        let mut out = Vec::new();
-        put_request(&mut out, words);
-        self.stream.write_all(&out).await?;
+    /// Sends several commands at once and returns one reply for each, error replies included.
+    /// Nothing is read until all are sent, so the commands or their replies must be small.
+    ///
+    /// # Errors
+    /// As for [`AdminSession::ask`]. The timeout applies to all commands together.
+    pub async fn pipeline<W: AsRef<[u8]>>(
+        &mut self,
+        commands: &[Vec<W>],
+    ) -> io::Result<Vec<Value>> {
+        within_timeout(async {
+            let mut out = Vec::new();
+            for words in commands {
+                put_request(&mut out, words);
+            }
+            self.send(&out).await?;
+            let mut replies = Vec::with_capacity(commands.len());
+            while replies.len() < commands.len() {
+                replies.push(self.receive().await?);
+            }
+            Ok(replies)
+        })
+        .await
+    }
+
+    async fn send(&mut self, requests: &[u8]) -> io::Result<()> {
+        self.stream.write_all(requests).await?;
+        // TLS keeps the end of a large request in its buffer while the socket is full.
+        self.stream.flush().await
+    }
+
+    async fn receive(&mut self) -> io::Result<Value> {
         loop {
             let parsed = parse_value(&self.read).map_err(io::Error::other)?;
             if let Some((value, taken)) = parsed {
@@ -76,4 +104,14 @@ impl AdminSession {
             }
         }
     }
+}
+
+async fn within_timeout<T>(exchange: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let answered = tokio::time::timeout(REPLY_TIMEOUT, exchange);
+    answered.await.unwrap_or_else(|_| {
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("timed out after {} s", REPLY_TIMEOUT.as_secs()),
+        ))
+    })
 }
