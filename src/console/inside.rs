@@ -3,7 +3,7 @@
 //! This file opens the session and converts replies. The operations are in `settings`, `users` and
 //! `browser`.
 
-mod browser;
+pub(crate) mod browser;
 mod settings;
 mod users;
 

@@ -1,6 +1,14 @@
-//! Read-only views of a service: its slow log, connected clients, keys and values.
+//! The data browser. This file has the slow log, the client list, and the first API's lossy views
+//! of keys and values. The submodules, which keep every byte, serve the Data tab and its API.
 //!
-//! Invariant: nothing here modifies the data.
+//! Invariant: only `edit` modifies the data.
+
+pub mod blob;
+mod database;
+pub mod edit;
+pub mod keys;
+pub mod memory;
+pub mod values;
 
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,23 +1,51 @@
-//! Read-only API routes and pages: a service's slow log, clients, keys, node logs and metrics.
+//! The routes of the Data tab, and the API routes for a service's slow log, clients, key list, node
+//! logs and recent samples.
+//!
+//! Invariant: every page reads through `Operations`, which refuses viewers.
+
+mod address;
+mod api;
+mod editor;
+mod key;
+mod list;
+mod memory;
+mod submit;
+mod text;
 
 use std::sync::Arc;
 
-use axum::Json;
-use maud::html;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Json, Router};
+use maud::{Markup, html};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::framed;
-use super::imports::import_form;
 use crate::inside::{Keys, Slow};
 use crate::metrics_history::Sample;
 use crate::web::api::Reads;
-use crate::web::layout::{Answer, failed, stamp};
+use crate::web::layout::{file, link};
 use crate::web::problem::{Path, Problem, Query, Wrong};
+use crate::web::service::{Tab, tab_error, tab_page};
 use crate::web::user::{SessionUser, TokenUser};
 use crate::{Console, Error};
+
+/// The pages of the Data tab, with their style sheet and script.
+pub fn routes() -> Router<Arc<Console>> {
+    let style = || file("text/css", include_str!("browser/data.css"));
+    let script = || file("text/javascript", include_str!("browser/data.js"));
+    let edit = get(key::element_page).post(submit::submit);
+    Router::new()
+        .route("/services/{id}/data", get(list::page))
+        .route("/services/{id}/data/new", get(editor::new_key_page))
+        .route("/services/{id}/data/edit", edit)
+        .route("/services/{id}/data/delete", get(key::delete_page))
+        .route("/services/{id}/data/memory", get(memory::page))
+        .route("/data.css", get(style))
+        .route("/data.js", get(script))
+}
 
 /// The API routes of this module.
 pub fn api() -> OpenApiRouter<Arc<Console>> {
@@ -27,6 +55,21 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
         .routes(routes!(keys))
         .routes(routes!(log))
         .routes(routes!(samples))
+        .merge(api::router())
+}
+
+/// The Data tab around a page's body, or around the error that prevented it.
+fn tab(person: &SessionUser, id: &str, body: Result<Markup, Error>) -> Response {
+    let version = [("v", env!("CARGO_PKG_VERSION"))];
+    let page = body.and_then(|body| {
+        let body = html! {
+            link rel="stylesheet" href=(link("/data.css", &version));
+            script src=(link("/data.js", &version)) defer {}
+            div.data { (body) }
+        };
+        tab_page(person, id, Tab::Data, &body)
+    });
+    page.unwrap_or_else(|error| tab_error(person, id, Tab::Data, &error))
 }
 
 /// Returns the primary's slow log, newest first.
@@ -96,159 +139,4 @@ async fn samples(
     Path(id): Path<String>,
 ) -> Result<Json<Vec<Sample>>, Problem> {
     Ok(Json(desk.samples(&id)?))
-}
-
-/// The page of slow commands.
-pub async fn slow_page(person: SessionUser, Path(id): Path<String>) -> Answer {
-    let fail = |e: Error| failed(Some(&person), &e);
-    let slow = person.desk.slow(&id).await.map_err(fail)?;
-    let body = html! {
-        section.card {
-            @if slow.is_empty() { p.hint { "No command has exceeded slowlog-log-slower-than." } }
-            @else {
-                table {
-                    thead {
-                        tr { th { "Time" } th { "Duration" } th { "Command" } th { "Client" } }
-                    }
-                    tbody {
-                        @for s in &slow {
-                            tr {
-                                td { (stamp(s.at_s * 1000)) }
-                                td { (format!("{:.1}", s.micros as f64 / 1000.0)) " ms" }
-                                td { code { (s.command) } }
-                                td { (s.client) }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    };
-    framed(&person, &id, "Slow log", &body).map_err(fail)
-}
-
-/// The page of connected clients.
-pub async fn clients_page(person: SessionUser, Path(id): Path<String>) -> Answer {
-    let fail = |e: Error| failed(Some(&person), &e);
-    let clients = person.desk.clients(&id).await.map_err(fail)?;
-    let shown = [
-        "addr", "name", "user", "age", "idle", "db", "cmd", "lib-name",
-    ];
-    let of = |line: &str, what: &str| {
-        let found = line
-            .split(' ')
-            .find_map(|w| w.strip_prefix(what)?.strip_prefix('='));
-        found.unwrap_or_default().to_string()
-    };
-    let body = html! {
-        section.card {
-            p.hint { "Clients connected to the primary: " (clients.len()) }
-            table {
-                thead { tr { @for what in shown { th { (what) } } } }
-                tbody { @for line in clients.iter().take(500) { tr { @for what in shown { td { (of(line, what)) } } } } }
-            }
-        }
-    };
-    framed(&person, &id, "Clients", &body).map_err(fail)
-}
-
-/// What is shown of the data.
-#[derive(Debug, Default, Deserialize)]
-pub struct Shown {
-    db: Option<u32>,
-    pattern: Option<String>,
-    cursor: Option<String>,
-    key: Option<String>,
-}
-
-/// The page of data.
-pub async fn data_page(
-    person: SessionUser,
-    Path(id): Path<String>,
-    Query(shown): Query<Shown>,
-) -> Answer {
-    let fail = |e: Error| failed(Some(&person), &e);
-    let (db, desk) = (shown.db.unwrap_or(0), &person.desk);
-    let pattern = shown.pattern.clone().unwrap_or_default();
-    let path = format!("/services/{id}/data");
-    let link = |more: &[(&str, &str)]| {
-        let mut query = url::form_urlencoded::Serializer::new(String::new());
-        query
-            .append_pair("db", &db.to_string())
-            .append_pair("pattern", &pattern);
-        query.extend_pairs(more);
-        format!("{path}?{}", query.finish())
-    };
-    let body = match &shown.key {
-        Some(key) => {
-            let value = desk.value(&id, db, key).await.map_err(fail)?;
-            html! {
-                p { a href=(link(&[])) { "← Keys" } }
-                section.card {
-                    h2 { code { (key) } }
-                    table { tbody { @for (name, value) in &value {
-                        tr { @if !name.is_empty() { td { code { (name) } } } td { pre { (value) } } }
-                    } } }
-                    p.hint { "Long values and large collections are truncated." }
-                }
-            }
-        }
-        None => {
-            let cursor = shown.cursor.as_deref().unwrap_or("0");
-            let found = desk.keys(&id, db, &pattern, cursor).await.map_err(fail)?;
-            html! {
-                section.card {
-                    form.actions method="get" action=(path) {
-                        label for="pattern" { "Pattern" }
-                        input #pattern name="pattern" value=(pattern) placeholder="*" autocomplete="off";
-                        label for="db" { "Database" }
-                        input #db name="db" type="number" min="0" max="16383" value=(db) required;
-                        button { "Search" }
-                    }
-                    @if found.keys.is_empty() {
-                        p.hint {
-                            @if found.cursor == "0" { "No matching keys." }
-                            @else { "No matches among the keys scanned so far." }
-                        }
-                    }
-                    @else {
-                        table {
-                            thead { tr { th { "Key" } th { "Type" } th { "Expires" } } }
-                            tbody { @for key in &found.keys {
-                                tr {
-                                    td { a href=(link(&[("key", &key.name)])) { (key.name) } }
-                                    td { (key.kind) }
-                                    td { @if key.ttl_ms < 0 { "never" } @else { "in " (key.ttl_ms / 1000) " s" } }
-                                }
-                            } }
-                        }
-                    }
-                    @if found.cursor != "0" { p { a href=(link(&[("cursor", &found.cursor)])) { "More" } } }
-                }
-                (import_form(&person, &id))
-            }
-        }
-    };
-    framed(&person, &id, "Data", &body).map_err(fail)
-}
-
-/// The page of logs.
-pub async fn logs_page(person: SessionUser, Path(id): Path<String>) -> Answer {
-    let fail = |e: Error| failed(Some(&person), &e);
-    let nodes = person.desk.overview(&id).map_err(fail)?.nodes;
-    let (desk, service) = (&person.desk, &id);
-    let log = |node: u64| async move { (node, desk.node_log(service, node).await) };
-    let logs = futures_util::future::join_all(nodes.iter().map(|n| n.id).map(log)).await;
-    let body = html! {
-        @for (node, log) in &logs {
-            section.card {
-                h2 { "Node " (node) }
-                @match log {
-                    Ok(text) => pre.log tabindex="0" { (text) },
-                    Err(why) => p.problem { (why.to_string()) },
-                }
-            }
-        }
-    };
-    framed(&person, &id, "Logs", &body).map_err(fail)
 }

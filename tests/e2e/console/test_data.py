@@ -1,0 +1,395 @@
+"""The Data tab and its API: every type, any bytes, large values, concurrent changes and roles."""
+
+import html
+import html.parser
+import http.client
+import http.cookies
+import json
+import re
+import ssl
+import threading
+from urllib.parse import urlencode
+
+import pytest
+
+from harness import Console
+
+HOSTILE = b'</textarea><script>alert("x")</script>'
+NAMES = [b"", b"\xff\x00\r\n", b" a&b=%41+ ", HOSTILE]
+
+
+class Page(html.parser.HTMLParser):
+    """The links and forms of a page, with the values that a browser would submit."""
+
+    def __init__(self, status, text):
+        super().__init__()
+        self.status, self.text, self.links, self.forms, self.invalid = status, text, [], [], []
+        self.open = self.select = None
+        self.feed(text)
+
+    def handle_starttag(self, tag, attributes):
+        given = dict(attributes)
+        if given.get("aria-invalid"):
+            self.invalid.append(given["name"])
+        if tag == "form":
+            self.forms.append({"action": given["action"], "fields": {}, "buttons": []})
+        elif tag in ("a", "textarea"):
+            self.open = {**given, "text": ""}
+        elif tag == "button" and self.forms:
+            self.open = {**given, "text": ""}
+            self.forms[-1]["buttons"].append(self.open)
+        elif tag == "input":
+            self.forms[-1]["fields"][given["name"]] = given.get("value", "")
+        elif tag == "select":
+            self.select = given["name"]
+        elif tag == "option":
+            fields = self.forms[-1]["fields"]
+            if "selected" in given or self.select not in fields:
+                fields[self.select] = given["value"]
+
+    def handle_data(self, text):
+        if self.open:
+            self.open["text"] += text
+
+    def handle_endtag(self, tag):
+        if tag == "a":
+            self.links.append(self.open)
+        elif tag == "textarea":
+            self.forms[-1]["fields"][self.open["name"]] = self.open["text"].removeprefix("\n")
+        if tag in ("a", "textarea", "button"):
+            self.open = None
+
+    def link(self, text):
+        return next(link["href"] for link in self.links if link["text"] == text)
+
+    def form(self, button):
+        """The URL and the fields that pressing a button submits."""
+        for form in self.forms:
+            for found in form["buttons"]:
+                if found["text"] == button:
+                    pressed = {found["name"]: found["value"]} if "name" in found else {}
+                    return form["action"], {**form["fields"], **pressed}
+        raise AssertionError(f"no button {button!r} in {self.text}")
+
+    def message(self):
+        found = re.search(r'class="(?:notice success|field-error)"[^>]*>([^<]*)', self.text)
+        return html.unescape(found[1])
+
+
+class Browser:
+    """A signed-in user who follows links and redirects and submits forms."""
+
+    def __init__(self, console, name, password):
+        self.console, self.cookies = console, {}
+        self.context = ssl.create_default_context(cafile=console.dir / "ca.pem")
+        page = self.press(self.get("/sign-in"), "Sign in", name=name, password=password)
+        assert page.status == 200
+
+    def send(self, method, path, body=None, headers=()):
+        cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items() if value)
+        form = "application/x-www-form-urlencoded"
+        connection = http.client.HTTPSConnection(
+            "localhost", self.console.port, timeout=60, context=self.context
+        )
+        try:
+            headers = {"Cookie": cookies, "Content-Type": form, **dict(headers)}
+            connection.request(method, path, body, headers)
+            response = connection.getresponse()
+            text = response.read().decode()
+        finally:
+            connection.close()
+        for header in response.headers.get_all("Set-Cookie", []):
+            self.cookies.update({k: v.value for k, v in http.cookies.SimpleCookie(header).items()})
+        if response.status == 303:
+            return self.get(response.headers["Location"])
+        assert "<script>" not in text
+        return Page(response.status, text)
+
+    def get(self, path):
+        return self.send("GET", path)
+
+    def follow(self, page, link):
+        return self.get(page.link(link))
+
+    def press(self, page, button, **typed):
+        action, fields = page.form(button)
+        assert typed.keys() <= fields.keys()
+        sent = {name: re.sub(r"\r\n|\r|\n", "\r\n", v) for name, v in {**fields, **typed}.items()}
+        return self.send("POST", action, urlencode(sent))
+
+
+class Tab:
+    """One service's data, reached by a Redis client, the API and the pages."""
+
+    def __init__(self, console):
+        self.console, self.id = console, console.create("hobbyist")
+        self.redis, self.path = console.service(self.id).client(), f"/services/{self.id}/data"
+        password = (console.dir / "operator-password").read_text().strip()
+        self.browser = Browser(console, "operator", password)
+
+    def read(self, route, **query):
+        return self.console.api("GET", f"{self.path}/{route}?{urlencode(query)}")
+
+    def edit(self, action, key, **fields):
+        return self.console.api("POST", self.path + "/edit", dict(action=action, key=key, **fields))
+
+    def page(self, key):
+        return self.browser.get(f"{self.path}?key_hex={key.hex()}")
+
+    def pages(self, route, member, **query):
+        """The items of each page of a listing."""
+        cursor = ""
+        while cursor is not None:
+            status, page = self.read(route, cursor=cursor, **query)
+            assert status == 200, page
+            cursor = page["cursor"]
+            yield page[member]
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    console = Console(tmp_path_factory.mktemp("data") / "console", ())
+    try:
+        console.start()
+        yield Tab(console)
+    finally:
+        console.stop()
+
+
+@pytest.fixture
+def tab(shared):
+    shared.redis.flushall()
+    return shared
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_any_name_works_as_a_key_and_as_a_field(tab, name):
+    browser = tab.browser
+    tab.redis.hset(name, name, "old")
+    [link] = [a["href"] for a in browser.get(tab.path).links if "&key" in a["href"]]
+    saved = browser.press(browser.follow(browser.get(link), "Edit"), "Save", value="new")
+    assert saved.message() == "Field saved."
+    assert tab.redis.hgetall(name) == {name: b"new"}
+
+    [listed] = tab.read("keys")[1]["keys"]
+    assert listed["name"] == ({"hex": name.hex()} if b"\xff" in name else name.decode())
+    assert tab.edit("expire", listed["name"], ttl="1h")[0] == 200
+    assert 3500 < tab.redis.ttl(name) <= 3600
+
+    question = browser.follow(saved, "Delete key")
+    assert tab.redis.exists(name)
+    assert browser.press(question, "Delete key").message() == "Key deleted."
+    assert tab.redis.dbsize() == 0
+
+
+def test_saving_keeps_untouched_bytes_and_the_expiry(tab):
+    values = [b"\na\n", b"a\r\nb\r\n", b"a\r\nb\nc\r", b"C:\\new", bytes(range(256)), *NAMES]
+    for value in values:
+        tab.redis.set("k", value, ex=1000)
+        page = tab.page(b"k")
+        saved = tab.browser.press(page, "Save", value=page.form("Save")[1]["value"] + "!")
+        assert saved.message() == "Value saved."
+        assert tab.redis.get("k") == value + b"!"
+        assert 900 < tab.redis.ttl("k") <= 1000
+
+
+def test_every_type_is_created_edited_and_emptied_on_the_pages(tab):
+    browser, redis = tab.browser, tab.redis
+
+    def create(kind, **typed):
+        form = browser.follow(browser.follow(browser.get(tab.path), "New key"), kind)
+        page = browser.press(form, "Create key", key=kind, ttl=" 2H ", **typed)
+        assert page.message() == "Key created."
+        return page
+
+    def edit(page, **typed):
+        return browser.press(browser.follow(page, "Edit"), "Save", **typed)
+
+    def remove(page, noun):
+        return browser.press(browser.follow(page, "Remove"), f"Remove {noun}")
+
+    create("String", value=r"\xff\x00", format="escaped")
+    assert redis.get("String") == b"\xff\x00"
+
+    page = browser.press(create("Hash", name="a", value="1"), "Add field", name="b", value="")
+    remove(page, "field")
+    assert redis.hgetall("Hash") == {b"b": b""}
+
+    page = browser.press(create("List", value="x"), "Add element", value="y")
+    page = edit(browser.press(page, "Add element", value="w", end="head"), value="y")
+    assert redis.lrange("List", 0, -1) == [b"y", b"x", b"y"]
+    last = [link["href"] for link in page.links if link["text"] == "Remove"][-1]
+    browser.press(browser.get(last), "Remove element")
+    assert redis.lrange("List", 0, -1) == [b"y", b"x"]
+
+    members = edit(create("Set", name="a"), new_name="b")
+    assert redis.smembers("Set") == {b"b"}
+
+    edit(create("Sorted set", name="a", value="1"), new_name="b", value=" -2.5 ")
+    assert redis.zrange("Sorted set", 0, -1, withscores=True) == [(b"b", -2.5)]
+
+    page = create("Stream", name="1-1", **{"field-1": "f", "value-1": "v"})
+    page = browser.press(page, "Add entry", name="2-1", **{"field-1": "g", "field-3": "h"})
+    assert "<pre>\nv</pre>" in browser.follow(page, "View").text
+    remove(page, "entry")
+    assert redis.xrange("Stream") == [(b"2-1", {b"g": b"", b"h": b""})]
+
+    assert [7000 < redis.ttl(key) <= 7200 for key in redis.keys()] == [True] * 6
+    assert browser.press(members, "Remove expiry").message() == "Expiry removed."
+    assert redis.ttl("Set") == -1
+    assert "was deleted" in remove(members, "member").message()
+    assert not redis.exists("Set")
+
+
+def test_a_refused_form_comes_back_filled_in(tab):
+    browser = tab.browser
+    tab.redis.zadd("z", {"taken": 1})
+    page, new = tab.page(b"z"), browser.get(tab.path + "/new")
+    for start, button, typed, status, at_fault in [
+        (page, "Add member", {"name": "mine", "value": "high"}, 422, "value"),
+        (page, "Add member", {"name": "taken", "value": "2"}, 409, "name"),
+        (page, "Set expiry", {"ttl": "soon"}, 422, "ttl"),
+        (page, "Set expiry", {"ttl": "0"}, 422, "ttl"),
+        (new, "Create key", {"key": "z", "value": HOSTILE.decode()}, 409, "key"),
+        (new, "Create key", {"key": "k", "db": "9999"}, 422, "db"),
+        (new, "Create key", {"key": "k", "value": r"\q", "format": "escaped"}, 422, "value"),
+    ]:
+        refused = browser.press(start, button, **typed)
+        assert (refused.status, refused.invalid) == (status, [at_fault]), typed
+        assert typed.items() <= refused.form(button)[1].items()
+    assert browser.press(page, "Set expiry", ttl="1h", csrf="wrong").status == 403
+    assert browser.get(tab.path + "?db=9999").invalid == ["db"]
+    assert (tab.redis.keys(), tab.redis.ttl("z"), tab.redis.zscore("z", "taken")) == ([b"z"], -1, 1)
+
+
+def test_a_concurrent_change_is_not_overwritten_silently(tab):
+    browser, redis = tab.browser, tab.redis
+    redis.set("k", "first")
+    page = tab.page(b"k")
+    redis.set("k", "theirs")
+    refused = browser.press(page, "Save", value="mine")
+    assert (refused.status, refused.invalid, redis.get("k")) == (409, ["value"], b"theirs")
+    assert "theirs" in refused.text
+    assert browser.press(refused, "Save").message() == "Value saved."
+    assert redis.get("k") == b"mine"
+
+    redis.delete("k")
+    gone = browser.press(page, "Save", value="mine")
+    assert (gone.status, gone.form("Save")[1]["value"], redis.exists("k")) == (404, "mine", 0)
+
+    redis.rpush("list", "a", "b")
+    question = browser.follow(tab.page(b"list"), "Remove")
+    redis.lpop("list")
+    assert browser.press(question, "Remove element").status == 409
+    assert redis.lrange("list", 0, -1) == [b"b"]
+
+
+def test_a_busy_key_can_be_expired_and_extended(tab):
+    tab.redis.rpush("queue", "x")
+    stop = threading.Event()
+
+    def write():
+        while not stop.is_set():
+            tab.redis.lset("queue", 0, "x")
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        assert tab.edit("add", "queue", value="y")[0] == 200
+        assert tab.edit("expire", "queue", ttl="1d")[0] == 200
+    finally:
+        stop.set()
+        writer.join()
+    assert tab.redis.lrange("queue", 0, -1) == [b"x", b"y"]
+
+
+def test_a_large_value_is_edited_in_parts(tab):
+    value = "€".encode() * 10_000
+    tab.redis.set("k", value)
+    second = tab.browser.follow(tab.page(b"k"), "Next part")
+    assert second.form("Save")[1]["value"] == "€" * 2730
+    assert tab.browser.press(second, "Save", value="-").message() == "Value saved."
+    assert tab.redis.get("k") == value[:8190] + b"-" + value[16380:]
+
+    tab.redis.hset("h", "f", value)
+    part = tab.read("key", key="h")[1]["elements"][0]["value"]
+    assert (part["length"], part["total"]) == (4095, 30_000)
+    change = {"name": "f", "value": "-", "version": part["version"]}
+    assert tab.edit("update", "h", **change)[0] == 409
+    assert tab.edit("update", "h", **change, offset=0, length=4095)[0] == 200
+    assert tab.redis.hget("h", "f") == b"-" + value[4095:]
+
+    tab.redis.setrange("huge", 8 << 20, "x")
+    page = tab.page(b"huge")
+    assert "cannot be edited here" in page.text and "<textarea" not in page.text
+
+
+def test_paging_returns_everything_once(tab):
+    names = [f"n:{n}" for n in range(600)]
+    redis = tab.console.service(tab.id).client(db=3)
+    with redis.pipeline() as batch:
+        batch.mset(dict.fromkeys(names, "")).hset("hash", mapping=dict.fromkeys(names, ""))
+        batch.sadd("set", *names).zadd("zset", dict.fromkeys(names, 1)).rpush("list", *names)
+        for n in range(600):
+            batch.xadd("stream", {"f": "v"}, f"1-{n}")
+        batch.execute()
+
+    def listed(route, member, **query):
+        pages = list(tab.pages(route, member, db=3, **query))
+        assert max(map(len, pages)) <= 200
+        return sorted(item["name"] for page in pages for item in page)
+
+    assert listed("keys", "keys", pattern="n:*") == sorted(names)
+    assert listed("keys", "keys", pattern="n:7") == ["n:7"]
+    for key in ("hash", "set", "zset"):
+        assert listed("key", "elements", key=key) == sorted(names)
+        assert listed("key", "elements", key=key, pattern="n:44?") == names[440:450]
+    assert listed("key", "elements", key="list") == sorted(map(str, range(600)))
+    assert listed("key", "elements", key="stream") == sorted(f"1-{n}" for n in range(600))
+    databases = [{"db": 3, "keys": 605}]
+    assert tab.read("keys")[1] == {"keys": [], "cursor": None, "databases": databases}
+    first = tab.browser.get(tab.path + "?db=3&key=list")
+    assert "n:100<" not in first.text and "n:100<" in tab.browser.follow(first, "Next page").text
+
+
+def test_memory_is_sampled_by_prefix(tab):
+    tab.redis.mset({f"small:{n % 2}:{n}": "x" for n in range(5000)})
+    tab.redis.set(HOSTILE + b":big", "x" * 1_000_000)
+    report = tab.read("memory", time_limit_ms=10_000)[1]
+    assert (report["complete"], report["keys_sampled"]) == (True, 5001)
+    assert report["largest"][0]["memory_bytes"] == tab.redis.memory_usage(HOSTILE + b":big")
+    groups = [(group["prefix"], group["usage"]["keys"]) for group in report["prefixes"]]
+    assert groups == [(HOSTILE.decode() + ":", 1), ("small:", 5000)]
+
+    partial = tab.read("memory", time_limit_ms=1)[1]
+    assert not partial["complete"] and partial["keys_sampled"] < partial["keys_total"] == 5001
+    assert abs(sum(group["usage"]["keys"] for group in partial["prefixes"]) - 5001) <= 1
+
+    page = tab.browser.follow(tab.browser.get(tab.path + "/memory?long=yes"), "small:")
+    assert "small:0:" in page.text and "2,500" in page.text and "5,001 keys" in page.text
+
+
+def test_viewers_see_no_data_even_in_events(tab):
+    console = tab.console
+    status, _ = tab.edit("create", "secret-key", kind="hash", name="secret-f", value="secret-v")
+    assert status == 200
+    event = next(e for e in console.events(tab.id) if e["kind"] == "data")
+    assert event["text"] == "key created in database 0 (hash)"
+    assert "secret-" not in json.dumps(console.events(tab.id)) + console.log.read_text()
+
+    member = console.api("POST", "/members", {"name": "vera", "role": "viewer"})[1]
+    viewer = Browser(console, "vera", member["password"])
+    query = "?key=secret-key&element=secret-f"
+    for path in ("", query, "/new", "/edit" + query, "/delete" + query, "/memory"):
+        page = viewer.get(tab.path + path)
+        assert page.status == 403 and "secret-" not in page.text, path
+    body = urlencode({"csrf": page.form("Sign out")[1]["csrf"], "action": "delete"})
+    assert viewer.send("POST", tab.path + "/edit?key=secret-key", body).status == 403
+
+    token = console.api("POST", "/tokens", {"name": "vera", "role": "viewer"})[1]["secret"]
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    for route in ("/keys", "/key" + query, "/memory"):
+        assert viewer.send("GET", f"/api/v1{tab.path}{route}", None, headers).status == 403
+    body = json.dumps({"action": "delete", "key": "secret-key"})
+    assert viewer.send("POST", f"/api/v1{tab.path}/edit", body, headers).status == 403
+    assert tab.redis.exists("secret-key")
