@@ -5,8 +5,11 @@
 //! data path never waits for it. Each cluster ID that a service has had is a timeline with its own
 //! archive. A restore starts a new timeline; an old one is never continued.
 
+mod retention;
 mod rules;
 mod schedule;
+mod target;
+mod window;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -33,14 +36,20 @@ use crate::limits;
 
 pub(crate) use schedule::Troubles;
 pub use schedule::{Base, Turns, keep, schedule};
+pub use target::{PointInTime, RestoreTarget};
+pub use window::{FullBackup, RecoveryWindow, Verification};
 
 /// How often the console's own database is put into its archive.
 const DATABASE_EVERY_MS: i64 = 600_000;
 /// How long a node that a backup is taken from may take to answer for the first time.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 24 * 3600 * 1000;
-/// How long the backups of a deleted service are kept, milliseconds.
-pub const GRACE_MS: i64 = 7 * DAY_MS;
+/// How long backups are kept after a deletion or a downgrade.
+pub const GRACE_DAYS: u32 = 7;
+/// The same in milliseconds.
+pub const GRACE_MS: i64 = GRACE_DAYS as i64 * DAY_MS;
+/// How long a power-off or a deletion waits for the last writes to be archived.
+pub(crate) const FINAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The file of the master key.
 pub const MASTER_KEY: &str = "master.key";
 /// The settings, of each service, that say when its newest timeline began by a restore or the choice of a disk, and that its
@@ -90,7 +99,7 @@ impl Archives {
     /// When the key cannot be read.
     pub fn open(url: String, key_file: PathBuf, scratch: PathBuf) -> anyhow::Result<Archives> {
         let path = key_file.display().to_string();
-        let text = std::fs::read_to_string(&key_file).with_context(|| path.clone())?;
+        let text = pontoon_common::input::read_text(&key_file).with_context(|| path.clone())?;
         let key = MasterKey::parse(&text).context(path)?;
         // What a console that was killed left.
         for entry in scratch
@@ -143,93 +152,6 @@ impl From<&Manifest> for Backup {
     }
 }
 
-/// A moment in the history of a service.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PointInTime {
-    /// All that there is.
-    Newest,
-    /// Up to that log index.
-    Index(u64),
-    /// Up to that time, as it was written, and in Unix milliseconds.
-    Time(String, u64),
-}
-
-impl PointInTime {
-    /// What was asked for.
-    ///
-    /// # Errors
-    /// When the time is invalid or more than a minute in the future, or both are given.
-    pub fn of(index: Option<u64>, time: Option<&str>) -> Result<PointInTime, Error> {
-        match (index, time) {
-            (None, None) => Ok(PointInTime::Newest),
-            (Some(index), None) => Ok(PointInTime::Index(index)),
-            (None, Some(time)) => {
-                let ms = pontoon_common::time::millis(time).and_then(backup::check_restore_time);
-                Ok(PointInTime::Time(
-                    time.to_string(),
-                    ms.map_err(Error::Invalid)?,
-                ))
-            }
-            _ => Err(Error::Invalid(
-                "specify either a log index or a time, not both".into(),
-            )),
-        }
-    }
-
-    /// The form stored in the database.
-    fn name(&self) -> String {
-        match self {
-            PointInTime::Newest => "newest".into(),
-            PointInTime::Index(index) => format!("index={index}"),
-            PointInTime::Time(text, _) => format!("time={text}"),
-        }
-    }
-
-    /// The reverse of [`PointInTime::name`].
-    fn named(name: &str) -> Result<PointInTime, Error> {
-        match name.split_once('=') {
-            Some(("index", n)) => PointInTime::of(n.parse().ok(), None),
-            Some(("time", text)) => PointInTime::of(None, Some(text)),
-            _ => Ok(PointInTime::Newest),
-        }
-    }
-}
-
-/// What a restore or fork is to hold.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RestoreTarget {
-    /// Up to when.
-    pub moment: PointInTime,
-    /// Keys have as much time left as they had then; otherwise they expire when they did.
-    pub shift_expiry: bool,
-}
-
-/// How the name of an aim ends that shifts.
-const SHIFTED: &str = " shift-expiry";
-
-impl RestoreTarget {
-    /// All that there is, as it was.
-    pub const NEWEST: RestoreTarget = RestoreTarget {
-        moment: PointInTime::Newest,
-        shift_expiry: false,
-    };
-
-    /// As it is stored.
-    pub(super) fn name(&self) -> String {
-        let shifted = if self.shift_expiry { SHIFTED } else { "" };
-        format!("{}{shifted}", self.moment.name())
-    }
-
-    /// The reverse of [`RestoreTarget::name`].
-    pub(super) fn named(name: &str) -> Result<RestoreTarget, Error> {
-        let moment = name.strip_suffix(SHIFTED);
-        Ok(RestoreTarget {
-            moment: PointInTime::named(moment.unwrap_or(name))?,
-            shift_expiry: moment.is_some(),
-        })
-    }
-}
-
 /// A request to create a new service from the backups of another.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -241,7 +163,8 @@ pub struct ForkRequest {
     pub plan: String,
     /// Restore up to this log index. Without `index` and `time`, the latest state is restored.
     pub index: Option<u64>,
-    /// Restore up to this time, such as `2026-11-25T14:03:07Z`.
+    /// Restore up to this time, such as `2026-11-25T14:03:07Z`, `2026-11-25 14:03` (UTC) or
+    /// `10m ago`.
     pub time: Option<String>,
     /// Give each key the time to live that it had at the restore point. By default, keys keep their
     /// original expiry times.
@@ -371,23 +294,6 @@ impl Console {
         })
     }
 
-    /// What may be asked of a service's backups by its plan.
-    pub(super) fn offered(&self, service: &Service, moment: &PointInTime) -> Result<(), Error> {
-        let days = |plan: &str| self.catalog.plan(plan).map_or(0, |p| p.history_days);
-        if *moment == PointInTime::Newest || days(&service.plan) > 0 {
-            return Ok(());
-        }
-        let plans = self.catalog.plans.iter().filter(|p| p.history_days > 0);
-        let plans: Vec<String> = plans
-            .map(|p| format!("{} ({})", p.name, p.history))
-            .collect();
-        Err(Error::Invalid(format!(
-            "this plan can restore only the latest state; point-in-time restore is available with \
-             {}",
-            plans.join(", ")
-        )))
-    }
-
     /// Notes that a service is to be restored in place; the keeper does it.
     ///
     /// # Errors
@@ -510,6 +416,11 @@ impl Console {
         }
         let _one = self.backing_up.of(id).await;
         ensure_on(&self.service(id)?)?;
+        self.archive(id, base).await
+    }
+
+    /// The work of [`Console::back_up`], for a caller that holds the service's turn.
+    pub(super) async fn archive(&self, id: &str, base: Base) -> Result<Vec<Backup>, Error> {
         let place = self.placed(id)?;
         let archiving = self.backing_up.logs.acquire().await;
         // A base may take long, and what is logged meanwhile is due when it would be without.
@@ -626,7 +537,10 @@ impl Console {
 
     /// Where the archives of a service are: at its region's own store, or with all others.
     fn store_of(&self, id: &str) -> anyhow::Result<String> {
-        let service = self.store.service(id)?;
+        let service = match self.store.service(id)? {
+            None => self.store.tombstone(id)?.map(|deleted| deleted.service(id)),
+            found => found,
+        };
         let own = service.and_then(|s| self.catalog.backup_store(&s).cloned());
         Ok(own.unwrap_or_else(|| self.archives.url.clone()))
     }
@@ -634,22 +548,19 @@ impl Console {
     /// The stores that regions have of their own, each with the IDs of its cloud and region. Those
     /// of Kubernetes regions are left out: only their operators have credentials for them.
     fn region_stores(&self) -> impl Iterator<Item = (&String, (&String, &String))> {
-        let clouds = self.catalog.clouds.iter();
-        let regions = clouds.flat_map(|c| c.regions.iter().map(move |region| (&c.id, region)));
+        let regions = self.catalog.places().map(|(cloud, r)| (&cloud.id, r));
         let local = regions.filter(|(cloud, r)| !self.kubernetes.has_region(cloud, &r.id));
         local.filter_map(|(cloud, r)| Some((r.backup_store.as_ref()?, (cloud, &r.id))))
     }
 
-    /// Removes what is older than the plan keeps, and timelines that ended before that.
-    async fn prune(&self, service: &Service) -> Result<(), Error> {
-        let id = service.id.as_str();
-        let Some(plan) = self.catalog.plan(&service.plan) else {
-            // One that the operator took out of the catalog does not say how long: all is kept.
+    /// Deletes the backups and timelines that the retention period no longer needs.
+    async fn prune(&self, id: &str) -> Result<(), Error> {
+        let _one = self.turn_to_prune(id).await?;
+        // The plan may have changed during the verification or the wait.
+        let Some(days) = self.retention_days(&self.service(id)?)? else {
             return Ok(());
         };
-        let from = now_ms() - i64::from(plan.history_days) * DAY_MS;
-        let from = u64::try_from(from).unwrap_or(0);
-        let _one = self.turn_to_prune(id).await?;
+        let from = u64::try_from(now_ms() - i64::from(days) * DAY_MS).unwrap_or(0);
         let mut newest = true;
         for (cluster, seen) in self.store.timelines(id)? {
             let vault = self.vault(id, &cluster, false).await?;

@@ -4,20 +4,23 @@
 //! A region can have Docker hosts, on which its services run as containers, or a Kubernetes cluster.
 //! Otherwise clouds and regions are only labels.
 
+mod source;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde::{Deserialize, Serialize};
-use toml::de::{DeTable, Deserializer};
 use utoipa::ToSchema;
 
+use pontoon_common::input;
 use pontoon_control::model::Service;
 use pontoon_control::plan;
 
 use super::Error;
-use super::kubernetes::{self, Regions};
+use super::kubernetes::Regions;
 use super::provider::Deployment;
+pub(crate) use source::Source;
 
 /// The default one.
 const DEFAULT: &str = include_str!("catalog.toml");
@@ -61,7 +64,8 @@ pub const OWN: &str = "console";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Plan {
-    /// One of `hobbyist`, `startup`, `business` and `premium`.
+    /// The tier (`hobbyist`, `startup`, `business` or `premium`), optionally followed by a hyphen
+    /// and a size, as in `startup-4`.
     pub id: String,
     /// Display name.
     pub name: String,
@@ -122,7 +126,48 @@ pub struct Region {
     pub backup_store: Option<String>,
 }
 
+/// What runs the nodes of a region's services.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Runtime {
+    /// Processes on the console's machine. The cloud and region are only labels.
+    Local,
+    /// Containers on Docker hosts.
+    Docker,
+    /// Pods in a Kubernetes cluster.
+    Kubernetes,
+}
+
 impl Plan {
+    /// The tier, which determines the plan's nodes.
+    pub fn tier(&self) -> plan::Plan {
+        plan::Plan::of_id(&self.id).unwrap_or(plan::Plan::Hobbyist)
+    }
+
+    /// Whether a standby takes over when the primary fails.
+    pub fn has_failover(&self) -> bool {
+        self.tier().shape().0 > 1
+    }
+
+    /// The default of `maxclients`.
+    pub fn max_connections(&self) -> u64 {
+        pontoon_config::maxclients(self.memory_mib.into())
+    }
+
+    /// The limits of a data node, such as `4 GiB memory, 2 CPUs, 24 GiB disk`.
+    pub fn size(&self) -> String {
+        let mut parts = vec![format!("{} memory", mib_text(self.memory_mib.into()))];
+        match self.cpu_percent {
+            0 => {}
+            100 => parts.push("1 CPU".into()),
+            percent => parts.push(format!("{} CPUs", percent as f64 / 100.0)),
+        }
+        if self.disk_mib > 0 {
+            parts.push(format!("{} disk", mib_text(self.disk_mib)));
+        }
+        parts.join(", ")
+    }
+
     /// What it costs in a region: as that says, or its cloud, or else the plan.
     pub fn price_in<'a>(&'a self, cloud: &'a Cloud, region: &'a Region) -> &'a str {
         let own = region.prices.get(&self.id);
@@ -147,107 +192,64 @@ impl Release {
     }
 }
 
-/// Reads a catalog. Without plans of its own, it has the default ones.
-fn parse(text: &str) -> anyhow::Result<(Catalog, Regions)> {
-    let mut document = DeTable::parse(text)?;
-    let regions = kubernetes::take_regions(document.get_mut(), text)?;
-    if !document.get_ref().contains_key("plan") {
-        let plans = DeTable::parse(DEFAULT)?.get_mut().remove_entry("plan");
-        document.get_mut().extend(plans);
+/// An amount of memory or disk space: `256 MiB`, `4 GiB`.
+pub fn mib_text(mib: u64) -> String {
+    if mib >= 1024 && mib.is_multiple_of(256) {
+        format!("{} GiB", mib as f64 / 1024.0)
+    } else {
+        format!("{mib} MiB")
     }
-    let catalog = Catalog::deserialize(Deserializer::from(document)).map_err(|mut error| {
-        error.set_input(Some(text));
-        error
-    })?;
-    Ok((catalog, regions))
 }
 
 impl Catalog {
-    /// The operator's file, or the default where there is none. Regions without engines of their own have `engines`.
+    /// Reads the operator's file, or the default catalog if the file does not exist. `engines` is
+    /// the file of Docker hosts for regions that have none of their own.
     ///
     /// # Errors
-    /// When it cannot be read, names a plan that no node knows, or has a price for a plan that it has not.
+    /// When the file cannot be read or is invalid. The error names the file and the line.
     pub fn open(path: &Path, engines: Option<&Path>) -> anyhow::Result<Catalog> {
         Catalog::read(path, engines).map(|(catalog, _)| catalog)
     }
 
-    /// The same, with the regions that are in Kubernetes.
+    /// Validates the catalog, and the files that it names, as the console does when it starts.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn check(path: &Path, engines: Option<&Path>) -> anyhow::Result<()> {
+        Catalog::read(path, engines).map(drop)
+    }
+
+    /// Like [`Catalog::open`], with the regions that are in Kubernetes.
     pub(crate) fn read(path: &Path, engines: Option<&Path>) -> anyhow::Result<(Catalog, Regions)> {
-        let text = match std::fs::read_to_string(path) {
+        let text = match input::read_text(path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => DEFAULT.to_string(),
             read => read.with_context(|| path.display().to_string())?,
         };
-        let (mut catalog, regions) = parse(&text).with_context(|| path.display().to_string())?;
-        for plan in &catalog.plans {
-            ensure!(
-                plan::Plan::NAMES.contains(&plan.id.as_str()),
-                "{}: unknown plan {:?}; expected one of {}",
-                path.display(),
-                plan.id,
-                plan::Plan::NAMES.join(", ")
-            );
-            ensure!(
-                (64..=1 << 20).contains(&plan.memory_mib),
-                "{}: plan {} has memory_mib = {}; the value must be between 64 and 1048576",
-                path.display(),
-                plan.id,
-                plan.memory_mib
-            );
-            ensure!(
-                plan.history_days <= 3650,
-                "{}: plan {} has history_days = {}; the value must be at most 3650",
-                path.display(),
-                plan.id,
-                plan.history_days
-            );
-        }
-        for cloud in &catalog.clouds {
-            let regions = cloud.regions.iter().map(|r| (&r.id, &r.prices));
-            for (place, prices) in regions.chain([(&cloud.id, &cloud.prices)]) {
-                for plan in prices.keys() {
-                    let what = || format!("{}: invalid prices for {place}", path.display());
-                    catalog.chosen(plan).with_context(what)?;
-                }
-            }
-        }
-        for release in &catalog.releases {
-            let program = Path::new(&release.program);
-            let is_image_only = release.program.is_empty() && !release.image.is_empty();
-            ensure!(
-                (is_image_only || program.is_absolute() && program.is_file()) && release.id != OWN,
-                "{}: invalid release {:?} with program = {:?}; program must be the absolute path \
-                 of a file, or omitted if there is an image, and the ID {OWN:?} is reserved",
-                path.display(),
-                release.id,
-                release.program
-            );
-        }
+        let (mut catalog, regions) = Source { path, text: &text }.load()?;
         catalog.releases.push(Release {
             id: OWN.into(),
             name: format!("Console version ({})", env!("CARGO_PKG_VERSION")),
             program: String::new(),
             image: String::new(),
         });
-        for region in catalog.clouds.iter_mut().flat_map(|c| &mut c.regions) {
-            if region.engines.is_none() {
-                region.engines = engines.map(Path::to_path_buf);
-            }
-            if let Some(engines) = &region.engines {
-                ensure!(
-                    engines.is_absolute() && engines.is_file(),
-                    "{}: region {} has engines = {engines:?}; the value must be the absolute path \
-                     of a file that lists Docker hosts",
-                    path.display(),
-                    region.id
-                );
+        if let Some(engines) = engines {
+            source::check_engines(engines)?;
+            for region in catalog.clouds.iter_mut().flat_map(|c| &mut c.regions) {
+                region.engines.get_or_insert_with(|| engines.into());
             }
         }
-        ensure!(
-            !catalog.plans.is_empty() && catalog.clouds.iter().any(|c| !c.regions.is_empty()),
-            "{}: the catalog needs at least one plan and one region",
-            path.display()
-        );
         Ok((catalog, regions))
+    }
+
+    /// The plans by tier. Tiers, and the sizes within each, are in ascending order.
+    pub fn tiers(&self) -> Vec<Vec<&Plan>> {
+        let sizes = |name: &&str| {
+            let all = self.plans.iter();
+            let mut sizes: Vec<&Plan> = all.filter(|p| p.tier().name() == *name).collect();
+            sizes.sort_by_key(|p| (p.memory_mib, p.cpu_percent, p.disk_mib));
+            Some(sizes).filter(|sizes| !sizes.is_empty())
+        };
+        plan::Plan::NAMES.iter().filter_map(sizes).collect()
     }
 
     /// The plan of that id.
@@ -255,24 +257,40 @@ impl Catalog {
         self.plans.iter().find(|p| p.id == id)
     }
 
-    /// The plan that somebody chose.
+    /// The plan that a user asked for, in any letter case.
     ///
     /// # Errors
-    /// Where there is none of that id, with those that there are.
+    /// When there is no such plan. The error lists the plans.
     pub fn chosen(&self, id: &str) -> Result<&Plan, Error> {
-        self.plan(id).ok_or_else(|| {
-            let all: Vec<&str> = self.plans.iter().map(|p| p.id.as_str()).collect();
-            let all = all.join(", ");
+        let ids = || self.plans.iter().map(|p| p.id.as_str());
+        let found = input::find(id, ids()).and_then(|id| self.plan(id));
+        found.ok_or_else(|| {
+            let all = ids().collect::<Vec<_>>().join(", ");
             Error::Invalid(format!("unknown plan {id:?}; expected one of {all}"))
         })
     }
 
-    /// The region that somebody chose.
+    /// The region that a user asked for, in any letter case. An empty ID stands for the first cloud
+    /// or region that matches the other ID.
     ///
     /// # Errors
-    /// Where it is not there, with those that are.
+    /// When there is no such region. The error lists the regions.
     pub fn located(&self, cloud: &str, region: &str) -> Result<&Region, Error> {
-        if let Some((_, found)) = self.region(cloud, region) {
+        self.place(cloud, region).map(|(_, region)| region)
+    }
+
+    /// All regions with their clouds. The first is the default.
+    pub fn places(&self) -> impl Iterator<Item = (&Cloud, &Region)> {
+        let clouds = self.clouds.iter();
+        clouds.flat_map(|cloud| cloud.regions.iter().map(move |region| (cloud, region)))
+    }
+
+    /// Like [`Catalog::located`], with the region's cloud.
+    pub(crate) fn place(&self, cloud: &str, region: &str) -> Result<(&Cloud, &Region), Error> {
+        let fits = |typed: &str, id: &str| input::trim(typed).is_empty() || input::same(typed, id);
+        let mut places = self.places();
+        let similar = places.find(|(c, r)| fits(cloud, &c.id) && fits(region, &r.id));
+        if let Some(found) = self.region(cloud, region).or(similar) {
             return Ok(found);
         }
         let of = |c: &Cloud| {
@@ -340,9 +358,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_has_four_plans_and_four_clouds_with_us_and_eu() {
+    fn each_tier_starts_with_its_original_size_and_reaches_64_gib() {
         let catalog = Catalog::open(Path::new("no such file"), None).unwrap();
-        assert_eq!(catalog.plans.len(), 4);
+        let tiers = catalog.tiers();
+        let smallest = tiers.iter().map(|sizes| (&*sizes[0].id, sizes[0].size()));
+        let expected = [
+            ("hobbyist", "256 MiB memory, 0.5 CPUs, 4 GiB disk"),
+            ("startup", "1 GiB memory, 1 CPU, 16 GiB disk"),
+            ("business", "1 GiB memory, 2 CPUs, 16 GiB disk"),
+            ("premium", "1 GiB memory, 2 CPUs, 16 GiB disk"),
+        ];
+        let expected = expected.map(|(id, size)| (id, size.to_string()));
+        assert_eq!(smallest.collect::<Vec<_>>(), expected);
+        for sizes in tiers {
+            assert_eq!(sizes.last().unwrap().memory_mib, 64 * 1024);
+            for size in &sizes[1..] {
+                let tier = sizes[0];
+                assert_eq!(size.id, format!("{}-{}", tier.id, size.memory_mib / 1024));
+                assert_eq!(size.history_days, tier.history_days);
+                crate::kubernetes::check_plan(size).unwrap();
+            }
+        }
+        assert_eq!(catalog.plan("startup-4").unwrap().max_connections(), 16_384);
+    }
+
+    #[test]
+    fn ids_match_in_any_case_and_a_place_has_defaults() {
+        let catalog = Catalog::open(Path::new("no such file"), None).unwrap();
+        assert_eq!(catalog.chosen(" PREMIUM-16 ").unwrap().id, "premium-16");
+        for (cloud, region, expected) in [
+            ("", "", "aws/us-east-1"),
+            ("GCP", "", "gcp/us-central1"),
+            ("", " FRA1", "digitalocean/fra1"),
+            ("Azure", "WestEurope", "azure/westeurope"),
+        ] {
+            let (cloud, region) = catalog.place(cloud, region).unwrap();
+            assert_eq!(format!("{}/{}", cloud.id, region.id), expected);
+        }
+        assert!(catalog.place("moon", "").is_err() && catalog.chosen("").is_err());
+    }
+
+    #[test]
+    fn the_default_has_four_clouds_with_us_and_eu() {
+        let catalog = Catalog::open(Path::new("no such file"), None).unwrap();
         assert_eq!(catalog.clouds.len(), 4);
         assert!(catalog.clouds.iter().all(|c| c.regions.len() == 2));
         assert!(catalog.region("aws", "eu-central-1").is_some());
@@ -364,7 +422,7 @@ mod tests {
         "#;
         std::fs::write(&path, text).unwrap();
         let (catalog, regions) = Catalog::read(&path, None).unwrap();
-        assert_eq!((catalog.plans.len(), regions.len()), (4, 1));
+        assert_eq!((catalog.tiers().len(), regions.len()), (4, 1));
         assert!(catalog.releases[0].is_for(true) && !catalog.releases[0].is_for(false));
     }
 

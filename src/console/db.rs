@@ -12,7 +12,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
-use rusqlite::{Connection, OptionalExtension, Row, params};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Params, Row, params};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use pontoon_control::model::{Create, Day, DesiredState, Event, Service, Window};
 use pontoon_kube::names::CLIENT_PORT;
@@ -22,8 +24,11 @@ use crate::limits;
 
 mod accounts;
 mod kubernetes;
+mod primary_changes;
+mod tombstones;
 
 pub use accounts::Denied;
+pub(crate) use tombstones::Tombstone;
 
 /// The kind of the event that a service's log was archived. There are hundreds a day, which would push out all others: of each service the
 /// newest alone is kept.
@@ -120,8 +125,24 @@ const MIGRATIONS: &[&str] = &["
     CREATE TABLE addresses (member TEXT NOT NULL, address TEXT NOT NULL, at_ms INTEGER NOT NULL, PRIMARY KEY (member, address)) STRICT;
 "];
 
-/// The open file.
-pub struct Store(Mutex<Connection>);
+/// Indexes that earlier releases neither need nor mind, so the schema version stays the same.
+const INDEXES: &str = "CREATE INDEX IF NOT EXISTS events_of_org_by_kind ON events (org, kind, id)";
+
+// Each page of events reads only its own rows. SQLite has no statistics to choose the index by.
+const EVENTS_OF_SERVICE: &str = "
+    SELECT id, at_ms, service, kind, text, by FROM events INDEXED BY events_of_service
+    WHERE service = ? AND org = ? AND id < ? ORDER BY id DESC LIMIT ?";
+const EVENTS_OF_ORG: &str = "
+    SELECT id, at_ms, service, kind, text, by FROM events INDEXED BY events_of_org
+    WHERE org = ? AND id < ? ORDER BY id DESC LIMIT ?";
+
+/// Stores a setting.
+const SET: &str =
+    "INSERT INTO settings VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value";
+
+/// The open file. The second connection only reads, so that pages do not wait while the first one
+/// syncs a write or copies the file. It sees every write that has returned.
+pub struct Store(Mutex<Connection>, Mutex<Connection>);
 
 impl Store {
     /// Opens the file, made where it is missing, and brings it to this version.
@@ -135,22 +156,45 @@ impl Store {
             .with_context(|| path.display().to_string())?;
         db.pragma_update(None, "journal_mode", "WAL")?;
         db.pragma_update(None, "synchronous", "FULL")?;
-        let version: u32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
-        let version = version as usize;
-        ensure!(
-            version <= MIGRATIONS.len(),
-            "{} has schema version {version}, but this binary supports at most {}; \
-             use a newer version of pontoon",
-            path.display(),
-            MIGRATIONS.len()
-        );
+        let version = schema_version(&db, path)?;
         for (before, migration) in MIGRATIONS.iter().enumerate().skip(version) {
             let step = db.transaction()?;
             step.execute_batch(migration)?;
             step.pragma_update(None, "user_version", u32::try_from(before + 1)?)?;
             step.commit()?;
         }
-        Ok(Store(Mutex::new(db)))
+        if let Err(error) = db.execute_batch(INDEXES) {
+            // On a full disk, for example. Without them the console is only slower.
+            tracing::warn!(%error, "cannot create the database indexes");
+        }
+        let reader = Connection::open(path).with_context(|| path.display().to_string())?;
+        reader.pragma_update(None, "query_only", true)?;
+        Ok(Store(Mutex::new(db), Mutex::new(reader)))
+    }
+
+    /// Checks that [`Store::open`] could use the file, without changing it. A missing file passes.
+    ///
+    /// # Errors
+    /// When it is not a database, or is of a newer version.
+    pub fn check(path: &Path) -> anyhow::Result<()> {
+        if !path.exists() {
+            return Ok(());
+        }
+        let check = || {
+            // On closing, a writable connection merges and removes the journal, and a read-only one
+            // leaves behind the journal that it created.
+            let mut journal = path.as_os_str().to_owned();
+            journal.push("-wal");
+            let flags = if Path::new(&journal).exists() {
+                OpenFlags::SQLITE_OPEN_READ_ONLY
+            } else {
+                OpenFlags::SQLITE_OPEN_READ_WRITE
+            };
+            let db = Connection::open_with_flags(path, flags)?;
+            db.pragma_update(None, "query_only", true)?;
+            schema_version(&db, path).map(drop)
+        };
+        check().with_context(|| format!("cannot use the database {}", path.display()))
     }
 
     /// A copy of the file as it is at this moment, at `to`, which must not exist.
@@ -228,7 +272,7 @@ impl Store {
 
     /// All services, oldest first.
     pub fn services(&self) -> anyhow::Result<Vec<Service>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut all = db.prepare("SELECT * FROM services ORDER BY created_ms, id")?;
         let services = all.query_map([], service)?.collect::<Result<_, _>>()?;
         Ok(services)
@@ -236,7 +280,7 @@ impl Store {
 
     /// One of them.
     pub fn service(&self, id: &str) -> anyhow::Result<Option<Service>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut one = db.prepare("SELECT * FROM services WHERE id = ?")?;
         Ok(one.query_row([id], service).optional()?)
     }
@@ -304,7 +348,7 @@ impl Store {
     /// The names that a service's cluster had, the newest first, each with the newest manifest of its archive that was
     /// seen written: kept here, so that an archive that was rolled back is noticed.
     pub fn timelines(&self, id: &str) -> anyhow::Result<Vec<(String, u64)>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let sql = "SELECT cluster, seen FROM timelines WHERE service = ? ORDER BY number DESC";
         let mut all = db.prepare(sql)?;
         let all = all.query_map([id], |row| {
@@ -382,12 +426,17 @@ impl Store {
     pub fn forget(&self, id: &str, until_ms: i64) -> anyhow::Result<()> {
         let mut db = self.0.lock();
         let step = db.transaction()?;
-        let sql = "DELETE FROM services WHERE id = ? AND wanted = 'gone'";
-        if step.execute(sql, [id])? > 0 {
+        let sql = "DELETE FROM services WHERE id = ? AND wanted = 'gone' RETURNING *";
+        let deleted = step.query_row(sql, [id], service).optional()?;
+        if let Some(deleted) = deleted {
+            let tombstone = Tombstone::of(&step, deleted, until_ms)?;
             let sql = "INSERT OR REPLACE INTO graves VALUES (?, ?)";
             step.execute(sql, params![id, until_ms])?;
             step.execute("DELETE FROM settings WHERE name LIKE '%/' || ?", [id])?;
             step.execute("DELETE FROM old_passwords WHERE service = ?", [id])?;
+            if let Some(tombstone) = tombstone {
+                tombstone.insert(&step, id)?;
+            }
         }
         Ok(step.commit()?)
     }
@@ -402,6 +451,7 @@ impl Store {
 
     /// Nothing of that service is left.
     pub fn forget_grave(&self, id: &str) -> anyhow::Result<()> {
+        self.remove_tombstone(id)?;
         let sql = "DELETE FROM graves WHERE service = ?";
         self.0.lock().execute(sql, [id])?;
         Ok(())
@@ -441,11 +491,28 @@ impl Store {
 
     /// An organization's newest events first, of one service or of all.
     pub fn events(&self, org: &str, of: Option<&str>, count: usize) -> anyhow::Result<Vec<Event>> {
-        let db = self.0.lock();
-        let sql = "SELECT id, at_ms, service, kind, text, by FROM events
-                   WHERE org = ?1 AND (?2 IS NULL OR service = ?2) ORDER BY id DESC LIMIT ?3";
+        self.events_before(org, of, None, count)
+    }
+
+    /// The same, of the events whose IDs are below `before`.
+    pub fn events_before(
+        &self,
+        org: &str,
+        of: Option<&str>,
+        before: Option<i64>,
+        count: usize,
+    ) -> anyhow::Result<Vec<Event>> {
+        let (before, count) = (before.unwrap_or(i64::MAX), i64::try_from(count)?);
+        match of {
+            Some(id) => self.select_events(EVENTS_OF_SERVICE, params![id, org, before, count]),
+            None => self.select_events(EVENTS_OF_ORG, params![org, before, count]),
+        }
+    }
+
+    fn select_events(&self, sql: &str, params: impl Params) -> anyhow::Result<Vec<Event>> {
+        let db = self.1.lock();
         let mut newest = db.prepare(sql)?;
-        let events = newest.query_map(params![org, of, i64::try_from(count)?], |row| {
+        let events = newest.query_map(params, |row| {
             Ok(Event {
                 id: row.get(0)?,
                 at_ms: row.get(1)?,
@@ -460,15 +527,17 @@ impl Store {
 
     /// A value of the console itself.
     pub fn setting(&self, name: &str) -> anyhow::Result<Option<String>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut one = db.prepare("SELECT value FROM settings WHERE name = ?")?;
         Ok(one.query_row([name], |row| row.get(0)).optional()?)
     }
 
     /// Those whose names begin with `of` and a slash, by what follows that.
     pub fn settings(&self, of: &str) -> anyhow::Result<Vec<(String, String)>> {
-        let db = self.0.lock();
-        let sql = "SELECT substr(name, length(?1) + 2), value FROM settings WHERE name LIKE ?1 || '/%' ORDER BY name";
+        let db = self.1.lock();
+        // A range uses the index, and LIKE does not. The character after the slash is 0.
+        let sql = "SELECT substr(name, length(?1) + 2), value FROM settings
+                   WHERE name > ?1 || '/' AND name < ?1 || '0' ORDER BY name";
         let mut all = db.prepare(sql)?;
         let all = all.query_map([of], |row| Ok((row.get(0)?, row.get(1)?)))?;
         Ok(all.collect::<Result<_, _>>()?)
@@ -483,10 +552,34 @@ impl Store {
 
     /// Sets it.
     pub fn set(&self, name: &str, value: &str) -> anyhow::Result<()> {
-        let sql = "INSERT INTO settings VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value";
-        self.0.lock().execute(sql, [name, value])?;
+        self.0.lock().execute(SET, [name, value])?;
         Ok(())
     }
+
+    /// A setting whose value is JSON.
+    pub(crate) fn json<T: DeserializeOwned>(&self, name: &str) -> anyhow::Result<Option<T>> {
+        let parsed = self.setting(name)?.map(|text| serde_json::from_str(&text));
+        let context = || format!("invalid setting {name} in the database");
+        parsed.transpose().with_context(context)
+    }
+
+    pub(crate) fn set_json(&self, name: &str, value: &impl Serialize) -> anyhow::Result<()> {
+        self.set(name, &serde_json::to_string(value)?)
+    }
+}
+
+/// The file's schema version, if this binary supports it.
+fn schema_version(db: &Connection, path: &Path) -> anyhow::Result<usize> {
+    let version: u32 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
+    let version = version as usize;
+    ensure!(
+        version <= MIGRATIONS.len(),
+        "{} has schema version {version}, but this binary supports at most {}; \
+             use a newer version of pontoon",
+        path.display(),
+        MIGRATIONS.len()
+    );
+    Ok(version)
 }
 
 /// A service in Kubernetes has a negative number in this column.
@@ -605,6 +698,14 @@ mod tests {
         assert_eq!(texts("main", Some("a1")), ["5", "4", "2"]);
         assert_eq!(texts("other", None), ["6"]);
         assert!(texts("other", Some("a1")).is_empty());
+
+        // Reads go on while the writing connection is busy.
+        let _writing = store.0.lock();
+        let last = store.events("main", None, 3).unwrap()[2].id;
+        for (of, expected) in [(None, ["2", "1"]), (Some("a1"), ["2", "0"])] {
+            let older = store.events_before("main", of, Some(last), 2).unwrap();
+            assert_eq!([&*older[0].text, &*older[1].text], expected);
+        }
     }
 
     #[test]
@@ -756,10 +857,14 @@ mod tests {
     fn a_newer_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("console.db");
+        Store::check(&path).unwrap();
+        assert!(!path.exists());
         drop(Store::open(&path).unwrap());
+        Store::check(&path).unwrap();
         let db = Connection::open(&path).unwrap();
         db.pragma_update(None, "user_version", 99).unwrap();
         let error = Store::open(&path).err().unwrap().to_string();
         assert!(error.contains("use a newer version of pontoon"), "{error}");
+        assert!(Store::check(&path).is_err());
     }
 }

@@ -13,7 +13,9 @@ use tokio::sync::{Semaphore, oneshot};
 use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
 
 use super::backups::{Base, ForkRequest, Forked, PointInTime, RestoreTarget};
-use super::db::NewEvent;
+use super::catalog::Runtime;
+use super::db::{NewEvent, Tombstone};
+use super::deleted::Undelete;
 use super::provider::{DiscoveredService, ForkOptions, RestorePoint};
 use super::{Console, Error, checked_name, dns, kubernetes, new_id, now_ms, reconciler};
 use crate::limits;
@@ -52,6 +54,9 @@ struct Asked {
     timeline: Option<String>,
     /// Who asked.
     by: String,
+    /// Set if the source was deleted and this fork restores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted: Option<Tombstone>,
 }
 
 impl Console {
@@ -74,8 +79,9 @@ impl Console {
         };
         self.offered(source, &aim.moment)?;
         self.has_room()?;
-        if self.kubernetes.of(&source.id).is_some() {
-            kubernetes::check_plan(plan)?;
+        let in_kubernetes = self.kubernetes.of(&source.id).is_some();
+        self.check_size(plan, self.fork_runtime(source, in_kubernetes))?;
+        if in_kubernetes {
             // These do not wait for a turn, so that a cluster that is down blocks no other fork.
             if self.forks_of(&source.id).len() >= limits::FORKS_MADE_MAX {
                 return Err(Error::Conflict(format!(
@@ -97,20 +103,71 @@ impl Console {
             aim: aim.name(),
             timeline: None,
             by: by.into(),
+            deleted: None,
         };
         let id = new_id();
         self.keep_asked(&id, &asked)?;
         Ok(self.make(id, asked))
     }
 
+    /// Starts to restore the deleted service `source` as a fork of its latest backup.
+    ///
+    /// # Errors
+    /// When the request is invalid, or the service is already being restored.
+    pub(super) fn undelete(
+        self: &Arc<Self>,
+        source: &str,
+        tombstone: &Tombstone,
+        request: &Undelete,
+        by: &str,
+    ) -> Result<oneshot::Receiver<Result<Forked, Error>>, Error> {
+        let old = &tombstone.spec;
+        let name = checked_name(request.name.as_ref().unwrap_or(&old.name))?;
+        let plan = self
+            .catalog
+            .chosen(request.plan.as_ref().unwrap_or(&old.plan))?;
+        let runtime = self.fork_runtime(&tombstone.service(source), tombstone.in_kubernetes);
+        self.check_size(plan, runtime)?;
+        self.has_room()?;
+        let asked = Asked {
+            source: source.into(),
+            new: Create {
+                name,
+                plan: plan.id.clone(),
+                ..old.clone()
+            },
+            org: tombstone.org.clone(),
+            release: tombstone.release.clone(),
+            aim: RestoreTarget::NEWEST.name(),
+            timeline: None,
+            by: by.into(),
+            deleted: Some(tombstone.clone()),
+        };
+        let id = new_id();
+        // Under the lock, so that a double click restores one service.
+        let mut all = self.forks.all.lock();
+        if all.values().any(|(of, _)| of == source) || self.store.tombstone(source)?.is_none() {
+            let name = &old.name;
+            return Err(Error::Conflict(format!("{name} is already being restored")));
+        }
+        self.keep_asked(&id, &asked)?;
+        all.insert(id.clone(), (source.into(), asked.new.name.clone()));
+        drop(all);
+        Ok(self.make(id, asked))
+    }
+
+    /// What runs the nodes of a fork of `source`.
+    fn fork_runtime(&self, source: &Service, in_kubernetes: bool) -> Runtime {
+        match (in_kubernetes, self.catalog.engines(source)) {
+            (true, _) => Runtime::Kubernetes,
+            (false, Some(_)) => Runtime::Docker,
+            (false, None) => Runtime::Local,
+        }
+    }
+
     /// Begins again what was being made when the last console ended.
     pub(super) fn resume_forks(self: &Arc<Self>) -> anyhow::Result<()> {
         for (id, text) in self.store.settings(ASKED)? {
-            if self.store.service(&id)?.is_some() {
-                // It is there, and only this was not forgotten yet.
-                self.store.unset(&setting(&id))?;
-                continue;
-            }
             let asked: Asked = match serde_json::from_str(&text) {
                 Ok(asked) => asked,
                 Err(error) => {
@@ -119,6 +176,12 @@ impl Console {
                     continue;
                 }
             };
+            if self.store.service(&id)?.is_some() {
+                // The service exists; only the request was not removed yet.
+                self.end_undelete(&asked);
+                self.store.unset(&setting(&id))?;
+                continue;
+            }
             let text = format!(
                 "resuming the fork {} after a console restart",
                 asked.new.name
@@ -171,13 +234,19 @@ impl Console {
     ) -> oneshot::Receiver<Result<Forked, Error>> {
         let (answer, answered) = oneshot::channel();
         let console = self.clone();
+        let shown = Shown::new(self, &id, &asked.source, &asked.new.name);
         tokio::spawn(async move {
             let made = console.made(&id, &asked).await;
             if let Ok(made) = &made {
                 console.tell_forked(&asked, &id, &format!(" at log index {}", made.index));
             }
+            drop(shown);
             if let Err(Err(error)) = answer.send(made) {
-                let text = format!("cannot create the fork {}: {error}", asked.new.name);
+                let what = match asked.deleted {
+                    Some(_) => "restore the deleted service",
+                    None => "create the fork",
+                };
+                let text = format!("cannot {what} {}: {error}", asked.new.name);
                 console.tell(&asked, &asked.source, "problem", &text);
             }
             console.ended(&setting(&id));
@@ -187,11 +256,19 @@ impl Console {
 
     async fn made(self: &Arc<Self>, new: &str, asked: &Asked) -> Result<Forked, Error> {
         let id = asked.source.as_str();
-        let source = self.service(id)?;
+        let (source, remote) = match &asked.deleted {
+            Some(tombstone) => {
+                let source = tombstone.service(id);
+                let remote = tombstone
+                    .in_kubernetes
+                    .then(|| self.kubernetes.remote(&source));
+                (source, remote)
+            }
+            None => (self.service(id)?, self.kubernetes.of(id)),
+        };
         let plan = self.catalog.chosen(&asked.new.plan)?;
         let aim = RestoreTarget::named(&asked.aim)?;
-        let _shown = Shown::new(self, new, id, &asked.new.name);
-        if let Some(remote) = self.kubernetes.of(id) {
+        if let Some(remote) = remote {
             let details = (&asked.new, plan.memory_mib, asked.release.as_str());
             let fork = kubernetes::new_service(new, &asked.org, details);
             return remote.fork(self, fork, &aim).await;
@@ -308,10 +385,24 @@ impl Console {
         });
     }
 
+    /// Takes a service that has been restored off the list of deleted services.
+    fn end_undelete(&self, asked: &Asked) {
+        if asked.deleted.is_some()
+            && let Err(error) = self.store.remove_tombstone(&asked.source)
+        {
+            tracing::error!(service = asked.source, %error, "cannot mark the service as restored");
+        }
+    }
+
     fn tell_forked(&self, asked: &Asked, new: &str, upto: &str) {
+        self.end_undelete(asked);
         let source = self.service(&asked.source);
         let from = source.map_or_else(|_| asked.source.clone(), |s| s.name);
-        let text = format!("{} was forked from {from}{upto}", asked.new.name);
+        let name = &asked.new.name;
+        let text = match asked.deleted {
+            Some(_) => format!("{name} was restored from the deleted service {from}{upto}"),
+            None => format!("{name} was forked from {from}{upto}"),
+        };
         self.tell(asked, new, "create", &text);
         self.tell(asked, &asked.source, "fork", &text);
     }
@@ -421,6 +512,7 @@ pub(super) mod tests {
             aim: RestoreTarget::NEWEST.name(),
             timeline: None,
             by: "ada".into(),
+            deleted: None,
         };
         let text = serde_json::to_string(&asked).unwrap();
         store.set(&setting("new"), &text).unwrap();

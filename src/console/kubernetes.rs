@@ -90,6 +90,17 @@ impl Kubernetes {
         self.services.read().get(id).cloned()
     }
 
+    /// A handle for a service, which need not exist any longer. It observes nothing by itself.
+    pub fn remote(&self, service: &Service) -> Arc<Remote> {
+        Arc::new(Remote {
+            id: service.id.clone(),
+            cluster: self.cluster(&service.cloud, &service.region).cloned(),
+            observed: watch::Sender::default(),
+            secrets_are_stale: AtomicBool::new(true),
+            backup_request: tokio::sync::Mutex::default(),
+        })
+    }
+
     /// Whether new services of this region are created in Kubernetes.
     pub fn has_region(&self, cloud: &str, region: &str) -> bool {
         self.cluster(cloud, region).is_some()
@@ -111,6 +122,13 @@ impl Remote {
     /// The nodes and connection details, as they were last read.
     pub fn deployment(&self) -> Option<Deployment> {
         self.observed.borrow().deployment.clone()
+    }
+
+    /// Whether the service has a backup store, or will get its region's.
+    pub fn has_backups(&self) -> bool {
+        let cluster = self.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.config().backup_store.is_some())
+            || self.cache().is_ok_and(|cache| cache.has_backups())
     }
 
     fn cluster(&self) -> Result<&Arc<Cluster>, Error> {
@@ -164,13 +182,7 @@ pub fn new_service(
 /// Starts to monitor a service that is in the database.
 pub fn keep(console: &Arc<Console>, service: Service) {
     let kubernetes = &console.kubernetes;
-    let remote = Arc::new(Remote {
-        id: service.id.clone(),
-        cluster: kubernetes.cluster(&service.cloud, &service.region).cloned(),
-        observed: watch::Sender::default(),
-        secrets_are_stale: AtomicBool::new(true),
-        backup_request: tokio::sync::Mutex::default(),
-    });
+    let remote = kubernetes.remote(&service);
     let id = service.id.clone();
     kubernetes.services.write().insert(id, remote.clone());
     tokio::spawn(monitor::Monitor::new(console.clone(), remote, service).run());

@@ -4,6 +4,7 @@
 //!   planner's steps.
 //! - `kubernetes` takes the place of those two for services that an operator runs.
 //! - `backups`, `forks` and `quorum_loss` archive, restore, fork and recover services.
+//! - `deleted` keeps deleted services restorable for their grace period.
 //! - `inside` and `imports` inspect and change what a service holds.
 //! - `alerts`, `metrics_history` and `webhooks` report on services.
 //! - `dns` is the DNS server, and `acme` obtains public certificates.
@@ -18,6 +19,7 @@ pub mod auth;
 pub mod backups;
 pub mod catalog;
 pub mod db;
+pub mod deleted;
 pub mod dns;
 pub mod forks;
 pub mod imports;
@@ -45,7 +47,7 @@ use pontoon_admin_client::{Topology, grpc};
 use pontoon_control::model::{DesiredState, Health, Overview, Service};
 
 use backups::Archives;
-use catalog::Catalog;
+use catalog::{Catalog, Plan, Runtime};
 use db::{NewEvent, Store};
 use kubernetes::Kubernetes;
 use provider::{DeployedNode, Deployment, Provider};
@@ -117,6 +119,7 @@ pub struct Console {
     read: backups::Read,
     /// Turns to look into a service, whose answer may be large.
     looks: Semaphore,
+    history: metrics_history::History,
 }
 
 impl Console {
@@ -194,8 +197,10 @@ impl Console {
             proofs: Default::default(),
             read: Default::default(),
             looks: Semaphore::new(limits::LOOKS_MAX),
+            history: metrics_history::History::new(dir.join("metrics")),
         });
         console.adopt()?;
+        console.history.retain(&console.store.services()?);
         for mut service in console.store.services()? {
             if console.store.is_in_kubernetes(&service.id)? {
                 kubernetes::keep(&console, service);
@@ -274,6 +279,45 @@ impl Console {
     /// What can be chosen.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
+    }
+
+    /// What runs the nodes of a new service in this region.
+    pub fn runtime(&self, cloud: &str, region: &str) -> Runtime {
+        let found = self.catalog.region(cloud, region);
+        if self.kubernetes.has_region(cloud, region) {
+            Runtime::Kubernetes
+        } else if found.is_some_and(|(_, region)| region.engines.is_some()) {
+            Runtime::Docker
+        } else {
+            Runtime::Local
+        }
+    }
+
+    /// What runs the nodes of an existing service, whose region may have changed since.
+    pub fn runtime_of(&self, seen: &Overview) -> Runtime {
+        let has_containers = match seen.nodes.first() {
+            Some(node) => !node.host.is_empty(),
+            None => self.catalog.engines(&seen.service).is_some(),
+        };
+        if self.kubernetes.of(&seen.service.id).is_some() {
+            Runtime::Kubernetes
+        } else if has_containers {
+            Runtime::Docker
+        } else {
+            Runtime::Local
+        }
+    }
+
+    /// Checks that nodes of `plan` can run on `runtime`.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`], with the reason.
+    pub fn check_size(&self, plan: &Plan, runtime: Runtime) -> Result<(), Error> {
+        if runtime == Runtime::Kubernetes {
+            return kubernetes::check_plan(plan);
+        }
+        let checked = self.provider.check_size(plan, runtime == Runtime::Docker);
+        checked.map_err(|why| Error::Invalid(format!("plan {} does not fit: {why}", plan.id)))
     }
 
     /// What of a plan is not held to where services run.
@@ -436,7 +480,7 @@ impl Console {
         };
         let kind = (note.org.to_string(), note.kind.to_string());
         *self.noted.lock().entry(kind).or_default() += 1;
-        self.hooks.tell(at_ms, &note);
+        self.notify(at_ms, &note, of.as_ref());
         if let Err(error) = self.store.note(at_ms, note) {
             tracing::error!(%error, "cannot record an event");
         }

@@ -77,3 +77,9 @@ pub const TUNNEL_CONNECTIONS_MAX: usize = 64;
 pub const POD_LOG_LINES_MAX: usize = 500;
 /// Bytes read of those lines. The rest is not shown.
 pub const POD_LOG_LEN_MAX: usize = 1024 * 1024;
+/// Days of backup history that a plan can keep. A catalog with more is refused.
+pub const HISTORY_DAYS_MAX: u32 = 3650;
+/// Verification outcomes kept per service. The oldest are dropped.
+pub const VERIFICATIONS_MAX: usize = 128;
+/// Deleted services listed per organization. Older ones can still be restored by their IDs.
+pub const DELETED_LISTED_MAX: usize = 500;

@@ -7,6 +7,10 @@
 //! - Every requested change is recorded as an event with the caller's name.
 
 mod accounts;
+mod data;
+mod monitoring;
+mod plan_change;
+mod recovery;
 mod update;
 
 use std::net::IpAddr;
@@ -20,14 +24,15 @@ use pontoon_control::model::{
     Connection, Create, DesiredState, Event, Overview, Principal, Role, Service,
 };
 use pontoon_net::allowlist::Allow;
-use pontoon_proto::NodeRequest;
 
-use super::backups::{Backup, Base, ForkRequest, Forked, PointInTime, RestoreTarget};
+use super::backups::{Backup, Base, ForkRequest, Forked, RestoreTarget};
+use super::catalog::Runtime;
 use super::db::NewEvent;
 use super::imports::Import;
 use super::inside::{Keys, Preset, Set, Slow, User};
 use super::metrics_history::Sample;
 use super::{Console, Error, catalog, checked_name, kubernetes, new_id, now_ms, reconciler};
+pub use plan_change::PlanChange;
 
 /// The longest time that an old password is valid beside a new one.
 const OVERLAP_MAX: Duration = Duration::from_secs(30 * 86400);
@@ -106,22 +111,25 @@ impl Operations {
         let console = &self.console;
         let name = checked_name(&wish.name)?;
         let plan = console.catalog.chosen(&wish.plan)?;
-        let region = console.catalog.located(&wish.cloud, &wish.region)?;
+        let (cloud, region) = console.catalog.place(&wish.cloud, &wish.region)?;
         let wish = Create {
             name,
-            ..wish.clone()
+            cloud: cloud.id.clone(),
+            region: region.id.clone(),
+            plan: plan.id.clone(),
         };
+        let runtime = console.runtime(&wish.cloud, &wish.region);
+        console.check_size(plan, runtime)?;
         console.has_room()?;
         let port = |taken: &[u16]| console.free_port(taken, |_, _| {});
         let memory = plan.memory_mib;
         let (store, org) = (&console.store, &self.who.org);
-        let in_kubernetes = console.kubernetes.has_region(&wish.cloud, &wish.region);
-        let containers = in_kubernetes || region.engines.is_some();
+        let (in_kubernetes, containers) =
+            (runtime == Runtime::Kubernetes, runtime != Runtime::Local);
         let mut releases = console.catalog.releases.iter();
         let release = releases.find(|r| r.is_for(containers));
         let release = release.map_or(catalog::OWN, |r| &r.id);
         let service = if in_kubernetes {
-            kubernetes::check_plan(plan)?;
             let service = kubernetes::new_service(&new_id(), org, (&wish, memory, release));
             store.add_kubernetes(&service, false)?;
             service
@@ -276,11 +284,7 @@ impl Operations {
         let service = self.changing(id)?;
         self.kept_here(id, "stop it and restore it from the command line")?;
         self.console.restore(&service, aim).await?;
-        let to = match &aim.moment {
-            PointInTime::Newest => "the latest backup".to_string(),
-            PointInTime::Index(index) => format!("log index {index}"),
-            PointInTime::Time(text, _) => text.clone(),
-        };
+        let to = aim.moment.text();
         self.note(
             Some(id),
             "restore",
@@ -314,7 +318,7 @@ impl Operations {
         let primary = node.id;
         let client = reconciler::connect(&place, &node.address.peer, primary).await;
         let mut client = client.map_err(|e| Error::Conflict(format!("{e:#}")))?;
-        let done = client.transfer(NodeRequest { id: heir }).await;
+        let done = self.console.switch_over(id, &mut client, heir).await;
         let done = done.map_err(|status| Error::Conflict(status.message().to_string()))?;
         // A node of an earlier build names none, and refuses where it is another.
         let leader = Some(done.into_inner().leader)
@@ -335,8 +339,22 @@ impl Operations {
     /// # Errors
     /// When the database fails, or there is no such service and never was.
     pub fn events(&self, of: Option<&str>, count: usize) -> Result<Vec<Event>, Error> {
-        let events = self.console.store.events(&self.who.org, of, count)?;
-        if let Some(id) = of.filter(|_| events.is_empty()) {
+        self.events_before(of, None, count)
+    }
+
+    /// The same, of the events whose IDs are below `before`.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn events_before(
+        &self,
+        of: Option<&str>,
+        before: Option<i64>,
+        count: usize,
+    ) -> Result<Vec<Event>, Error> {
+        let (store, org) = (&self.console.store, &self.who.org);
+        let events = store.events_before(org, of, before, count)?;
+        if let Some(id) = of.filter(|_| events.is_empty() && before.is_none()) {
             // One that is gone has some, and an id that was typed wrong has none.
             self.service(id)?;
         }
@@ -425,6 +443,8 @@ impl Operations {
         meant: bool,
     ) -> Result<(), Error> {
         self.changing(id)?;
+        // Before the check below, which another spelling of the name would skip.
+        let wanted = &Console::normalize_settings(wanted)?;
         let list = wanted.iter().find(|(name, _)| name == "allow-list");
         if let (Some((_, list)), false) = (list, meant) {
             let allow = Allow::parse(list).map_err(Error::Invalid)?;

@@ -3,6 +3,8 @@
 //! **Invariants** for every implementation: each call can be repeated after the console was killed
 //! in the middle of it, and no call makes a decision. Decisions belong to the planner.
 
+mod applied_plan;
+mod host;
 mod local;
 mod request;
 
@@ -18,6 +20,7 @@ use pontoon_gateway::loading_responder::LoadingResponder;
 use pontoon_net::tls::peer::Files;
 
 use super::ProviderConfig;
+use crate::catalog::Plan;
 
 pub use local::Local;
 pub use request::{ForkOptions, RestoreRequest, RestoreTo};
@@ -108,6 +111,14 @@ pub trait Provider: Send + Sync {
     /// The state of the service's supervisor and gateways; `None` if it has none.
     fn liveness(&self, _id: &str) -> Option<pontoon_supervisor::Liveness> {
         None
+    }
+    /// The nodes that must restart to apply a limit of the plan other than its memory.
+    fn outdated_nodes(&self, _id: &str) -> Vec<u64> {
+        Vec::new()
+    }
+    /// Returns the reason if nodes of `plan` cannot run here. By default every plan can.
+    fn check_size(&self, _plan: &Plan, _containers: bool) -> Result<(), String> {
+        Ok(())
     }
     /// The services that are there, whoever made them.
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>>;

@@ -42,11 +42,13 @@ impl DesiredState {
 pub struct Create {
     /// Display name, 1 to 60 characters.
     pub name: String,
-    /// ID of a cloud in the catalog.
+    /// ID of a cloud in the catalog. Defaults to the first cloud that has the region.
+    #[serde(default)]
     pub cloud: String,
-    /// ID of a region in the catalog.
+    /// ID of a region in the catalog. Defaults to the cloud's first region.
+    #[serde(default)]
     pub region: String,
-    /// ID of a plan in the catalog.
+    /// ID of a plan in the catalog, such as `startup` or `premium-16`.
     pub plan: String,
 }
 

@@ -1,7 +1,7 @@
 //! The four plans and the nodes that each one has.
 //!
 //! This is the only definition of a plan's shape: the planner, the catalog and the supervisor all
-//! derive theirs from it.
+//! derive theirs from it. The catalog offers each in several sizes, and calls it a tier.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -37,6 +37,12 @@ pub enum Plan {
 impl Plan {
     /// The names of all plans, smallest first.
     pub const NAMES: &[&str] = <Plan as VariantNames>::VARIANTS;
+
+    /// The tier of a plan ID from the catalog: `startup` and `startup-4` are both [`Plan::Startup`].
+    pub fn of_id(id: &str) -> Option<Plan> {
+        let tier = id.split_once('-').map_or(id, |(tier, _)| tier);
+        tier.parse().ok()
+    }
 
     /// The number of data nodes and the number of witnesses.
     pub fn shape(self) -> (usize, usize) {
@@ -87,5 +93,13 @@ mod tests {
             expected
         );
         assert!("Premium".parse::<Plan>().is_err());
+    }
+
+    #[test]
+    fn a_size_has_the_nodes_of_its_tier() {
+        assert_eq!(Plan::of_id("business"), Some(Plan::Business));
+        assert_eq!(Plan::of_id("premium-16"), Some(Plan::Premium));
+        assert_eq!(Plan::of_id("premium16"), None);
+        assert_eq!(crate::planner::shape_of("business-4-cpu"), (2, 1));
     }
 }

@@ -32,10 +32,10 @@ pub struct ServiceSpec {
     pub restore: bool,
 }
 
-/// The number of data nodes and of witnesses in the plan with this name. An unknown name counts as
+/// The number of data nodes and of witnesses in the plan with this ID. An unknown tier counts as
 /// one data node.
 pub fn shape_of(plan: &str) -> (usize, usize) {
-    plan.parse().unwrap_or(Plan::Hobbyist).shape()
+    Plan::of_id(plan).unwrap_or(Plan::Hobbyist).shape()
 }
 
 /// What is seen of a service.

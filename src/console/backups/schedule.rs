@@ -154,6 +154,8 @@ async fn keep_proven(console: &Console, id: &str) {
     let mut doubt = None;
     loop {
         match console.store.service(id) {
+            // Its nodes are about to be deleted, and nothing is pruned during the grace period.
+            Ok(Some(service)) if service.wanted == DesiredState::Gone => {}
             Ok(Some(service)) => prove_and_prune(console, &service, &mut doubt).await,
             Ok(None) => return,
             Err(_) => {}
@@ -243,10 +245,17 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     // Pruning may have to wait for a restore, which must not delay other services.
     drop(one);
     let is_proven = proven.is_ok();
+    let outcome = proven.as_ref().map(|()| now_ms()).map_err(Error::to_string);
+    // If another backup was taken meanwhile, the outcome may be of either.
+    if unproven(console, id).as_ref() == Some(&base)
+        && let Err(error) = console.record_verification(id, &base, outcome)
+    {
+        tracing::error!(service = id, %error, "cannot record a backup verification");
+    }
     // The base may be all that stays: only one that was proven takes the place of those before.
     let plan = console.catalog.plan(&service.plan);
     let pruned = if is_proven || plan.is_some_and(|p| p.history_days > 0) {
-        console.prune(service).await
+        console.prune(id).await
     } else {
         Ok(())
     };
@@ -315,6 +324,10 @@ async fn bury(console: &Console) -> Result<(), Error> {
     let mut stores: Vec<&String> = stores.chain([&console.archives.url]).collect();
     let mut done = Ok(());
     for id in console.store.graves(now_ms())? {
+        if !console.forks_of(&id).is_empty() {
+            // The service is being restored from these archives.
+            continue;
+        }
         for (cluster, _) in console.store.timelines(&id)? {
             // One that fails keeps nothing in the others. It is asked again at the next look, and until then nothing is forgotten.
             let mut answer = Vec::new();

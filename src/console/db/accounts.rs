@@ -39,7 +39,7 @@ fn who(row: &Row<'_>) -> rusqlite::Result<Principal> {
 impl Store {
     /// All organizations, the first one first.
     pub fn organizations(&self) -> anyhow::Result<Vec<Organization>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut all = db.prepare("SELECT id, name FROM organizations ORDER BY created_ms, id")?;
         let all = all.query_map([], |row| {
             Ok(Organization {
@@ -81,7 +81,7 @@ impl Store {
 
     /// An organization's members, by name.
     pub fn members(&self, org: &str) -> anyhow::Result<Vec<Member>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut all = db.prepare("SELECT name, role FROM members WHERE org = ? ORDER BY name")?;
         let all = all.query_map([org], |row| {
             Ok(Member {
@@ -191,7 +191,7 @@ impl Store {
 
     /// An organization's tokens, the oldest first.
     pub fn tokens(&self, org: &str) -> anyhow::Result<Vec<Token>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut all = db.prepare(
             "SELECT id, name, role, by, expires_ms FROM tokens WHERE org = ? ORDER BY created_ms, id",
         )?;
@@ -244,7 +244,7 @@ impl Store {
 
     /// Whose token has that hash, if it is valid at `now_ms`.
     pub fn token(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<Principal>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut one = db.prepare(
             "SELECT name, org, role FROM tokens WHERE hash = ? AND (expires_ms IS NULL OR expires_ms > ?)",
         )?;
@@ -277,7 +277,7 @@ impl Store {
 
     /// Whose session has that hash, and its form token, if it is valid at `now_ms`.
     pub fn session(&self, hash: &str, now_ms: i64) -> anyhow::Result<Option<(Principal, String)>> {
-        let db = self.0.lock();
+        let db = self.1.lock();
         let mut one = db.prepare(
             "SELECT m.name, m.org, m.role, s.csrf FROM sessions s JOIN members m ON m.name = s.member
              WHERE s.hash = ? AND s.expires_ms > ?",

@@ -13,7 +13,7 @@ use super::Store;
 use crate::limits;
 
 /// The setting, of each service in Kubernetes, that says whether its `Cache` has been created.
-const STATE: &str = "kubernetes";
+pub(super) const STATE: &str = "kubernetes";
 const PENDING: &str = "pending";
 const CREATED: &str = "created";
 

@@ -10,6 +10,8 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
+use crate::catalog::Source;
+
 /// The placeholder for a Service's host name in `service_annotations`.
 pub const HOST: &str = "{host}";
 const SERVICE_TYPES: [&str; 3] = ["ClusterIP", "NodePort", "LoadBalancer"];
@@ -38,11 +40,11 @@ pub struct RegionConfig {
     pub backup_master_key_secret: Option<String>,
 }
 
-/// Removes the tables from `catalog`, which was parsed from `text`, and returns them.
+/// Removes the tables from `catalog`, which was parsed from `source`, and returns them.
 ///
 /// # Errors
 /// When a table is invalid.
-pub fn take_regions(catalog: &mut DeTable<'_>, text: &str) -> anyhow::Result<Regions> {
+pub fn take_regions(catalog: &mut DeTable<'_>, source: Source<'_>) -> anyhow::Result<Regions> {
     let mut regions = Regions::new();
     for cloud in tables(catalog, "cloud") {
         let cloud_id = string(cloud, "id").unwrap_or_default();
@@ -51,17 +53,15 @@ pub fn take_regions(catalog: &mut DeTable<'_>, text: &str) -> anyhow::Result<Reg
                 continue;
             };
             let id = string(region, "id").unwrap_or_default();
+            let at = source.at(table.span().start);
             let config = RegionConfig::deserialize(ValueDeserializer::from(table));
-            let mut config = config.map_err(|mut error| {
-                error.set_input(Some(text));
-                error
-            })?;
+            let mut config = config.map_err(|error| source.invalid(&error))?;
             config.backup_store = string(region, "backup_store");
             ensure!(
                 !region.contains_key("engines"),
-                "region {id} has both engines and a kubernetes table; remove one of them"
+                "{at}: region {id} has both engines and a kubernetes table; remove one of them"
             );
-            let what = || format!("invalid kubernetes table in region {id}");
+            let what = || format!("{at}: invalid kubernetes table in region {id}");
             config.validate().with_context(what)?;
             regions.insert((cloud_id.clone(), id), config);
         }
@@ -158,7 +158,11 @@ mod tests {
             "[[cloud]]\nid = \"aws\"\n[[cloud.region]]\nid = \"eu\"\n{region}\n\
              [cloud.region.kubernetes]\n{table}\n"
         );
-        take_regions(DeTable::parse(&text).unwrap().get_mut(), &text)
+        let (path, text) = (std::path::Path::new("catalog.toml"), text.as_str());
+        take_regions(
+            DeTable::parse(text).unwrap().get_mut(),
+            Source { path, text },
+        )
     }
 
     #[test]
@@ -175,6 +179,7 @@ mod tests {
         for (region, line, expected) in [
             ("", "contxt = \"a\"", "line 8"),
             ("", "kubeconfig = \"config\"", "absolute path"),
+            ("", "domain = \"-\"", "catalog.toml, line 6: "),
             ("", "service_type = \"Ingress\"", "one of ClusterIP"),
             ("", "domain = \"A.example\"", "domain = \"A.example\""),
             ("", "service_annotations.a = \"{host}\"", "set domain"),

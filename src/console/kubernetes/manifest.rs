@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 use pontoon_common::time::millis;
 use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
+use pontoon_control::plan::Plan as Tier;
 use pontoon_kube::quantity::Quantity;
 use pontoon_kube::{Cache, CacheSpec, CacheStatus};
 
@@ -31,6 +32,11 @@ const REGION: &str = "console.pontoon.dev/region";
 const RELEASE: &str = "console.pontoon.dev/release";
 const NEXT_RELEASE: &str = "console.pontoon.dev/next-release";
 const WINDOW: &str = "console.pontoon.dev/window";
+/// The plan's ID, if it has a size. `spec.plan` holds only the tier.
+const PLAN: &str = "console.pontoon.dev/plan";
+
+/// The limit of `spec.backup.retentionDays` in the resource definition.
+const RETENTION_DAYS_MAX: u32 = 35;
 
 /// A `Cache` as it was read.
 #[derive(Debug, Clone, Default)]
@@ -82,9 +88,15 @@ impl Resource {
         self.spec["backup"].is_object()
     }
 
-    fn plan(&self) -> String {
+    fn tier(&self) -> String {
         let plan = self.spec["plan"].as_str();
         plan.unwrap_or_default().to_ascii_lowercase()
+    }
+
+    /// The ID of the plan. The annotation is out of date if someone has edited `spec.plan`.
+    fn plan(&self) -> String {
+        let (id, tier) = (self.annotation(PLAN), self.tier());
+        if tier_of(id) == tier { id.into() } else { tier }
     }
 
     fn memory(&self) -> Option<Quantity> {
@@ -100,7 +112,7 @@ pub fn check_plan(plan: &Plan) -> Result<(), Error> {
         "cpu_percent must be 0 or at least 10"
     } else if (1..1024).contains(&plan.disk_mib) {
         "disk_mib must be 0 or at least 1024"
-    } else if plan.history_days > 35 {
+    } else if plan.history_days > RETENTION_DAYS_MAX {
         "history_days must be at most 35"
     } else {
         return Ok(());
@@ -109,6 +121,10 @@ pub fn check_plan(plan: &Plan) -> Result<(), Error> {
         "plan {} is not available in a Kubernetes region: in the catalog, its {need}",
         plan.id
     )))
+}
+
+fn tier_of(plan: &str) -> &str {
+    Tier::of_id(plan).map_or(plan, |tier| tier.name())
 }
 
 /// The tag of an image reference.
@@ -127,11 +143,13 @@ fn differences(actual: &Value, wanted: Value) -> Map<String, Value> {
     wanted
 }
 
-/// The merge patch that brings `cache` in line with `service`, if it needs one.
+/// The merge patch that brings `cache` in line with `service`, if it needs one. Backups are kept
+/// for at least `held_days`.
 pub fn patch(
     catalog: &Catalog,
     config: &RegionConfig,
     service: &Service,
+    held_days: u32,
     cache: &Resource,
 ) -> Option<Value> {
     // A plan or release that was removed from the catalog leaves its fields as they are.
@@ -139,7 +157,7 @@ pub fn patch(
     let mut spec = json!({});
     let memory_mib = u64::from(service.memory_mib);
     if cache.plan() != service.plan || cache.memory().and_then(|m| m.mib()) != Some(memory_mib) {
-        spec["plan"] = json!(service.plan);
+        spec["plan"] = json!(tier_of(&service.plan));
         spec["memory"] = json!(Quantity::from_mib(memory_mib));
         if let Some(plan) = plan {
             let limit = |value: u64| Some(value).filter(|value| *value > 0);
@@ -158,7 +176,7 @@ pub fn patch(
 
     let mut backup = json!({ "hour": service.backup_hour });
     if let Some(plan) = plan {
-        backup["retentionDays"] = json!(plan.history_days);
+        backup["retentionDays"] = json!(plan.history_days.max(held_days.min(RETENTION_DAYS_MAX)));
     }
     if !cache.has_backups() {
         backup["store"] = json!(config.backup_store);
@@ -176,6 +194,7 @@ pub fn patch(
         ORGANIZATION: service.org,
         CLOUD: service.cloud,
         REGION: service.region,
+        PLAN: Some(&service.plan).filter(|id| *id != tier_of(id)),
         RELEASE: service.release,
         NEXT_RELEASE: Some(&service.next_release).filter(|release| !release.is_empty()),
         WINDOW: format!("{} {}", window.day.name(), window.hour),
@@ -187,7 +206,7 @@ pub fn patch(
 
 /// The `Cache` of a new service.
 pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) -> Value {
-    let mut cache = patch(catalog, config, service, &Resource::default()).unwrap_or_default();
+    let mut cache = patch(catalog, config, service, 0, &Resource::default()).unwrap_or_default();
     cache["apiVersion"] = json!(Cache::api_version(&()));
     cache["kind"] = json!(Cache::kind(&()));
     cache["metadata"]["name"] = json!(service.id);
@@ -232,7 +251,7 @@ pub fn new_cache(catalog: &Catalog, config: &RegionConfig, service: &Service) ->
 /// When its plan is unknown.
 pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
     let spec = CacheSpec {
-        plan: cache.plan(),
+        plan: cache.tier(),
         memory: cache.memory(),
         ..CacheSpec::default()
     };
@@ -243,7 +262,7 @@ pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
         name: checked_name(cache.annotation(NAME)).unwrap_or_else(|_| cache.name.clone()),
         cloud: cache.annotation(CLOUD).into(),
         region: cache.annotation(REGION).into(),
-        plan: spec.plan,
+        plan: cache.plan(),
     };
     let details = (
         &create,
@@ -344,7 +363,7 @@ pub(super) mod tests {
         };
         let cache = stored(&config(), &original);
         assert_eq!(service_of(&cache).unwrap(), original);
-        assert_eq!(patch(&catalog(), &config(), &original, &cache), None);
+        assert_eq!(patch(&catalog(), &config(), &original, 0, &cache), None);
     }
 
     #[test]
@@ -354,7 +373,7 @@ pub(super) mod tests {
         cache.spec["disk"] = json!("50Gi");
         cache.spec["storageClassName"] = json!("slow");
         cache.spec["backup"]["store"] = json!("s3://other");
-        assert_eq!(patch(&catalog(), &config(), &service(), &cache), None);
+        assert_eq!(patch(&catalog(), &config(), &service(), 0, &cache), None);
         cache.spec["stopped"] = json!(true);
         let premium = Service {
             plan: "premium".into(),
@@ -364,8 +383,36 @@ pub(super) mod tests {
             "plan": "premium", "memory": "1024Mi", "disk": "16384Mi", "stopped": null,
             "backup": { "retentionDays": 13 },
         });
-        let patch = patch(&catalog(), &config(), &premium, &cache).unwrap();
+        let patch = patch(&catalog(), &config(), &premium, 0, &cache).unwrap();
         assert_eq!(patch["spec"], expected);
+    }
+
+    #[test]
+    fn a_size_is_a_tier_with_its_own_limits_and_survives_adoption() {
+        let large = Service {
+            plan: "business-4".into(),
+            memory_mib: 4096,
+            ..service()
+        };
+        let resize = |to: &Service, cache: &Resource| patch(&catalog(), &config(), to, 0, cache);
+        let grown = resize(&large, &stored(&config(), &service())).unwrap();
+        let expected = json!({ "memory": "4096Mi", "cpu": "3000m", "disk": "24576Mi" });
+        assert_eq!(grown["spec"], expected);
+        let cache = stored(&config(), &large);
+        assert_eq!(cache.spec["plan"], "business");
+        assert_eq!(service_of(&cache).unwrap(), large);
+        assert_eq!(resize(&large, &cache), None);
+        let shrunk = resize(&service(), &cache).unwrap();
+        assert_eq!(shrunk["metadata"]["annotations"], json!({ PLAN: null }));
+    }
+
+    #[test]
+    fn held_history_extends_the_retention_up_to_the_operators_limit() {
+        let cache = stored(&config(), &service());
+        for (held_days, expected) in [(20, 20), (90, 35)] {
+            let patch = patch(&catalog(), &config(), &service(), held_days, &cache).unwrap();
+            assert_eq!(patch["spec"]["backup"]["retentionDays"], expected);
+        }
     }
 
     #[test]

@@ -18,9 +18,9 @@ use pontoon_kube::status::{BackupFile, RequestReport, condition};
 
 use super::manifest::Resource;
 use super::{Observed, Remote, Tunnel};
-use crate::backups::Backup;
+use crate::backups::{Backup, FINAL_ARCHIVE_TIMEOUT};
 use crate::limits::LOG_SHOWN_LEN;
-use crate::{Console, Error};
+use crate::{Console, Error, now_ms};
 
 const FULL_BACKUP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -81,6 +81,17 @@ fn added(before: &[Backup], after: Vec<Backup>) -> Vec<Backup> {
     trimmed.rev().collect()
 }
 
+/// The outcome of the backup or archive request that was made with `token`, once it has one.
+fn outcome_of(cache: &Resource, is_full: bool, token: &str) -> Option<RequestReport> {
+    let report = cache.status.backup.as_ref()?;
+    let report = if is_full {
+        &report.backup_request
+    } else {
+        &report.archive_request
+    };
+    report.clone().filter(|report| report.value == token)
+}
+
 impl Remote {
     fn pod(&self, node: u64) -> Result<String, Error> {
         let (cache, namespace) = (&self.id, &self.cluster()?.config().namespace);
@@ -109,15 +120,7 @@ impl Remote {
         let token = new_token();
         let patch = json!({ "metadata": { "annotations": { annotation: token } } });
         self.cluster()?.api.patch_cache(&self.id, &patch).await?;
-        let outcome = |cache: &Resource| -> Option<RequestReport> {
-            let report = cache.status.backup.as_ref()?;
-            let report = if is_full {
-                &report.backup_request
-            } else {
-                &report.archive_request
-            };
-            report.clone().filter(|report| report.value == token)
-        };
+        let outcome = |cache: &Resource| outcome_of(cache, is_full, &token);
         let is_over = |now: &Observed| now.cache.as_ref().is_none_or(|c| outcome(c).is_some());
         let mut observed = self.observed.subscribe();
         let is_late = timeout(limit, observed.wait_for(is_over)).await.is_err();
@@ -129,6 +132,55 @@ impl Remote {
             Some(error) => Err(Error::Conflict(error)),
             None => Ok(added(&before, backups_of(&cache))),
         }
+    }
+
+    /// Archives the last writes of a service that is being deleted, so that undeleting it loses
+    /// nothing. It polls the API server, because the monitor is the caller and observes nothing
+    /// meanwhile.
+    pub async fn archive_before_deletion(&self, console: &Console) {
+        let (id, token, started_ms) = (self.id.as_str(), new_token(), now_ms());
+        let archive = async {
+            let api = &self.cluster()?.api;
+            let is_serving = |c: &Resource| c.has_backups() && c.status.primary.is_some();
+            // If the API server is unreachable, the deletion fails too and is retried.
+            if !matches!(api.cache(id).await, Ok(Some(cache)) if is_serving(&cache)) {
+                return Ok(());
+            }
+            let patch = json!({ "metadata": { "annotations": { request::ARCHIVE: token } } });
+            let mut cache = Some(api.patch_cache(id, &patch).await?);
+            while let Some(now) = cache {
+                if let Some(report) = outcome_of(&now, false, &token) {
+                    if let Some(error) = report.error {
+                        return Err(Error::Conflict(error));
+                    }
+                    let setting = format!("archived/{id}");
+                    console.store.set(&setting, &started_ms.to_string())?;
+                    break;
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                cache = api.cache(id).await?;
+            }
+            Ok::<(), Error>(())
+        };
+        let archived = timeout(FINAL_ARCHIVE_TIMEOUT, archive).await;
+        console.report_final_archive(id, archived);
+    }
+
+    /// Records that the newest full backup is verified. The operator reports only the time of the
+    /// last verification, so this is how older backups keep theirs.
+    pub fn record_verification(&self, console: &Console, cache: &Resource) -> anyhow::Result<()> {
+        let Some(report) = &cache.status.backup else {
+            return Ok(());
+        };
+        let time = |text: &Option<String>| millis(text.as_ref()?).ok();
+        let verified = time(&report.last_verified);
+        let verified = verified.filter(|at| Some(*at) >= time(&report.last_full_backup));
+        let newest = report.files.iter().rfind(|file| file.kind == "base");
+        let Some((at_ms, base)) = verified.zip(newest) else {
+            return Ok(());
+        };
+        let base = format!("{} {}", base.timeline, base.number);
+        console.record_verification(&self.id, &base, Ok(at_ms.cast_signed()))
     }
 
     /// Has the operator generate a password, and returns once it is in the connection details.

@@ -8,12 +8,15 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use pontoon_config as config;
-use pontoon_control::model::{Change, DesiredState, Power, RecoveryOption, Service, Window};
+use pontoon_control::model::{
+    Change, DesiredState, Overview, Power, RecoveryOption, Service, Window,
+};
+use pontoon_control::planner::shape_of;
 
 use super::Operations;
-use crate::backups::RestoreTarget;
-use crate::catalog::Release;
-use crate::{Error, checked_name, kubernetes, quorum_loss};
+use crate::backups::{GRACE_DAYS, RestoreTarget};
+use crate::catalog::{Plan, Release, Runtime};
+use crate::{Error, checked_name, quorum_loss};
 
 /// How long a service that is being started has to say how much it holds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -65,10 +68,8 @@ impl Operations {
     /// Where there is no such plan, or what it holds does not fit.
     pub async fn change_plan(&self, id: &str, plan: &str) -> Result<(), Error> {
         let service = self.changing(id)?;
-        let new = self.console.catalog.chosen(plan)?;
-        if self.console.kubernetes.of(id).is_some() {
-            kubernetes::check_plan(new)?;
-        }
+        let new = self.allowed_plan(&self.console.overview(id)?, plan)?;
+        let plan = new.id.as_str();
         if service.wanted == DesiredState::Gone {
             return Err(Error::Conflict(format!(
                 "{} is being deleted",
@@ -97,24 +98,34 @@ impl Operations {
                 )));
             }
         };
-        let used = seen.nodes.iter().map(|n| n.used_memory).max().unwrap_or(0);
-        let fits = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
-        if used > fits {
-            return Err(Error::Conflict(format!(
-                "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first",
-                used >> 20,
-                new.name,
-                fits >> 20
-            )));
-        }
+        check_data_fits(&seen, new)?;
+        let is_held = self.console.hold_history(&seen.service, new)?;
         self.console.store.set_plan(id, plan, new.memory_mib)?;
-        let text = format!(
+        let mut text = format!(
             "plan changed from {} to {plan} ({} MiB per node)",
             service.plan, new.memory_mib
         );
+        if is_held && self.can_undelete(id)? {
+            text += &format!("; the previous backup history is kept for {GRACE_DAYS} more days");
+        }
         self.note(Some(id), "plan", &text);
         self.console.board.ring(id);
         Ok(())
+    }
+
+    /// The plan that a user asked for, if it can run where the service does.
+    pub(super) fn allowed_plan(&self, seen: &Overview, plan: &str) -> Result<&Plan, Error> {
+        let (catalog, service) = (&self.console.catalog, &seen.service);
+        let (new, runtime) = (catalog.chosen(plan)?, self.console.runtime_of(seen));
+        let old = catalog.plan(&service.plan);
+        // A service that has outgrown its host must still be able to shrink.
+        let needs_more = new.memory_mib > service.memory_mib
+            || new.tier().shape().0 > shape_of(&service.plan).0
+            || old.is_some_and(|old| (1..new.disk_mib).contains(&old.disk_mib));
+        if needs_more || runtime == Runtime::Kubernetes {
+            self.console.check_size(new, runtime)?;
+        }
+        Ok(new)
     }
 
     /// Has a service that lost a majority of its disks go on with one of the things that are left: `confirm` repeats which, and how
@@ -252,6 +263,21 @@ impl Operations {
         }
         Ok(())
     }
+}
+
+/// Refuses a plan whose `maxmemory` is below what the service holds.
+pub(super) fn check_data_fits(seen: &Overview, new: &Plan) -> Result<(), Error> {
+    let used = seen.nodes.iter().map(|n| n.used_memory).max().unwrap_or(0);
+    let fits = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
+    if used > fits {
+        return Err(Error::Conflict(format!(
+            "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first",
+            used >> 20,
+            new.name,
+            fits >> 20
+        )));
+    }
+    Ok(())
 }
 
 fn checked_hour(hour: u8) -> Result<(), Error> {

@@ -27,9 +27,11 @@ use pontoon_supervisor::{
     Cluster, Endpoint, Error, Plan, PlanChange, SERVICE_PORTS, SpecOverrides, credentials,
 };
 
+use super::applied_plan::{self, AppliedPlan};
+use super::host::{self, Host};
 use super::{DeployedNode, Deployment, DiscoveredService, NodeTemplate, Provider, RestorePoint};
-use crate::ProviderConfig;
 use crate::limits::LOG_SHOWN_LEN;
+use crate::{ProviderConfig, catalog};
 
 /// How the name of a folder begins that is not a service yet.
 const HALF: &str = ".half-";
@@ -161,8 +163,18 @@ impl Provider for Local {
     ) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
             let overrides = self.overrides(service, template)?;
-            let started = self.cluster(&service.id).start(&overrides).await;
-            started.context("cannot start the service")
+            let cluster = self.cluster(&service.id);
+            let is_new = !cluster.was_started();
+            let started = cluster.start(&overrides).await;
+            started.context("cannot start the service")?;
+            if !is_new {
+                return Ok(());
+            }
+            let applied = AppliedPlan {
+                id: service.plan.clone(),
+                ..AppliedPlan::default()
+            };
+            applied.write(&self.folder(&service.id))
         })
     }
 
@@ -211,11 +223,16 @@ impl Provider for Local {
                 disk_mib: template.disk_mib,
                 program: program_of(template),
             };
-            bounded(
-                "changing the plan",
-                self.cluster(&service.id).set_plan(&change),
-            )
-            .await
+            let (dir, cluster) = (self.folder(&service.id), self.cluster(&service.id));
+            let (mut applied, disk_mib) = (AppliedPlan::read(&dir), cluster.spec()?.disk_mib);
+            if change.disk_mib.is_some_and(|new| new != disk_mib) {
+                // First, because a repeated call no longer sees the difference.
+                applied.outdated_pids = applied_plan::data_pids(&dir);
+                applied.write(&dir)?;
+            }
+            bounded("changing the plan", cluster.set_plan(&change)).await?;
+            applied.id.clone_from(&service.plan);
+            applied.write(&dir)
         })
     }
 
@@ -405,6 +422,18 @@ impl Provider for Local {
         pontoon_supervisor::Liveness::of(&self.folder(id)).ok()
     }
 
+    fn outdated_nodes(&self, id: &str) -> Vec<u64> {
+        applied_plan::outdated_nodes(&self.folder(id))
+    }
+
+    fn check_size(&self, plan: &catalog::Plan, containers: bool) -> Result<(), String> {
+        // Containers use the memory and disks of their Docker hosts.
+        if !containers {
+            Host::measure(&self.dir).check(plan)?;
+        }
+        host::check_open_files(plan)
+    }
+
     fn found(&self) -> anyhow::Result<Vec<DiscoveredService>> {
         let mut all = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
@@ -430,7 +459,7 @@ impl Provider for Local {
                 id,
                 name: name.unwrap_or_default(),
                 cluster: spec.cluster_id,
-                plan: spec.plan.name().into(),
+                plan: AppliedPlan::read(&entry.path()).id_for(spec.plan.name()),
                 port: spec.port,
                 memory_mib: u32::try_from(spec.memory_mib).unwrap_or(u32::MAX),
                 program: spec.program,
@@ -476,7 +505,7 @@ impl Provider for Local {
         };
         // What a supervisor wrote that could not write its end, on a full disk say, may be of processes that ended with it.
         let runs = |pid: u32| supervised || Path::new(&format!("/proc/{pid}")).exists();
-        let ca = std::fs::read_to_string(&file.ca).unwrap_or_default();
+        let ca = pontoon_common::input::read_text(&file.ca).unwrap_or_default();
         let connection = (!file.uri.is_empty()).then_some(Connection {
             uri: file.uri,
             host: file.host,
@@ -498,7 +527,7 @@ impl Provider for Local {
             name: file.name,
             operator: credentials(&dir),
             supervised,
-            plan: file.plan,
+            plan: AppliedPlan::read(&dir).id_for(&file.plan),
             memory_mib: file.memory_mib,
             program: file.program,
             hosts: file
@@ -559,7 +588,7 @@ impl Provider for Local {
 }
 
 fn plan_of(service: &Service) -> anyhow::Result<Plan> {
-    let plan = serde_json::from_value(service.plan.as_str().into());
+    let plan = Plan::of_id(&service.plan);
     plan.with_context(|| format!("service {} has an invalid plan", service.id))
 }
 

@@ -20,8 +20,10 @@ use pontoon_control::model::{Change, Create, DesiredState, Event, Overview, Prin
 use super::problem::{Body, Path, Problem, Query, Wrong};
 use super::user::TokenUser;
 use crate::Console;
-use crate::backups::{Backup, ForkRequest, Forked, PointInTime, RestoreTarget};
-use crate::catalog::Catalog;
+use crate::backups::{Backup, ForkRequest, Forked, PointInTime, RecoveryWindow, RestoreTarget};
+use crate::catalog::{Catalog, Cloud, Plan, Region, Runtime};
+use crate::deleted::{DeletedService, Undelete};
+use crate::operations::PlanChange;
 
 /// Events that are told at once, at most.
 const EVENTS_MAX: u16 = 1000;
@@ -48,11 +50,16 @@ pub fn router() -> (Router<Arc<Console>>, Document) {
     OpenApiRouter::with_openapi(Base::openapi())
         .routes(routes!(me))
         .routes(routes!(catalog))
+        .routes(routes!(regions))
         .routes(routes!(list, create))
         .routes(routes!(show, change, delete))
+        .routes(routes!(plan_change))
+        .routes(routes!(deleted_services))
+        .routes(routes!(undelete))
         .routes(routes!(switchover))
         .routes(routes!(hand_over))
         .routes(routes!(backups, back_up))
+        .routes(routes!(recovery_window))
         .routes(routes!(fork))
         .routes(routes!(restore))
         .routes(routes!(recover))
@@ -123,6 +130,64 @@ async fn catalog(_: TokenUser, State(console): Shared) -> Json<Catalog> {
     Json(console.catalog().clone())
 }
 
+/// A region, and the plans that it offers.
+#[derive(Debug, Serialize, ToSchema)]
+struct RegionOffer {
+    /// Cloud ID.
+    cloud: String,
+    /// Region ID.
+    region: String,
+    /// Display name of the region.
+    name: String,
+    /// What runs the nodes of new services.
+    runtime: Runtime,
+    /// Whether services are created here if the request names no cloud and no region.
+    default: bool,
+    /// The plans of the catalog.
+    plans: Vec<PlanOffer>,
+}
+
+/// A plan in one region.
+#[derive(Debug, Serialize, ToSchema)]
+struct PlanOffer {
+    /// Plan ID.
+    id: String,
+    /// The default limit of client connections.
+    max_connections: u64,
+    /// Displayed price; null where services are local processes.
+    price: Option<String>,
+    /// Why the plan cannot run in this region; null if it can.
+    unavailable: Option<String>,
+}
+
+/// Lists the regions, with what runs their services and which plans fit there.
+#[utoipa::path(get, path = "/api/v1/regions", security(("token" = [])),
+    responses((status = 200, body = Vec<RegionOffer>), Reads))]
+async fn regions(_: TokenUser, State(console): Shared) -> Json<Vec<RegionOffer>> {
+    let catalog = console.catalog();
+    let offer = |(position, (cloud, region)): (usize, (&Cloud, &Region))| {
+        let runtime = console.runtime(&cloud.id, &region.id);
+        let plan = |plan: &Plan| PlanOffer {
+            id: plan.id.clone(),
+            max_connections: plan.max_connections(),
+            price: (runtime != Runtime::Local).then(|| plan.price_in(cloud, region).into()),
+            unavailable: console
+                .check_size(plan, runtime)
+                .err()
+                .map(|e| e.to_string()),
+        };
+        RegionOffer {
+            cloud: cloud.id.clone(),
+            region: region.id.clone(),
+            name: region.name.clone(),
+            runtime,
+            default: position == 0,
+            plans: catalog.plans.iter().map(plan).collect(),
+        }
+    };
+    Json(catalog.places().enumerate().map(offer).collect())
+}
+
 /// Lists the services of the token's organization, oldest first.
 #[utoipa::path(get, path = "/api/v1/services", security(("token" = [])),
     responses((status = 200, body = Vec<Overview>), Reads))]
@@ -168,7 +233,30 @@ async fn change(
     Ok(Json(desk.overview(&id)?))
 }
 
+/// The plan to compare with.
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct NewPlan {
+    /// ID of a plan in the catalog.
+    plan: String,
+}
+
+/// Describes what a change to another plan would do, without making it.
+#[utoipa::path(get, path = "/api/v1/services/{id}/plan-change", security(("token" = [])),
+    params(("id" = String, Path), NewPlan),
+    responses((status = 200, body = PlanChange), (status = 422, body = Wrong), Reads))]
+async fn plan_change(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+    Query(new): Query<NewPlan>,
+) -> Result<Json<PlanChange>, Problem> {
+    Ok(Json(desk.plan_change(&id, &new.plan)?))
+}
+
 /// Deletes a service and its data.
+///
+/// Its backups are kept for seven days, during which the service can be restored.
 #[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
     responses((status = 202, body = Overview), Reads))]
 async fn delete(
@@ -177,6 +265,30 @@ async fn delete(
 ) -> Result<(StatusCode, Json<Overview>), Problem> {
     desk.want(&id, DesiredState::Gone)?;
     Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
+}
+
+/// Lists the deleted services that can still be restored, newest first.
+#[utoipa::path(get, path = "/api/v1/deleted-services", security(("token" = [])),
+    responses((status = 200, body = Vec<DeletedService>), Reads))]
+async fn deleted_services(
+    TokenUser(desk): TokenUser,
+) -> Result<Json<Vec<DeletedService>>, Problem> {
+    Ok(Json(desk.deleted_services()?))
+}
+
+/// Restores a deleted service from its backups.
+///
+/// The service gets its data, users and settings back, with a new ID, URI, password and CA.
+#[utoipa::path(post, path = "/api/v1/deleted-services/{id}/restore", security(("token" = [])),
+    params(("id" = String, Path)), request_body = Undelete,
+    responses((status = 201, body = Forked), Reads, Bodies))]
+async fn undelete(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+    Body(request): Body<Undelete>,
+) -> Result<(StatusCode, Json<Forked>), Problem> {
+    let restored = desk.undelete(&id, &request).await?;
+    Ok((StatusCode::CREATED, Json(restored)))
 }
 
 /// The target of a switchover.
@@ -229,6 +341,16 @@ async fn backups(
     Ok(Json(desk.backups(&id).await?))
 }
 
+/// Returns the range of points to which a service can be restored, and its full backups.
+#[utoipa::path(get, path = "/api/v1/services/{id}/recovery-window", security(("token" = [])),
+    params(("id" = String, Path)), responses((status = 200, body = RecoveryWindow), Reads))]
+async fn recovery_window(
+    TokenUser(desk): TokenUser,
+    Path(id): Path<String>,
+) -> Result<Json<RecoveryWindow>, Problem> {
+    Ok(Json(desk.recovery_window(&id).await?))
+}
+
 /// Options for an on-demand backup.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -266,7 +388,8 @@ async fn fork(
 struct RestoreTo {
     /// Restore up to this log index.
     index: Option<u64>,
-    /// Restore up to this time, such as 2026-11-25T14:03:07Z.
+    /// Restore up to this time, such as `2026-11-25T14:03:07Z`, `2026-11-25 14:03` (UTC) or
+    /// `10m ago`.
     time: Option<String>,
     /// Give each key the TTL that it had at the restore point. By default, keys keep their
     /// original expiry times.
@@ -375,20 +498,23 @@ mod tests {
         }
     }
 
+    /// The Rust code below `path`.
+    fn sources(path: &std::path::Path) -> String {
+        match path.read_dir() {
+            Ok(entries) => entries
+                .map(|entry| sources(&entry.unwrap().path()))
+                .collect(),
+            Err(_) if path.extension() == Some("rs".as_ref()) => {
+                std::fs::read_to_string(path).unwrap()
+            }
+            Err(_) => String::new(),
+        }
+    }
+
     /// A route that is added beside the document would be reachable and described nowhere.
     #[test]
     fn every_route_is_in_the_document() {
-        let sources = [
-            include_str!("api.rs"),
-            include_str!("members.rs"),
-            include_str!("inside.rs"),
-            include_str!("inside/browser.rs"),
-            include_str!("inside/imports.rs"),
-            include_str!("inside/settings.rs"),
-            include_str!("inside/users.rs"),
-            include_str!("metrics.rs"),
-        ]
-        .concat();
+        let sources = sources(&std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web"));
         let (_, document) = router();
         let described: usize = document
             .paths
@@ -401,9 +527,10 @@ mod tests {
             .sum();
         let written = sources.matches("#[utoipa::path(").count() - 1;
         assert_eq!(described, written);
-        // One of them has no description: the document, which the pages' router does not have either.
-        let plain = sources.matches(".route(").count() - 1;
-        assert_eq!(plain, 1, "a route of the API is made by routes!");
+        for route in sources.split(".route(").map(str::trim_start) {
+            let path = route.lines().next().unwrap_or_default();
+            assert!(!path.starts_with("\"/api"), "use routes! for {path}");
+        }
         for (path, item) in &document.paths.paths {
             let all = [&item.get, &item.post, &item.patch, &item.delete];
             for operation in all.into_iter().flatten() {

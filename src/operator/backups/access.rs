@@ -32,14 +32,14 @@ impl Access<'_> {
     pub async fn credentials(&self, source: &ArchiveSource) -> Result<StoreCredentials, Error> {
         let name = &source.credentials_secret;
         let data = self.secret(name).await?.data.into_iter().flatten();
-        let pairs = data.map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()));
+        let pairs = data.map(|(key, value)| (key, text_of(&value.0)));
         StoreCredentials::from_pairs(pairs).map_err(|e| Error::Other(format!("Secret {name}: {e}")))
     }
 
     pub async fn master_key(&self, source: &ArchiveSource) -> Result<MasterKey, Error> {
         let name = &source.master_key_secret;
         let secret = self.secret(name).await?;
-        let text = String::from_utf8_lossy(value_of(&secret, MASTER_KEY).unwrap_or_default());
+        let text = text_of(value_of(&secret, MASTER_KEY).unwrap_or_default());
         let invalid = |e| Error::Other(format!("key {MASTER_KEY} of the Secret {name}: {e}"));
         MasterKey::parse(&text).map_err(invalid)
     }
@@ -71,4 +71,9 @@ impl Access<'_> {
             Err(error) => Err(error),
         }
     }
+}
+
+/// A Secret's value. One that was created from a file on Windows can have a BOM or be UTF-16.
+fn text_of(bytes: &[u8]) -> String {
+    pontoon_common::input::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into())
 }

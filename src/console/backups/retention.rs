@@ -1,0 +1,140 @@
+//! How long a service's backups are kept: for its plan's period, or longer after a downgrade.
+//!
+//! Always: whatever could be restored just before a downgrade can be restored for the whole grace
+//! period after it.
+
+use serde::{Deserialize, Serialize};
+
+use pontoon_control::model::Service;
+
+use super::{DAY_MS, GRACE_DAYS, GRACE_MS, PointInTime};
+use crate::catalog::Plan;
+use crate::limits::HISTORY_DAYS_MAX;
+use crate::{Console, Error, now_ms};
+
+/// The setting, of each service, that stores its [`Hold`].
+const HOLD: &str = "history-hold";
+
+/// The retention period of a previous plan, which still applies.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub days: u32,
+    pub until_ms: i64,
+}
+
+impl Console {
+    /// The service's hold, unless it has expired.
+    pub(crate) fn hold(&self, id: &str) -> anyhow::Result<Option<Hold>> {
+        let hold = self.store.json::<Hold>(&format!("{HOLD}/{id}"))?;
+        Ok(hold.filter(|hold| now_ms() < hold.until_ms))
+    }
+
+    /// The days of backups that a hold keeps; 0 without one. They include the grace period, because
+    /// the oldest backup ages by that much before the hold expires.
+    pub(crate) fn held_days(&self, id: &str) -> anyhow::Result<u32> {
+        Ok(self.hold(id)?.map_or(0, |hold| hold.days + GRACE_DAYS))
+    }
+
+    /// The days for which backups are kept now. `None` if the plan was removed from the catalog, in
+    /// which case nothing is deleted.
+    pub(super) fn retention_days(&self, service: &Service) -> anyhow::Result<Option<u32>> {
+        let held = self.held_days(&service.id)?;
+        let plan = self.catalog.plan(&service.plan);
+        Ok(plan.map(|plan| plan.history_days.max(held)))
+    }
+
+    /// The days of history that the service's plan keeps.
+    pub(crate) fn history_days(&self, service: &Service) -> u32 {
+        let age = u32::try_from((now_ms() - service.created_ms) / DAY_MS + 1);
+        let everything = age.unwrap_or(0).min(HISTORY_DAYS_MAX);
+        let plan = self.catalog.plan(&service.plan);
+        plan.map_or(everything, |plan| plan.history_days)
+    }
+
+    /// Starts the grace period if the plan `new` keeps less history, and returns whether it does.
+    /// Call this before storing the plan, so that no pruning sees the new plan without the hold.
+    pub(crate) fn hold_history(&self, service: &Service, new: &Plan) -> anyhow::Result<bool> {
+        let days = self.history_days(service);
+        if new.history_days >= days {
+            return Ok(false);
+        }
+        let earlier = self.hold(&service.id)?;
+        // An earlier hold has kept history beyond its own days, which must survive too.
+        let kept = earlier.map_or(0, |hold| {
+            let elapsed_ms = now_ms() - (hold.until_ms - GRACE_MS);
+            hold.days + u32::try_from(elapsed_ms / DAY_MS + 1).unwrap_or(0)
+        });
+        let hold = Hold {
+            days: days.max(kept).min(HISTORY_DAYS_MAX),
+            until_ms: now_ms() + GRACE_MS,
+        };
+        self.store
+            .set_json(&format!("{HOLD}/{}", service.id), &hold)?;
+        Ok(true)
+    }
+
+    /// Whether a point before the latest state can be restored.
+    pub(crate) fn has_history(&self, service: &Service) -> anyhow::Result<bool> {
+        let plan = self.catalog.plan(&service.plan);
+        Ok(plan.is_some_and(|plan| plan.history_days > 0) || self.hold(&service.id)?.is_some())
+    }
+
+    /// Refuses a point in time if the service keeps only its latest state.
+    pub(crate) fn offered(&self, service: &Service, moment: &PointInTime) -> Result<(), Error> {
+        if *moment == PointInTime::Newest || self.has_history(service)? {
+            return Ok(());
+        }
+        let example = |sizes: Vec<&Plan>| {
+            let plan = sizes.into_iter().find(|plan| plan.history_days > 0)?;
+            Some(format!("{} ({})", plan.name, plan.history))
+        };
+        let plans: Vec<String> = self
+            .catalog
+            .tiers()
+            .into_iter()
+            .filter_map(example)
+            .collect();
+        Err(Error::Invalid(format!(
+            "this plan can restore only the latest state; point-in-time restore is available with \
+             {}",
+            plans.join(", ")
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::forks::tests::console_with_one;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn history_survives_downgrades_until_the_grace_period_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let console = console_with_one(dir.path());
+        let service = || console.service("s-1").unwrap();
+        let change = |id: &str| {
+            let plan = console.catalog.plan(id).unwrap();
+            console.hold_history(&service(), plan).unwrap();
+            console.store.set_plan("s-1", id, plan.memory_mib).unwrap();
+            console.retention_days(&service()).unwrap()
+        };
+        let is_offered = || console.offered(&service(), &PointInTime::Index(1)).is_ok();
+        assert!(!is_offered());
+        assert_eq!(change("premium-4"), Some(13));
+        assert_eq!(change("premium"), Some(13));
+        assert_eq!(change("startup"), Some(20));
+        assert_eq!(change("hobbyist"), Some(21));
+        assert!(is_offered());
+
+        let expired = Hold {
+            days: 13,
+            until_ms: now_ms(),
+        };
+        console
+            .store
+            .set_json("history-hold/s-1", &expired)
+            .unwrap();
+        assert_eq!(console.retention_days(&service()).unwrap(), Some(0));
+        assert!(!is_offered());
+    }
+}

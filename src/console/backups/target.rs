@@ -1,0 +1,138 @@
+//! The point in a service's history that a restore or a fork reaches.
+//!
+//! Always: a stored target names the same point whenever it is read.
+
+use pontoon_backup::{check_restore_time, now_ms};
+use pontoon_common::input::{self, Zone};
+use pontoon_common::time::{millis, stamp};
+
+use crate::Error;
+
+/// A moment in the history of a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PointInTime {
+    /// All that there is.
+    Newest,
+    /// Up to that log index.
+    Index(u64),
+    /// Up to that time, in RFC 3339 and in Unix milliseconds.
+    Time(String, u64),
+}
+
+impl PointInTime {
+    /// The point that a user asked for. A time without a zone is in UTC.
+    ///
+    /// # Errors
+    /// When the time is invalid or more than a minute in the future, or both are given.
+    pub fn of(index: Option<u64>, time: Option<&str>) -> Result<PointInTime, Error> {
+        PointInTime::in_zone(index, time, &Zone::utc())
+    }
+
+    /// The same, with another default time zone.
+    pub(crate) fn in_zone(
+        index: Option<u64>,
+        time: Option<&str>,
+        zone: &Zone,
+    ) -> Result<PointInTime, Error> {
+        match (index, time) {
+            (None, None) => Ok(PointInTime::Newest),
+            (Some(index), None) => Ok(PointInTime::Index(index)),
+            (None, Some(time)) => {
+                let moment = input::time(time, now_ms(), zone).map_err(Error::Invalid)?;
+                if moment.is_now {
+                    return Ok(PointInTime::Newest);
+                }
+                let ms = check_restore_time(moment.ms).map_err(Error::Invalid)?;
+                // The text is stored and read again later, when `10m ago` would be another time.
+                let text = millis(time).map_or_else(|_| stamp(ms), |_| time.to_string());
+                Ok(PointInTime::Time(text, ms))
+            }
+            _ => Err(Error::Invalid(
+                "specify either a log index or a time, not both".into(),
+            )),
+        }
+    }
+
+    /// The point as the object of "restore to".
+    pub(crate) fn text(&self) -> String {
+        match self {
+            PointInTime::Newest => "the latest backup".into(),
+            PointInTime::Index(index) => format!("log index {index}"),
+            PointInTime::Time(text, _) => text.clone(),
+        }
+    }
+
+    /// The form stored in the database.
+    fn name(&self) -> String {
+        match self {
+            PointInTime::Newest => "newest".into(),
+            PointInTime::Index(index) => format!("index={index}"),
+            PointInTime::Time(text, _) => format!("time={text}"),
+        }
+    }
+
+    /// The reverse of [`PointInTime::name`].
+    fn named(name: &str) -> Result<PointInTime, Error> {
+        match name.split_once('=') {
+            Some(("index", n)) => PointInTime::of(n.parse().ok(), None),
+            Some(("time", text)) => PointInTime::of(None, Some(text)),
+            _ => Ok(PointInTime::Newest),
+        }
+    }
+}
+
+/// What a restore or fork is to hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestoreTarget {
+    /// Up to when.
+    pub moment: PointInTime,
+    /// Keys have as much time left as they had then; otherwise they expire when they did.
+    pub shift_expiry: bool,
+}
+
+/// How the name of an aim ends that shifts.
+const SHIFTED: &str = " shift-expiry";
+
+impl RestoreTarget {
+    /// All that there is, as it was.
+    pub const NEWEST: RestoreTarget = RestoreTarget {
+        moment: PointInTime::Newest,
+        shift_expiry: false,
+    };
+
+    /// As it is stored.
+    pub(crate) fn name(&self) -> String {
+        let shifted = if self.shift_expiry { SHIFTED } else { "" };
+        format!("{}{shifted}", self.moment.name())
+    }
+
+    /// The reverse of [`RestoreTarget::name`].
+    pub(crate) fn named(name: &str) -> Result<RestoreTarget, Error> {
+        let moment = name.strip_suffix(SHIFTED);
+        Ok(RestoreTarget {
+            moment: PointInTime::named(moment.unwrap_or(name))?,
+            shift_expiry: moment.is_some(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_fixed_when_it_is_read() {
+        let of = |text| PointInTime::of(None, Some(text));
+        assert_eq!(of(" NOW").unwrap(), PointInTime::Newest);
+        assert_eq!(
+            of("2020-02-03 14:03").unwrap().text(),
+            "2020-02-03T14:03:00Z"
+        );
+        let exact = "2020-02-03T14:03:07+01:00";
+        assert_eq!(of(exact).unwrap().text(), exact);
+        let relative = of("10m ago").unwrap();
+        assert_eq!(PointInTime::named(&relative.name()).unwrap(), relative);
+        assert!(millis(&relative.text()).is_ok());
+        assert!(of("2999-01-01 00:00").is_err());
+    }
+}

@@ -1,0 +1,242 @@
+//! The recovery window of a service, and the outcome of each full backup's verification.
+//!
+//! Always: the window reaches the present only while the service has a primary, because a restore
+//! then archives the rest of the log first.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use pontoon_control::model::{DesiredState, Overview};
+
+use super::{Backup, UNPROVEN};
+use crate::limits::VERIFICATIONS_MAX;
+use crate::{Console, now_ms};
+
+/// The setting, of each service, that stores its [`Outcome`]s, oldest first.
+const OUTCOMES: &str = "verifications";
+
+/// The range of points to which a service can be restored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct RecoveryWindow {
+    /// The earliest time, in Unix milliseconds; null before the first full backup.
+    pub from_ms: Option<u64>,
+    /// The latest time, in Unix milliseconds: the present while the service is running.
+    pub to_ms: Option<u64>,
+    /// The lowest log index that a full backup restores.
+    pub from_index: Option<u64>,
+    /// The last archived log index of the newest timeline.
+    pub to_index: Option<u64>,
+    /// When the log was last archived, in Unix milliseconds.
+    pub archived_ms: Option<u64>,
+    /// False if only the latest state can be restored.
+    pub point_in_time: bool,
+    /// The days of history that the plan keeps.
+    pub history_days: u32,
+    /// After a downgrade, the time until which the previous plan's history is kept, in Unix
+    /// milliseconds.
+    pub grace_until_ms: Option<i64>,
+    /// The full backups, oldest first.
+    pub full_backups: Vec<FullBackup>,
+}
+
+/// A full backup and its verification.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub struct FullBackup {
+    /// The timeline that the backup belongs to.
+    pub timeline: String,
+    /// Sequence number within the timeline.
+    pub number: u64,
+    /// Last log index in the backup.
+    pub index: u64,
+    /// Cluster time of that log entry, in Unix milliseconds.
+    pub time_ms: u64,
+    /// Stored size, in bytes.
+    pub bytes: u64,
+    /// The state of its verification.
+    pub verification: Verification,
+    /// When it was verified, in Unix milliseconds, if that is known.
+    pub verified_ms: Option<i64>,
+    /// Why the last verification failed.
+    pub error: Option<String>,
+}
+
+/// Whether a full backup has been restored on trial and its checksum compared.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Verification {
+    /// The backup loaded, and its checksum matched.
+    Verified,
+    /// The verification has not finished yet.
+    Pending,
+    /// The last attempt failed.
+    Failed,
+    /// No outcome was recorded: a newer backup was verified instead, or an earlier release took
+    /// this one.
+    Unknown,
+}
+
+/// The last attempt to verify one full backup.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Outcome {
+    /// The backup's timeline and number, separated by a space.
+    base: String,
+    /// The time of success, or the error.
+    result: Result<i64, String>,
+}
+
+impl Console {
+    fn outcomes(&self, id: &str) -> anyhow::Result<Vec<Outcome>> {
+        let stored = self.store.json(&format!("{OUTCOMES}/{id}"))?;
+        Ok(stored.unwrap_or_default())
+    }
+
+    /// Records when a full backup was verified, or why it could not be.
+    pub(crate) fn record_verification(
+        &self,
+        id: &str,
+        base: &str,
+        result: Result<i64, String>,
+    ) -> anyhow::Result<()> {
+        let outcome = Outcome {
+            base: base.into(),
+            result: result.map_err(|error| pontoon_common::secret::redact(&error)),
+        };
+        let mut all = self.outcomes(id)?;
+        // The settings of a deleted service have been removed, and would never be again.
+        if all.contains(&outcome) || self.store.service(id)?.is_none() {
+            return Ok(());
+        }
+        all.retain(|other| other.base != base);
+        all.push(outcome);
+        all.drain(..all.len().saturating_sub(VERIFICATIONS_MAX));
+        self.store.set_json(&format!("{OUTCOMES}/{id}"), &all)
+    }
+
+    fn full_backups(&self, id: &str, files: &[Backup]) -> anyhow::Result<Vec<FullBackup>> {
+        let outcomes = self.outcomes(id)?;
+        let newest = files.iter().rfind(|file| file.kind == "base");
+        let is_due = self.kubernetes.of(id).is_some()
+            || self.store.setting(&format!("{UNPROVEN}/{id}"))?.is_some();
+        let describe = |file: &Backup| {
+            let base = format!("{} {}", file.timeline, file.number);
+            let result = outcomes.iter().find(|o| o.base == base).map(|o| &o.result);
+            FullBackup {
+                timeline: file.timeline.clone(),
+                number: file.number,
+                index: file.last,
+                time_ms: file.time_ms,
+                bytes: file.bytes,
+                verification: match result {
+                    Some(Ok(_)) => Verification::Verified,
+                    Some(Err(_)) => Verification::Failed,
+                    None if is_due && Some(file) == newest => Verification::Pending,
+                    None => Verification::Unknown,
+                },
+                verified_ms: result.and_then(|result| result.clone().ok()),
+                error: result.and_then(|result| result.clone().err()),
+            }
+        };
+        let bases = files.iter().filter(|file| file.kind == "base");
+        Ok(bases.map(describe).collect())
+    }
+
+    /// The window that `files`, a service's backups from oldest to newest, give it.
+    pub(crate) fn recovery_window(
+        &self,
+        seen: &Overview,
+        files: &[Backup],
+    ) -> anyhow::Result<RecoveryWindow> {
+        let (service, id) = (&seen.service, &seen.service.id);
+        let full_backups = self.full_backups(id, files)?;
+        let archived_ms = self.archived_ms(id)?.map(i64::cast_unsigned);
+        let is_serving =
+            service.wanted == DesiredState::On && seen.nodes.iter().any(|n| n.role == "primary");
+        let present = is_serving.then(|| now_ms().cast_unsigned());
+        let times = files.iter().map(|file| file.time_ms);
+        let to_ms = times.chain(archived_ms).chain(present).max();
+        let to_ms = to_ms.filter(|_| !full_backups.is_empty());
+        let point_in_time = self.has_history(service)?;
+        // A backup from before the first write has no cluster time.
+        let start = |backup: &FullBackup| match backup.time_ms {
+            0 => service.created_ms.cast_unsigned(),
+            time_ms => time_ms,
+        };
+        let earliest = full_backups.iter().map(start).min();
+        let timeline = full_backups.last().map(|backup| &backup.timeline);
+        let current = files.iter().filter(|file| Some(&file.timeline) == timeline);
+        let history_days = self.history_days(service);
+        let hold = self.hold(id)?.filter(|hold| hold.days > history_days);
+        Ok(RecoveryWindow {
+            from_ms: if point_in_time { earliest } else { to_ms },
+            to_ms,
+            from_index: full_backups.iter().map(|backup| backup.index).min(),
+            to_index: current.map(|file| file.last).max(),
+            archived_ms,
+            point_in_time,
+            history_days,
+            grace_until_ms: hold.map(|hold| hold.until_ms),
+            full_backups,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_control::model::Node;
+
+    use super::*;
+    use crate::forks::tests::console_with_one;
+
+    fn file(kind: &str, number: u64) -> Backup {
+        Backup {
+            timeline: "c".into(),
+            number,
+            kind: kind.into(),
+            first: 1,
+            last: number * 10,
+            time_ms: number * 1000,
+            bytes: 1,
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_window_reaches_the_present_only_while_a_primary_serves() {
+        let dir = tempfile::tempdir().unwrap();
+        let console = console_with_one(dir.path());
+        let mut seen = console.overview("s-1").unwrap();
+        let files = [file("base", 1), file("log", 2)];
+        let range = |seen: &Overview, files: &[Backup]| {
+            let window = console.recovery_window(seen, files).unwrap();
+            (window.from_ms, window.to_ms)
+        };
+        assert_eq!(range(&seen, &files), (Some(2000), Some(2000)));
+        seen.service.plan = "startup-4".into();
+        assert_eq!(range(&seen, &files), (Some(1000), Some(2000)));
+        seen.nodes.push(Node {
+            role: "primary".into(),
+            ..Node::default()
+        });
+        let before = now_ms().cast_unsigned();
+        assert!(range(&seen, &files).1 >= Some(before));
+        assert_eq!(range(&seen, &[]), (None, None));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_full_backup_has_its_own_verification() {
+        use Verification::{Failed, Pending, Unknown, Verified};
+        let dir = tempfile::tempdir().unwrap();
+        let console = console_with_one(dir.path());
+        let files = [1, 2, 3, 4].map(|number| file("base", number));
+        let states = || -> Vec<Verification> {
+            let backups = console.full_backups("s-1", &files).unwrap();
+            backups.iter().map(|backup| backup.verification).collect()
+        };
+        assert_eq!(states(), [Unknown; 4]);
+        console.store.set("unproven/s-1", "c 4").unwrap();
+        let record = |base, result| console.record_verification("s-1", base, result).unwrap();
+        record("c 1", Err("no space".into()));
+        record("c 1", Ok(7));
+        record("c 2", Err("no space".into()));
+        assert_eq!(states(), [Verified, Failed, Unknown, Pending]);
+    }
+}

@@ -1,0 +1,104 @@
+//! What a service's directory records of its plan beyond the supervisor's spec, which knows only
+//! tiers and limits.
+//!
+//! Always: a missing or unreadable record stands for the tier's own plan, so directories of earlier
+//! releases need no migration, and a lost record only makes the reconciler apply the plan again.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
+
+use pontoon_common::fs;
+use pontoon_supervisor::{Plan, StatusFile};
+
+const FILE: &str = "service-plan";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppliedPlan {
+    /// The plan's ID in the catalog.
+    pub id: String,
+    /// By node ID, the processes that ran when the disk limit last changed. A node reads that limit
+    /// only at startup.
+    pub outdated_pids: BTreeMap<u64, u32>,
+}
+
+impl AppliedPlan {
+    pub fn read(dir: &Path) -> AppliedPlan {
+        let text = std::fs::read(dir.join(FILE)).unwrap_or_default();
+        serde_json::from_slice(&text).unwrap_or_default()
+    }
+
+    pub fn write(&self, dir: &Path) -> anyhow::Result<()> {
+        let path = dir.join(FILE);
+        fs::replace_unsynced(&path, &serde_json::to_vec(self)?, 0o600)
+            .with_context(|| path.display().to_string())
+    }
+
+    /// The plan ID of a cluster whose spec has `tier`. A restore, for example, changes the tier
+    /// without updating the record.
+    pub fn id_for(self, tier: &str) -> String {
+        if Plan::of_id(&self.id).is_some_and(|own| own.name() == tier) {
+            self.id
+        } else {
+            tier.into()
+        }
+    }
+}
+
+/// The processes of the running data nodes, by node ID.
+pub fn data_pids(dir: &Path) -> BTreeMap<u64, u32> {
+    let nodes = StatusFile::read(dir).unwrap_or_default().nodes;
+    let data = nodes.iter().filter(|node| !node.witness);
+    data.filter_map(|node| Some((node.id, node.pid?))).collect()
+}
+
+/// The nodes that still run with an earlier disk limit.
+pub fn outdated_nodes(dir: &Path) -> Vec<u64> {
+    let mut pids = AppliedPlan::read(dir).outdated_pids;
+    if !pids.is_empty() {
+        let running = data_pids(dir);
+        pids.retain(|node, pid| running.get(node) == Some(&*pid));
+    }
+    pids.into_keys().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_supervisor::status_file::Node;
+
+    use super::*;
+
+    #[test]
+    fn a_record_names_the_size_and_the_nodes_that_have_not_restarted() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let run = |pids: [u32; 3]| {
+            let node = |(id, pid)| Node {
+                id,
+                pid: Some(pid),
+                witness: id == 3,
+                ..Node::default()
+            };
+            let file = StatusFile {
+                nodes: (1..).zip(pids).map(node).collect(),
+                ..StatusFile::default()
+            };
+            file.write(dir).unwrap();
+        };
+        run([11, 12, 13]);
+        assert_eq!(AppliedPlan::read(dir).id_for("business"), "business");
+        let record = AppliedPlan {
+            id: "business-4".into(),
+            outdated_pids: data_pids(dir),
+        };
+        record.write(dir).unwrap();
+        assert_eq!(AppliedPlan::read(dir).id_for("business"), "business-4");
+        assert_eq!(AppliedPlan::read(dir).id_for("startup"), "startup");
+        assert_eq!(outdated_nodes(dir), [1, 2]);
+        run([11, 22, 13]);
+        assert_eq!(outdated_nodes(dir), [1]);
+    }
+}

@@ -1,0 +1,179 @@
+//! The capacity of the console's machine, and whether a plan fits it.
+//!
+//! Always: a plan is judged alone. Its memory and disk are limits and not reservations, so the other
+//! services on the machine do not count. A figure that cannot be read refuses nothing.
+
+use std::path::Path;
+
+use pontoon_common::rlimit::ensure_open_files;
+
+use crate::catalog::{Plan, mib_text};
+use crate::limits::{CLIENTS_RESERVED, FILES_RESERVED};
+
+/// The most memory that a plan had before plans came in sizes.
+const ORIGINAL_MEMORY_MIB: u64 = 1024;
+
+/// What the machine has, in MiB.
+#[derive(Debug, Clone, Copy)]
+pub struct Host {
+    /// The physical memory, or the limit of this process's control group if that is lower.
+    memory_mib: u64,
+    disk_mib: u64,
+    free_disk_mib: u64,
+}
+
+impl Host {
+    /// Measures this machine, and the file system of `dir`.
+    pub fn measure(dir: &Path) -> Host {
+        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+        let physical = physical_memory(&read("/proc/meminfo"));
+        let limit = cgroup_limit(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
+        let memory = physical.into_iter().chain(limit).min();
+        // Some network and FUSE file systems report no size.
+        let disk = rustix::fs::statvfs(dir).ok().filter(|d| d.f_blocks > 0);
+        let disk = disk.map(|d| [d.f_blocks, d.f_bavail].map(|n| n.saturating_mul(d.f_frsize)));
+        let [total, free] = disk.unwrap_or([u64::MAX; 2]);
+        Host {
+            memory_mib: memory.unwrap_or(u64::MAX) >> 20,
+            disk_mib: total >> 20,
+            free_disk_mib: free >> 20,
+        }
+    }
+
+    /// Returns the reason if the machine cannot hold all data nodes of `plan`.
+    pub fn check(self, plan: &Plan) -> Result<(), String> {
+        let memory_mib = u64::from(plan.memory_mib);
+        // Earlier releases accepted a plan without a size on any machine, and it worked while it
+        // held little data. Such a plan is refused only if even one node cannot fit.
+        let has_size = plan.id != plan.tier().name();
+        if !has_size && memory_mib <= ORIGINAL_MEMORY_MIB {
+            return Ok(());
+        }
+        let nodes = if has_size { plan.tier().shape().0 } else { 1 };
+        let require = |what: &str, each_mib: u64, available_mib: u64| {
+            let needed_mib = each_mib.saturating_mul(nodes as u64);
+            if needed_mib <= available_mib {
+                return Ok(());
+            }
+            let detail = match nodes {
+                1 => String::new(),
+                _ => format!(" ({nodes} nodes of {})", mib_text(each_mib)),
+            };
+            Err(format!(
+                "it needs {} of {what}{detail}, but this machine has {:.1} GiB; choose a smaller \
+                 size",
+                mib_text(needed_mib),
+                available_mib as f64 / 1024.0
+            ))
+        };
+        require("memory", memory_mib, self.memory_mib)?;
+        if has_size {
+            require("disk space", plan.disk_mib, self.disk_mib)?;
+            // Each node keeps a copy of its data on disk.
+            require("free disk space", memory_mib, self.free_disk_mib)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the reason if a node of `plan` could not open a file for each client. Nodes inherit this
+/// process's limit, in containers too, and raise it in the same way.
+pub fn check_open_files(plan: &Plan) -> Result<(), String> {
+    let clients = plan.max_connections();
+    let files = clients + CLIENTS_RESERVED + FILES_RESERVED;
+    let raised = ensure_open_files(files, &format!("{clients} connections"));
+    raised.map_err(|why| format!("the console's open file limit is too low: {why}"))
+}
+
+/// `MemTotal` in bytes.
+fn physical_memory(meminfo: &str) -> Option<u64> {
+    let total = meminfo.lines().find_map(|l| l.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    Some(kib << 10)
+}
+
+/// The lowest memory limit, in bytes, of the groups in `membership` and their ancestors.
+/// `membership` is the text of `/proc/self/cgroup`, under version 1 or 2.
+fn cgroup_limit(root: &Path, membership: &str) -> Option<u64> {
+    let limit_of = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (mount, file) = match controllers {
+            "" => (root.to_path_buf(), "memory.max"),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                (root.join("memory"), "memory.limit_in_bytes")
+            }
+            _ => return None,
+        };
+        let read = |group: &Path| {
+            let text = std::fs::read_to_string(mount.join(group).join(file)).ok()?;
+            text.trim().parse::<u64>().ok()
+        };
+        let group = Path::new(group.trim_start_matches('/'));
+        group.ancestors().filter_map(read).min()
+    };
+    membership.lines().filter_map(limit_of).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::Catalog;
+
+    fn plan(id: &str) -> Plan {
+        let catalog = Catalog::open(Path::new("no such file"), None).unwrap();
+        catalog.plan(id).unwrap().clone()
+    }
+
+    fn host(memory_gib: u64, disk_gib: u64, free_gib: u64) -> Host {
+        Host {
+            memory_mib: memory_gib << 10,
+            disk_mib: disk_gib << 10,
+            free_disk_mib: free_gib << 10,
+        }
+    }
+
+    #[test]
+    fn a_size_needs_room_for_all_its_data_nodes() {
+        assert_eq!(host(8, 48, 8).check(&plan("business-4")), Ok(()));
+        for (host, expected) in [
+            (host(8, 99, 99), "12 GiB of memory (3 nodes of 4 GiB)"),
+            (host(12, 71, 71), "72 GiB of disk space"),
+            (host(12, 72, 11), "12 GiB of free disk space"),
+        ] {
+            let why = host.check(&plan("premium-4")).unwrap_err();
+            assert!(why.contains(expected), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_plan_without_a_size_is_refused_only_if_one_node_cannot_fit() {
+        assert_eq!(host(0, 0, 0).check(&plan("premium")), Ok(()));
+        let own = Plan {
+            memory_mib: 4096,
+            ..plan("premium")
+        };
+        assert_eq!(host(4, 1, 1).check(&own), Ok(()));
+        assert!(host(3, 99, 99).check(&own).is_err());
+    }
+
+    #[test]
+    fn the_lowest_limit_of_a_group_and_its_ancestors_applies() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("a/b/memory.max", "max"),
+            ("a/memory.max", "2048\n"),
+            ("memory.max", "4096\n"),
+            ("memory/memory.limit_in_bytes", "1024\n"),
+        ] {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, limit).unwrap();
+        }
+        let limit = |membership| cgroup_limit(root.path(), membership);
+        assert_eq!(limit("0::/a/b\n"), Some(2048));
+        assert_eq!(limit("0::/\n"), Some(4096));
+        assert_eq!(limit("5:cpu:/a\n4:memory:/docker/c\n"), Some(1024));
+        assert_eq!(limit("5:cpu:/a\n"), None);
+        assert_eq!(physical_memory("MemTotal:   16 kB\n"), Some(16_384));
+    }
+}

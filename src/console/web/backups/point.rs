@@ -1,0 +1,169 @@
+//! The form fields that choose a point in a service's history: a date and time picker with a time
+//! zone, a time as text, or a log index.
+//!
+//! Invariant: a form that fills in more than one of them is refused, so none is silently ignored.
+
+use std::sync::LazyLock;
+
+use maud::{Markup, html};
+
+use pontoon_common::input::{self, Zone};
+
+use crate::backups::{PointInTime, RestoreTarget};
+use crate::web::forms::{AtField, FieldError, FormState};
+use crate::web::layout::{Fields, field, stamp};
+
+/// The fields that can each name the point.
+const ALTERNATIVES: [&str; 3] = ["at", "time", "index"];
+
+/// The zones in the list besides UTC. The script adds the browser's own, and any other can be typed
+/// after a time.
+const NAMED_ZONES: [&str; 14] = [
+    "America/Los_Angeles",
+    "America/Denver",
+    "America/Chicago",
+    "America/New_York",
+    "America/Sao_Paulo",
+    "Europe/London",
+    "Europe/Berlin",
+    "Europe/Helsinki",
+    "Asia/Dubai",
+    "Asia/Kolkata",
+    "Asia/Singapore",
+    "Asia/Tokyo",
+    "Australia/Sydney",
+    "Pacific/Auckland",
+];
+
+/// Named zones need the host's tzdata package. Offsets always work.
+static ZONES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let named = NAMED_ZONES
+        .into_iter()
+        .filter(|name| Zone::parse(name).is_ok());
+    let hours = (-12..=14_i32).filter(|hours| *hours != 0);
+    let offsets = hours.map(|hours| format!("UTC{hours:+03}:00"));
+    let names = ["UTC"].into_iter().chain(named).map(String::from);
+    names.chain(offsets).collect()
+});
+
+/// The fields, with IDs that start with `prefix`. Without history, there is nothing to choose.
+pub fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
+    if !has_history {
+        return html! {
+            p { "This plan keeps only the latest state, so there is no time to choose." }
+            @for name in ALTERNATIVES { (form.error_at(name)) }
+            (form.error_at("zone"))
+        };
+    }
+    let ids = ["at", "zone", "time", "index", "shift"].map(|name| format!("{prefix}-{name}"));
+    let [at, zone, time, index, shift] = &ids;
+    let sent = form.value("zone", "UTC");
+    let is_listed = ZONES.iter().any(|zone| zone == sent);
+    let zones = ZONES.iter().map(String::as_str);
+    let zones = zones.chain((!is_listed).then_some(sent));
+    let has_options = ["index", "shift-expiry"].map(|name| form.value(name, "")) != ["", ""];
+    html! {
+        div.fields {
+            (form.input(at, "at", "Date and time").kind("datetime-local").attr_step("1"))
+            (form.select(zone, "zone", "Time zone", zones.map(|zone| (zone, zone))).value("UTC"))
+        }
+        (form.input(time, "time", "Or type a time")
+            .placeholder("10m ago")
+            .hint("Leave both empty for the latest state."))
+        details open[has_options] {
+            summary { "More options" }
+            (form.input(index, "index", "Log index, instead of a time"))
+            (form.checkbox(shift, "shift-expiry", "Give keys the TTL that they had at that point"))
+        }
+    }
+}
+
+/// A slider along the timeline. The script shows it, and copies its position into the pickers.
+pub fn slider() -> Markup {
+    html! {
+        div #point-slider hidden {
+            label for="point-position" { "Choose a point to restore or fork" }
+            input #point-position type="range" min="0" max="1000" value="1000";
+        }
+    }
+}
+
+fn filled(fields: &Fields) -> impl Iterator<Item = &'static str> {
+    let all = ALTERNATIVES.into_iter();
+    all.filter(move |name| !input::trim(field(fields, name)).is_empty())
+}
+
+/// The field that names the point; empty for the latest state.
+pub fn field_of(fields: &Fields) -> &'static str {
+    filled(fields).next().unwrap_or_default()
+}
+
+/// The target that a form sent.
+pub fn target(fields: &Fields) -> Result<RestoreTarget, FieldError> {
+    if let Some(second) = filled(fields).nth(1) {
+        let why = "fill in only one of the date and time, the typed time and the log index";
+        return Err(why.to_string()).at(second);
+    }
+    let name = field_of(fields);
+    let moment = match name {
+        "" => PointInTime::Newest,
+        "index" => PointInTime::Index(input::number(field(fields, name)).at(name)?),
+        _ => {
+            let zone = Zone::parse(field(fields, "zone")).at("zone")?;
+            PointInTime::in_zone(None, Some(field(fields, name)), &zone).at(name)?
+        }
+    };
+    Ok(RestoreTarget {
+        moment,
+        shift_expiry: field(fields, "shift-expiry") == "yes",
+    })
+}
+
+/// The log index and the time that name a point in a request.
+pub fn parts(moment: &PointInTime) -> (Option<u64>, Option<&str>) {
+    match moment {
+        PointInTime::Newest => (None, None),
+        PointInTime::Index(index) => (Some(*index), None),
+        PointInTime::Time(text, _) => (None, Some(text)),
+    }
+}
+
+/// A time, with its zone spelled out.
+pub fn utc(ms: u64) -> String {
+    format!("{} UTC", stamp(ms.cast_signed()).trim_end_matches('Z'))
+}
+
+/// A point, for a sentence.
+pub fn text(moment: &PointInTime) -> String {
+    match moment {
+        PointInTime::Time(_, ms) => utc(*ms),
+        other => other.text(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(sent: &[(&str, &str)]) -> Result<String, &'static str> {
+        let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
+        let target = target(&sent.iter().map(owned).collect());
+        target.map(|t| text(&t.moment)).map_err(|error| error.0)
+    }
+
+    #[test]
+    fn a_point_is_read_in_its_zone_and_an_error_names_its_field() {
+        let picked = [
+            ("at", "2020-02-03T14:03"),
+            ("zone", "UTC+01:00"),
+            ("time", " "),
+        ];
+        assert_eq!(read(&picked).unwrap(), "2020-02-03 13:03:00 UTC");
+        assert_eq!(read(&[("time", "now")]).unwrap(), "the latest backup");
+        assert_eq!(read(&[("index", " 7")]).unwrap(), "log index 7");
+        assert_eq!(read(&[("time", "soon")]), Err("time"));
+        assert_eq!(read(&[("time", "14:03"), ("zone", "Moon")]), Err("zone"));
+        assert_eq!(read(&[picked[0], ("index", "7")]), Err("index"));
+        assert!(ZONES.iter().all(|zone| Zone::parse(zone).is_ok()));
+    }
+}

@@ -1,0 +1,144 @@
+//! The list of recently deleted services, and the page that restores one.
+//!
+//! Invariant: a link only leads to the question. Restoring takes a form with the CSRF token.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Form, Path};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use maud::{Markup, html};
+
+use pontoon_control::model::Role;
+
+use super::forms::{FieldError, FormState};
+use super::layout::{Answer, Fields, done, failed, field, page, table, time, token};
+use super::service::{Tab, unavailable};
+use super::user::SessionUser;
+use crate::catalog::Plan;
+use crate::deleted::{DeletedService, Undelete};
+use crate::{Console, Error, checked_name};
+
+pub fn routes() -> Router<Arc<Console>> {
+    Router::new().route("/deleted/{id}", get(ask).post(restore))
+}
+
+/// The card for the list of services; empty if no service can be restored.
+pub fn section(person: &SessionUser) -> Markup {
+    let all = match person.desk.deleted_services() {
+        Ok(all) if all.is_empty() => return html! {},
+        Ok(all) => all,
+        Err(error) => return html! { div.card { (unavailable(&error)) } },
+    };
+    let may_restore = person.desk.may(Role::Operator).is_ok();
+    let rows = html! {
+        thead {
+            tr {
+                th scope="col" { "Name" }
+                th.wide scope="col" { "Deleted" }
+                th scope="col" { "Restorable until" }
+                th scope="col" { span.hidden { "Actions" } }
+            }
+        }
+        tbody { @for service in &all { (row(service, may_restore)) } }
+    };
+    html! {
+        section.card {
+            h2 { "Recently deleted" }
+            (table("Deleted services", &rows))
+        }
+    }
+}
+
+fn row(service: &DeletedService, may_restore: bool) -> Markup {
+    html! {
+        tr id={ "deleted-" (service.id) } {
+            td.name { (service.name) p.hint { (service.plan) " · " (service.id) } }
+            td.wide { (time(service.deleted_ms)) }
+            td { (time(service.until_ms)) }
+            td {
+                div.actions {
+                    @if let Some(progress) = &service.restoring {
+                        span.hint role="status" { "Restoring: " (progress) }
+                    } @else if may_restore {
+                        a.button.plain.small href={ "/deleted/" (service.id) }
+                            aria-label={ "Restore " (service.name) } { "Restore" }
+                    }
+                }
+            }
+        }
+    }
+}
+
+async fn ask(person: SessionUser, Path(id): Path<String>) -> Answer {
+    render(&person, &id, &FormState::default()).map_err(|error| failed(Some(&person), &error))
+}
+
+async fn restore(
+    person: SessionUser,
+    Path(id): Path<String>,
+    Form(fields): Form<Fields>,
+) -> Answer {
+    person.sent(field(&fields, "csrf"))?;
+    let request = Undelete {
+        name: fields.get("name").cloned(),
+        plan: fields.get("plan").cloned(),
+    };
+    let error = match person.desk.begin_undelete(&id, &request).await {
+        Ok(Some(restored)) => {
+            let service = restored.service;
+            let result = format!(
+                "{} was restored, with a new URI and password.",
+                service.name
+            );
+            return Ok(done(&Tab::Overview.path(&service.id), &result));
+        }
+        Ok(None) => return Ok(done("/", "The service is being restored from its backups.")),
+        Err(error) => error,
+    };
+    let at = match (&error, &request.name) {
+        (Error::Invalid(_), Some(name)) if checked_name(name).is_err() => "name",
+        (Error::Invalid(_), _) => "plan",
+        _ => "",
+    };
+    let form = FieldError(at, error).into_form(&fields);
+    let page = form.and_then(|form| render(&person, &id, &form));
+    page.map_err(|error| failed(Some(&person), &error))
+}
+
+fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
+    let service = person.desk.deleted_service(id)?;
+    let plans = person.console().catalog().tiers().concat();
+    let option = |plan: &&Plan| (plan.id.clone(), format!("{}: {}", plan.name, plan.size()));
+    let plan = form.select("plan", "plan", "Plan", plans.iter().map(option));
+    let body = html! {
+        a.back href="/" { "← Services" }
+        h1 { "Restore " (service.name) }
+        form.card.confirm method="post" action={ "/deleted/" (service.id) } {
+            (token(person))
+            p {
+                "This service was deleted at " (time(service.deleted_ms)) ". It can be restored "
+                "until " (time(service.until_ms)) "."
+            }
+            ul {
+                li {
+                    "Its data, users and settings come from its last backup"
+                    @if let Some(ms) = service.archived_ms { ", taken at " (time(ms)) }
+                    "."
+                }
+                li { "It gets a new ID, URI, password and CA certificate, so update its clients." }
+                li { "Its backup history starts again." }
+            }
+            (form.input("name", "name", "Name").value(&service.name).required().maxlength(60))
+            (plan.value(&service.plan))
+            (form.error_at(""))
+            div.actions {
+                button { "Restore service" }
+                a.button.plain href="/" { "Cancel" }
+            }
+        }
+    };
+    let page = page("Restore a deleted service", Some(person), &body);
+    Ok(form.respond(page.into_response()))
+}
