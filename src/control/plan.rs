@@ -38,7 +38,7 @@ impl Plan {
     /// The names of all plans, smallest first.
     pub const NAMES: &[&str] = <Plan as VariantNames>::VARIANTS;
 
-    /// The tier of a plan ID from the catalog: `startup` and `startup-4` are both [`Plan::Startup`].
+    /// The tier of a plan ID: `startup` and `startup-4` are both [`Plan::Startup`].
     pub fn of_id(id: &str) -> Option<Plan> {
         let tier = id.split_once('-').map_or(id, |(tier, _)| tier);
         tier.parse().ok()

@@ -52,8 +52,8 @@ impl Operations {
                 change.limit("CPU", old.cpu_percent, new.cpu_percent, text);
             }
         }
-        let text = "Nodes change one at a time. The service keeps its URI and its data, but clients \
-                    may have to reconnect.";
+        let text = "Nodes change one at a time. The service keeps its URI and its data, but \
+                    clients may have to reconnect.";
         change.add(false, text.into());
         Ok(change)
     }

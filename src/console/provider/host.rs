@@ -1,7 +1,7 @@
 //! The capacity of the console's machine, and whether a plan fits it.
 //!
-//! Always: a plan is judged alone. Its memory and disk are limits and not reservations, so the other
-//! services on the machine do not count. A figure that cannot be read refuses nothing.
+//! Always: a plan is judged alone. Its memory and disk are limits and not reservations, so the
+//! other services on the machine do not count. A figure that cannot be read refuses nothing.
 
 use std::path::Path;
 
