@@ -173,25 +173,31 @@ impl<'a> Picker<'a> {
                     }
                     @if plan.disk_mib > 0 { span { (mib(plan.disk_mib)) " disk" } }
                     span { (count(plan.max_connections())) " connections" }
-                    span { @for place in &self.places { (self.offer(plan, place)) } }
+                    span { (self.offers(plan)) }
                 }
             }
         }
     }
 
-    /// The price of a plan in a place, or that it is not available there.
-    fn offer(&self, plan: &Plan, place: &Place) -> Markup {
-        let id = place.id();
-        let is_hidden = id != self.chosen_place;
+    /// The price of a plan in each place, or that it is not available there.
+    fn offers(&self, plan: &Plan) -> Markup {
         html! {
-            @if let Err(reason) = self.console.check_size(plan, place.runtime) {
-                span.unfit data-place=(id) hidden[is_hidden] title=(reason.to_string()) {
-                    @if place.runtime == Runtime::Local { "Too large for this machine" }
-                    @else { "Not available here" }
-                }
-            } @else if place.runtime != Runtime::Local {
-                span.price data-place=(id) hidden[is_hidden] {
-                    (plan.price_in(place.cloud, place.region))
+            // Checking a size measures the host, so neighbors with one runtime share the result.
+            @for places in self.places.chunk_by(|a, b| a.runtime == b.runtime) {
+                @let is_local = places[0].runtime == Runtime::Local;
+                @let refusal = self.console.check_size(plan, places[0].runtime).err();
+                @for place in places {
+                    @let id = place.id();
+                    @let is_hidden = id != self.chosen_place;
+                    @if let Some(reason) = &refusal {
+                        span.unfit data-place=(id) hidden[is_hidden] title=(reason.to_string()) {
+                            @if is_local { "Too large for this machine" } @else { "Not available" }
+                        }
+                    } @else if !is_local {
+                        span.price data-place=(id) hidden[is_hidden] {
+                            (plan.price_in(place.cloud, place.region))
+                        }
+                    }
                 }
             }
         }
@@ -228,6 +234,9 @@ mod tests {
     async fn prices_and_clouds_are_shown_only_where_they_are_real() {
         let dir = tempfile::tempdir().unwrap();
         let console = console(dir.path());
+        let cloud = &console.catalog().clouds[0];
+        let mut region = cloud.regions[1].clone();
+        region.prices.insert("premium".into(), "$99 / month".into());
         let mut picker = Picker::for_new(&console, "aws/us-east-1");
         let local = picker.render(&FormState::default()).into_string();
         assert!(
@@ -239,19 +248,18 @@ mod tests {
             "This machine (label: aws/us-east-1)"
         );
 
-        let (cloud, mut region) = (picker.places[1].cloud, picker.places[1].region.clone());
-        region.prices.insert("premium".into(), "$99 / month".into());
         let place = Place {
             cloud,
             region: &region,
             runtime: Runtime::Docker,
         };
         assert_eq!(place.label(), "AWS, EU (Frankfurt)");
+        picker.places = vec![place];
         let premium = console.catalog().plan("premium").unwrap();
-        let elsewhere = picker.offer(premium, &place).into_string();
+        let elsewhere = picker.offers(premium).into_string();
         assert!(elsewhere.contains(" hidden>$99 / month"), "{elsewhere}");
-        picker.chosen_place = place.id();
-        let there = picker.offer(premium, &place).into_string();
+        picker.chosen_place = picker.places[0].id();
+        let there = picker.offers(premium).into_string();
         assert!(
             there.contains(r#""aws/eu-central-1">$99 / month"#),
             "{there}"

@@ -68,8 +68,8 @@ pub fn delete_page(person: &SessionUser, id: &str, form: &FormState) -> Result<R
                 li { "Its nodes are deleted, together with the data on their disks." }
                 li {
                     "If the service has backups, they are kept for " (grace) ". Until then you "
-                    "can restore it, with a new URI, from the list of services. After that, its "
-                    "data is permanently lost."
+                    "can restore it from the list of services, with a new URI, password and CA "
+                    "certificate. After that, its data is permanently lost."
                 }
             }
         },
