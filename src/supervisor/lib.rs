@@ -39,7 +39,7 @@ use pontoon_common::input;
 pub use cluster::{AddedNode, Cluster, PlanChange, Status, Stopped};
 pub use cluster_dir::{ClusterDir, credentials, hold};
 pub use container::{fetch, hold as run_container};
-pub use docker_host::{DockerHosts, check_docker_hosts};
+pub use docker_host::check_docker_hosts;
 pub use error::Error;
 pub use launch::Endpoint;
 pub use liveness::{Liveness, SupervisorState};
