@@ -198,7 +198,8 @@ def test_the_console_accepts_the_catalog(everything, new_console, tmp_path, monk
     path.write_text(find(everything, "ConfigMap", "pontoon-console")["data"]["catalog.toml"])
     status, catalog = new_console("--catalog", path).api("GET", "/catalog")
     assert status == 200
-    assert [p["id"] for p in catalog["plan"]] == ["hobbyist", "startup", "business", "premium"]
+    default = tomllib.loads((REPOSITORY / "src/console/catalog.toml").read_text())
+    assert [p["id"] for p in catalog["plan"]] == [p["id"] for p in default["plan"]]
     assert [r["id"] for cloud in catalog["cloud"] for r in cloud["region"]] == ["in-cluster"]
 
 
