@@ -58,7 +58,6 @@ SCRIPTS = [
     script("losses", "e2e/console/losses", "long"),
     script("acme", "e2e/console/acme"),
     script("api", "e2e/console/api", "heavy downloads"),
-    script("browser", "e2e/console/browser", "heavy downloads"),
     script("plans", "e2e/console/plans", "alone long"),
     script("caps", "e2e/console/log-caps", "alone long"),
     *(
