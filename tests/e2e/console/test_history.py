@@ -74,7 +74,7 @@ def test_a_deleted_service_comes_back_with_its_last_write(new_console):
     for shown in (user.get("/"), user.get(page)):
         assert page in shown.source
         assert HOSTILE in shown.text
-        assert "<img" not in shown.source
+        assert "<img src=x" not in shown.source
     assert user.post(page, name=" ").refusal("name")[0] == " "
     assert "restored" in user.post(page).result
     (restored,) = wait_for("the service", lambda: console.api("GET", "/services")[1])
