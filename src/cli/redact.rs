@@ -6,6 +6,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use pontoon_common::input::trim;
 use pontoon_common::secret::{redact, redact_uri};
 
 /// Masks the credentials in an error message.
@@ -38,6 +39,11 @@ fn mask_inputs(message: &str) -> String {
 fn mask(message: &str, input: &str) -> String {
     let flag = input.strip_prefix("--").and_then(|f| f.split_once('='));
     let value = flag.map_or(input, |(_, value)| value);
+    // A message may quote the value with or without its surrounding spaces.
+    mask_value(&mask_value(message, value), trim(value))
+}
+
+fn mask_value(message: &str, value: &str) -> String {
     let shown = redact_uri(value);
     if shown == value {
         return message.to_string();
