@@ -262,7 +262,8 @@ def test_a_service_is_changed_and_inspected(region, namespace):
 
     page, path = region.pages(), f"/services/{service.id}"
     assert "Café &lt;1&gt;" in page("/")
-    assert "outside AWS, Frankfurt" in page("/new")
+    assert ">AWS, Frankfurt<" in page("/new")
+    assert ">This machine (label: aws/local)<" in page("/new")
     assert service.get()["connection"]["uri"] in page(path)
     parts = dict(settings="allow-list", users="default", slow="2e7", clients="job", logs="Node 3")
     with service.cache.client(client_name="job") as client:
@@ -343,8 +344,9 @@ def test_data_is_imported_backed_up_forked_and_restored(region, namespace, new_p
     copy.wait_event("proof")
     copy.do("SET", "key", "kept")
     delete_backups(copy.cache)
-    copy.cli("restore", "--yes", "--wait")
+    copy.cli("restore", "--yes")
     copy.wait_event("problem", "cannot carry out")
+    copy.wait_running()
     assert copy.do("GET", "key") == "kept"
 
     for point in (["--time", "2020-01-01T00:00:00Z"], ["--index", 10**9]):
