@@ -75,7 +75,12 @@ async fn ask(args: &Args) -> anyhow::Result<String> {
         let password = input::read_password(path).with_context(|| path.display().to_string())?;
         let auth = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
         let line = exchange(&mut stream, auth.as_bytes()).await?;
-        ensure!(line.starts_with('+'), "AUTH failed: {line}");
+        let hint = match input::trim(&password) {
+            "" => " (the first line of the password file is blank)",
+            trimmed if trimmed != password => " (the password file has spaces around the password)",
+            _ => "",
+        };
+        ensure!(line.starts_with('+'), "AUTH failed: {line}{hint}");
     }
     let line = exchange(&mut stream, b"*1\r\n$4\r\nPING\r\n").await?;
     let fits = line.starts_with('+') || args.password_file.is_none() && line.starts_with('-');
