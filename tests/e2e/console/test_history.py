@@ -3,11 +3,13 @@
 import datetime
 import time
 
+import pytest
 from test_pages import HOSTILE, Session
 
 from harness import wait_for
 
 
+@pytest.mark.long
 def test_history_survives_a_downgrade_and_is_restored_from_the_tab(new_console):
     console = new_console()
     service_id = console.create("startup", "shop")
