@@ -25,7 +25,7 @@ use super::layout::{Answer, Fields, done, field, file, token};
 use super::service::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
 use crate::backups::{ForkRequest, PointInTime, RecoveryWindow, RestoreTarget};
-use crate::catalog::Plan;
+use crate::catalog::{Plan, mib_text};
 use crate::{Console, Error, checked_name};
 
 /// The action of the restore form, which leads to the confirmation.
@@ -247,6 +247,16 @@ async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Resp
     Ok(form.respond(tab_page(person, id, Tab::Backups, &body)?))
 }
 
+/// The plans for a drop-down list, with labels that fit a phone.
+pub fn plan_options(person: &SessionUser) -> Vec<(&str, String)> {
+    let plans = person.console().catalog().tiers().concat();
+    let label = |plan: &Plan| format!("{} ({})", plan.name, mib_text(plan.memory_mib.into()));
+    plans
+        .into_iter()
+        .map(|plan| (plan.id.as_str(), label(plan)))
+        .collect()
+}
+
 /// What the cards of the tab have in common.
 struct BackupsTab<'a> {
     person: &'a SessionUser,
@@ -279,9 +289,7 @@ impl BackupsTab<'_> {
     }
 
     fn fork_form(&self, form: &FormState) -> Markup {
-        let plans = self.person.console().catalog().tiers().concat();
-        let option = |plan: &&Plan| (plan.id.clone(), format!("{}: {}", plan.name, plan.size()));
-        let plan = form.select("fork-plan", "plan", "Plan", plans.iter().map(option));
+        let plan = form.select("fork-plan", "plan", "Plan", plan_options(self.person));
         html! {
             form.card.point-form method="post" action=(self.path) aria-labelledby="fork-title" {
                 (token(self.person))

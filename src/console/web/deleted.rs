@@ -12,11 +12,11 @@ use maud::{Markup, html};
 
 use pontoon_control::model::Role;
 
+use super::backups::plan_options;
 use super::forms::{FieldError, FormState};
 use super::layout::{Answer, Fields, done, failed, field, page, table, time, token};
 use super::service::{Tab, unavailable};
 use super::user::SessionUser;
-use crate::catalog::Plan;
 use crate::deleted::{DeletedService, Undelete};
 use crate::{Console, Error, checked_name};
 
@@ -109,9 +109,7 @@ async fn restore(
 
 fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
     let service = person.desk.deleted_service(id)?;
-    let plans = person.console().catalog().tiers().concat();
-    let option = |plan: &&Plan| (plan.id.clone(), format!("{}: {}", plan.name, plan.size()));
-    let plan = form.select("plan", "plan", "Plan", plans.iter().map(option));
+    let plan = form.select("plan", "plan", "Plan", plan_options(person));
     let body = html! {
         a.back href="/" { "← Services" }
         h1 { "Restore " (service.name) }
