@@ -91,7 +91,8 @@ def test_connect_keeps_the_password_off_the_command_line_and_leaves_no_file(cons
 
 
 def test_show_gives_the_ca_and_the_recovery_window(console):
-    wait_for("a backup", lambda: result(console, "show", "sessions")["recovery_window"]["from_ms"])
+    service(console, "backup", "sessions", "--full")
+    assert result(console, "show", "sessions")["recovery_window"]["from_ms"]
     shown = service(console, "show", "sessions").stdout
     assert re.search(r"^Recovery window  20\S+Z to 20\S+Z$", shown, re.MULTILINE)
     assert f"CA  pontoon service ca {console.id} > " in shown
@@ -175,8 +176,8 @@ def test_check_changes_nothing_and_finds_what_a_start_would(console, tmp_path):
     foreign = ["--service-cert", console.dir / "console.pem", "--service-host", "localhost"]
     foreign += ["--service-key", console.dir / "ca.key", "--service-ca", console.dir / "ca.pem"]
     for flags, expected in (
-        (["--engines", garbage], f"{garbage}:2"),
-        (["--catalog", garbage], f"{garbage}:2"),
+        (["--engines", garbage], f"{garbage}, line 2"),
+        (["--catalog", garbage], f"{garbage}, line 2"),
         (["--master-key", garbage], "64 hexadecimal digits"),
         (["--scratch", garbage], "is not a directory"),
         (["--webhook", "htps://127.0.0.1:1"], "webhook 1"),
