@@ -186,6 +186,11 @@ async fn look(
     match by_schedule(console, service, (due, rests)).await {
         _ if rests => {}
         Ok(()) => *complained = None,
+        // A planned stop or a change of plan may have taken its node away. The next attempt follows
+        // at once, and only its failure is reported.
+        Err(Error::Conflict(_)) if before.is_none() => {
+            *complained = Some((String::new(), Instant::now()));
+        }
         Err(error) => {
             let why = format!("backup failed: {error}");
             let gist = gist(&why);
