@@ -43,7 +43,7 @@ fn render(person: &SessionUser, form: &FormState) -> Response {
             (token(person))
             div.card {
                 div.fields {
-                    (form.input("name", "name", "Name").required().placeholder("sessions")
+                    (form.input("name", "name", "Name").required().placeholder("For example, sessions")
                         .hint("Up to 60 characters. You can change the name and the plan later."))
                     (location)
                 }

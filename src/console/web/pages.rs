@@ -14,7 +14,7 @@ use maud::{Markup, html};
 
 use pontoon_control::model::{Overview, Role};
 
-use super::layout::{Answer, Fields, badge, bytes, failed, field, file, link, page, table};
+use super::layout::{Answer, Fields, badge, failed, field, file, link, page, table};
 use super::service::Tab;
 use super::user::SessionUser;
 use super::{
@@ -150,9 +150,7 @@ fn row(console: &Console, seen: &Overview) -> Markup {
             td { (plans::name(console, service)) }
             td.wide { (plans::location(console, seen)) }
             td.wide.number {
-                @if let Some(primary) = primary {
-                    (bytes(primary.used_memory)) " of " (plans::mib(service.memory_mib.into()))
-                }
+                @if let Some(primary) = primary { (plans::memory_used(service, primary)) }
             }
         }
     }

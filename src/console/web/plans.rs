@@ -5,7 +5,8 @@
 
 use maud::{Markup, html};
 
-use pontoon_control::model::{Overview, Service};
+use pontoon_config as config;
+use pontoon_control::model::{Node, Overview, Service};
 
 use super::forms::FormState;
 use super::layout::{bytes, capitalized, count};
@@ -22,6 +23,12 @@ pub fn name<'a>(console: &'a Console, service: &'a Service) -> &'a str {
 
 pub fn mib(mebibytes: u64) -> String {
     bytes(mebibytes.saturating_mul(1 << 20))
+}
+
+/// The memory that a primary's data uses, and the share of the plan's memory that it may use.
+pub fn memory_used(service: &Service, primary: &Node) -> String {
+    let limit = config::maxmemory(service.memory_mib.into(), config::MAXMEMORY_PERCENT);
+    format!("{} of {}", bytes(primary.used_memory), bytes(limit))
 }
 
 pub fn failover(plan: &Plan) -> &'static str {

@@ -154,10 +154,9 @@ def test_a_service_page(new_console, tmp_path):
 
     # What the console stores can be changed while the service is off.
     assert "powered off" in me.post(path, action="off").result
-    wait_for("the service to be off", lambda: state()["health"] == "off")
+    wait_for("the node to stop", lambda: me.get(path + "/users").status == 409)
     assert 'id="rename"' in me.get(path + "/settings").source
-    users = me.get(path + "/users")
-    assert users.status == 409 and '<nav class="tabs"' in users.source
+    assert '<nav class="tabs"' in me.get(path + "/users").source
     assert me.post(path, action="delete", name=" shop ").result == "shop was deleted."
 
 

@@ -26,7 +26,9 @@ pub fn general_settings(person: &SessionUser, service: &Service, state: &FormSta
     html! {
         section.card {
             h2 { "Upgrade and maintenance" }
-            p.hint { (upgrade_result(console, service)) " An upgrade restarts one node at a time." }
+            p.hint.intro {
+                (upgrade_result(console, service)) " An upgrade restarts one node at a time."
+            }
             form.fields method="post" action=(path) {
                 (token(person))
                 (upgrade.select("release", "release", "Release", releases).value(release))

@@ -94,13 +94,12 @@ fn summary(person: &SessionUser, seen: &Overview) -> Markup {
         section.card.summary {
             h2 { "Service" }
             dl.facts {
-                dt { "Plan" } dd { (plans::name(console, service)) }
-                dt { "Memory" }
-                dd {
-                    @if let Some(primary) = primary { (bytes(primary.used_memory)) " used of " }
-                    (plans::mib(service.memory_mib.into()))
+                dt { "Plan" }
+                dd { (plans::name(console, service)) ", " (plans::mib(service.memory_mib.into())) }
+                @if let Some(primary) = primary {
+                    dt { "Data size" } dd { (plans::memory_used(service, primary)) }
+                    dt { "Keys" } dd { (count(primary.keys)) }
                 }
-                @if let Some(primary) = primary { dt { "Keys" } dd { (count(primary.keys)) } }
                 @if let Some(plan) = plan {
                     dt { "Failover" } dd { (plans::failover(plan)) }
                     dt { "Backups" } dd { (capitalized(&plan.history)) }
