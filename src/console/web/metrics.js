@@ -6,6 +6,7 @@
   const start = () => Number(root().dataset.start);
   const step = Number(root().dataset.step);
   const REFRESH_MS = step < 60_000 ? 5_000 : 60_000;
+  const DAY_FORMAT = { month: "short", day: "numeric", timeZone: "UTC" };
   const KEY_STEPS = {
     ArrowLeft: -1, ArrowDown: -1, ArrowRight: 1, ArrowUp: 1,
     PageDown: -12, PageUp: 12, Home: -Infinity, End: Infinity,
@@ -20,12 +21,14 @@
     selected === null ? Number(plot.dataset.latest) : clamp(plot, (selected - start()) / step);
 
   function describe(index) {
-    if (selected === null) return "Now";
+    if (selected === null) return "Latest";
     const at = start() + index * step;
-    const time = new Date(at).toISOString().slice(5, step < 60_000 ? 19 : 16).replace("T", " ");
+    const date = new Date(at);
+    const day = date.toLocaleDateString("en-US", DAY_FORMAT);
+    const time = `${date.toISOString().slice(11, step < 60_000 ? 19 : 16)} UTC`;
     const changes = [...root().querySelectorAll("[data-at]")];
     const change = changes.find(({ dataset }) => dataset.at >= at && dataset.at < at + step);
-    return change ? `${time.slice(6)} UTC, ${change.dataset.event}` : `${time} UTC`;
+    return change ? `${time}, ${change.dataset.event}` : `${day}, ${time}`;
   }
 
   function show() {

@@ -38,14 +38,14 @@ const CHARTS: [Chart; 11] = [
         id: "operations",
         title: "Operations",
         lines: &[(Metric::Operations, "Commands")],
-        hint: "Commands that the primary executed.",
+        hint: "Commands that the primary executed, including a few from the console.",
     },
     Chart {
         id: "commit",
         title: "Commit latency",
         lines: &[(Metric::CommitP50, "p50"), (Metric::CommitP99, "p99")],
-        hint: "Time until writes are on the disks of a majority. Empty without writes, and on \
-               nodes of earlier releases.",
+        hint: "Time until writes are on the disks of a majority. Nodes of earlier releases do \
+               not report it.",
     },
     Chart {
         id: "execution",
@@ -75,7 +75,7 @@ const CHARTS: [Chart; 11] = [
         id: "connections",
         title: "Connections",
         lines: &[(Metric::Connections, "Clients")],
-        hint: "Clients connected to the primary.",
+        hint: "Clients connected to the primary, including the console.",
     },
     Chart {
         id: "cpu",
@@ -208,7 +208,7 @@ fn figure(chart: &Chart, metrics: &Metrics) -> anyhow::Result<Markup> {
     };
     Ok(html! {
         figure.card.chart id={ "chart-" (chart.id) } {
-            figcaption { h3 { (chart.title) } span.when { "Now" } }
+            figcaption { h3 { (chart.title) } span.when { "Latest" } }
             ul.legend {
                 @for (metric, label) in chart.lines {
                     @let texts = texts(*metric);

@@ -22,6 +22,8 @@ const AXES: RGBColor = RGBColor(0x66, 0x66, 0x66);
 /// Coordinates from one label of the value axis to the next. The axis is in integers because
 /// plotters takes custom label positions only for those.
 const STEP_HEIGHT: i64 = 1000;
+/// Letters of markers that fit side by side above the time axis.
+const LETTERS_MAX: i64 = 25;
 
 pub struct Plot {
     pub svg: String,
@@ -70,17 +72,22 @@ pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::R
             .y_label_formatter(&|y| units::format((y / STEP_HEIGHT) as f64 * step, first.unit()))
             .draw()?;
 
-        for marker in &metrics.markers {
-            let is_planned = marker.event == PrimaryChange::Switchover.name();
-            let (letter, color) = if is_planned {
-                ("S", SWITCHOVER)
-            } else {
-                ("F", FAILOVER)
-            };
-            let at_ms = marker.at_ms.min(end_ms);
-            chart.draw_series([PathElement::new([(at_ms, 0), (at_ms, top)], color)])?;
-            let style = font.color(&color).pos(Pos::new(HPos::Center, VPos::Bottom));
-            chart.draw_series([Text::new(letter, (at_ms, top), style)])?;
+        // Where letters would overlap, a failover's is kept.
+        let mut lettered: Vec<i64> = Vec::new();
+        for (change, letter, color) in [
+            (PrimaryChange::Failover, "F", FAILOVER),
+            (PrimaryChange::Switchover, "S", SWITCHOVER),
+        ] {
+            for marker in metrics.markers.iter().filter(|m| m.event == change.name()) {
+                let at_ms = marker.at_ms.min(end_ms);
+                chart.draw_series([PathElement::new([(at_ms, 0), (at_ms, top)], color)])?;
+                let letter_ms = metrics.range.span_ms() / LETTERS_MAX;
+                if lettered.iter().all(|ms| (at_ms - ms).abs() >= letter_ms) {
+                    let style = font.color(&color).pos(Pos::new(HPos::Center, VPos::Bottom));
+                    chart.draw_series([Text::new(letter, (at_ms, top), style)])?;
+                    lettered.push(at_ms);
+                }
+            }
         }
         // The first line is drawn last, on top.
         for (line, color) in lines.iter().zip(LINES).rev() {
