@@ -19,16 +19,16 @@ const VIEWS: [(&str, &str); 3] = [
     ("slow", "Slow log"),
     ("clients", "Clients"),
 ];
-/// Fields of CLIENT LIST, with their headings.
-const CLIENT_COLUMNS: [(&str, &str); 8] = [
-    ("addr", "Address"),
-    ("name", "Name"),
-    ("user", "User"),
-    ("age", "Age (s)"),
-    ("idle", "Idle (s)"),
-    ("db", "Database"),
-    ("cmd", "Last command"),
-    ("lib-name", "Library"),
+/// Fields of CLIENT LIST, with their headings and whether a phone's screen leaves them out.
+const CLIENT_COLUMNS: [(&str, &str, bool); 8] = [
+    ("addr", "Address", false),
+    ("name", "Name", false),
+    ("user", "User", true),
+    ("age", "Age (s)", true),
+    ("idle", "Idle (s)", true),
+    ("db", "Database", true),
+    ("cmd", "Last command", false),
+    ("lib-name", "Library", true),
 ];
 
 /// One of the tab's views. The links to the others remain if it fails.
@@ -90,15 +90,15 @@ pub async fn slow_log(person: SessionUser, Path(id): Path<String>) -> Response {
     let content = person.desk.slow(&id).await.map(|commands| {
         let rows = html! {
             thead {
-                tr { th { "Time" } th.number { "Duration" } th { "Command" } th { "Client" } }
+                tr { th { "Time" } th.number { "Duration" } th { "Command" } th.wide { "Client" } }
             }
             tbody {
                 @for slow in &commands {
                     tr {
-                        td.nowrap { (time(slow.at_s * 1000)) }
+                        td { (time(slow.at_s * 1000)) }
                         td.number { (format!("{:.1} ms", slow.micros as f64 / 1000.0)) }
                         td.command { code { (slow.command) } }
-                        td.nowrap { (slow.client) }
+                        td.wide.nowrap { (slow.client) }
                     }
                 }
             }
@@ -120,10 +120,16 @@ pub async fn slow_log(person: SessionUser, Path(id): Path<String>) -> Response {
 pub async fn clients(person: SessionUser, Path(id): Path<String>) -> Response {
     let content = person.desk.clients(&id).await.map(|clients| {
         let rows = html! {
-            thead { tr { @for (_, heading) in CLIENT_COLUMNS { th { (heading) } } } }
+            thead {
+                tr { @for (_, heading, wide) in CLIENT_COLUMNS { th.wide[wide] { (heading) } } }
+            }
             tbody {
                 @for line in clients.iter().take(CLIENTS_SHOWN_MAX) {
-                    tr { @for (name, _) in CLIENT_COLUMNS { td { (client_field(line, name)) } } }
+                    tr.client {
+                        @for (name, _, wide) in CLIENT_COLUMNS {
+                            td.wide[wide] { (client_field(line, name)) }
+                        }
+                    }
                 }
             }
         };
