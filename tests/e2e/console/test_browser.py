@@ -28,7 +28,8 @@ from ports import free_port
 pytestmark = [pytest.mark.heavy, pytest.mark.downloads, pytest.mark.step(name="browser")]
 
 # Markup that escapes from text and from attributes. It has no space at which a line could break.
-HOSTILE = "\"'></textarea></title><img/src=x/onerror=alert(1)>&amp;"
+HOSTILE = "'\"></textarea></title><img/src=x/onerror=alert(1)>&amp;"
+SCREENSHOTS = os.environ.get("PONTOON_SCREENSHOTS")
 LOOKS = list(itertools.product((DESKTOP, PHONE), ("light", "dark")))
 # Prices are shown only for regions that are not local. No test creates a service in these.
 DOCKER_HOSTS = 'image = "pontoon"\n[[engine]]\nname = "a"\nurl = "unix://{}"\naddress = "127.0.0.1"'
@@ -132,6 +133,8 @@ def test_sizes_and_prices_follow_the_tier_and_the_region(me):
 
 def test_the_examples_run_as_pasted(me, console, premium):
     me.follow("sessions")
+    if SCREENSHOTS:
+        me.save_screenshot(Path(SCREENSHOTS, "readme.png"), DESKTOP, "light")
     password = console.service(premium).status()["password"]
     assert password not in me.text() and me.copy("Password") == password
     me.press("Show password")
@@ -374,10 +377,11 @@ def fill_with_hostile_text(console, service_id):
     return token["id"], deleted
 
 
+@pytest.mark.timeout(900)
 def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, console, premium):
-    token, deleted = fill_with_hostile_text(console, premium)
     one, text = f"/services/{premium}", urllib.parse.quote(HOSTILE, safe="")
-    screenshots, problems = os.environ.get("PONTOON_SCREENSHOTS"), []
+    token, deleted = fill_with_hostile_text(console, premium)
+    problems = []
 
     def audit(name, hostile_in=None):
         found = [] if me.script("return document.querySelectorAll('h1').length") == 1 else ["h1"]
@@ -385,8 +389,8 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, consol
             found.append("a user's text became markup")
         if hostile_in and HOSTILE not in me.text(hostile_in):
             found.append(f"a user's text is missing from {hostile_in}")
-        for width, scheme in LOOKS if screenshots else ():
-            me.save_screenshot(Path(screenshots, f"{name}-{width}-{scheme}.png"), width, scheme)
+        for width, scheme in LOOKS if SCREENSHOTS else ():
+            me.save_screenshot(Path(SCREENSHOTS, f"{name}-{width}-{scheme}.png"), width, scheme)
         # Colors do not depend on the width, so two of the four looks cover both.
         for width, scheme in ((PHONE, "dark"), (DESKTOP, "light")):
             me.emulate(width, scheme)
@@ -394,6 +398,7 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, consol
                 found.append(f"{me.width()} pixels wide on a screen of {width}")
             found += [f"{width}, {scheme}: {why}" for why in me.accessibility_violations()]
         found += [f"no visible focus by keyboard: {e}" for e in me.unreachable_controls()]
+        print(name, *found, sep="\n  ", flush=True)
         problems.extend(f"{name}: {problem}" for problem in found)
 
     with console.service(premium).client(client_name=HOSTILE) as client:
@@ -407,7 +412,7 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, consol
             ("revoke-token", f"/members?revoke={token}", ".confirm"),
             ("undelete", f"/deleted/{deleted}", "h1"),
             ("not-found", f"/services/{text}", "main"),
-            ("overview", one, "#events"),
+            ("overview", one, "h1"),
             ("power-off", one + "/power-off", ".confirm"),
             ("delete", one + "/delete", ".confirm"),
             ("metrics", one + "/metrics", "h1"),

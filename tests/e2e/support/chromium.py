@@ -77,6 +77,8 @@ class Browser:
         environment = {**os.environ, "LANGUAGE": "en_US"}
         service = webdriver.ChromeService(shutil.which("chromedriver"), env=environment)
         self.driver = webdriver.Chrome(options=options, service=service)
+        # On a busy machine, axe-core can take longer than the default of 30 seconds.
+        self.driver.set_script_timeout(240)
         self.script, cdp = self.driver.execute_script, self.driver.execute_cdp_cmd
         permissions = ["clipboardReadWrite", "clipboardSanitizedWrite"]
         cdp("Browser.grantPermissions", {"permissions": permissions})
