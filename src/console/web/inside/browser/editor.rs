@@ -222,7 +222,7 @@ pub fn update_form(
             div.tall { (form.textarea("value", "value", "Value").value(value)) }
         }
         (form.error_at(""))
-        div.fields.search {
+        div.fields.short {
             (format_choice(form, field(fields, "format")))
             button { "Save" }
         }

@@ -138,7 +138,7 @@ fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Mark
         @if !is_one_page && !matches!(kind, DataType::List | DataType::Stream) {
             @let form = FormState::default();
             @let title = format!("{name_heading} pattern");
-            form.fields.search method="get" action=(at.path("")) {
+            form.fields.short method="get" action=(at.path("")) {
                 (at.hidden_fields())
                 (form.input("match", "match", &title).value(pattern).placeholder("*"))
                 button.plain { "Search" }

@@ -70,7 +70,7 @@ pub fn preview(bytes: &[u8]) -> String {
     if bytes.len() <= PREVIEW_LEN {
         return label(bytes);
     }
-    label(whole_characters(&bytes[..PREVIEW_LEN]).trim_ascii_end()) + "…"
+    label(whole_characters(&bytes[..PREVIEW_LEN])) + "…"
 }
 
 /// The name of a type on a page.
