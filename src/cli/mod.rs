@@ -208,6 +208,9 @@ mod tests {
                 paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
                 continue;
             }
+            if path.extension().is_none_or(|extension| extension != "md") {
+                continue;
+            }
             let text = std::fs::read_to_string(&path).unwrap();
             // Every second part stands between backticks.
             let quoted = text.split('`').skip(1).step_by(2);
