@@ -227,7 +227,8 @@ mod tests {
                     command = found.unwrap_or_else(|| panic!("{line}: there is no {word}"));
                 }
                 // What else is there may stand for something: ID, FILE.
-                for flag in words.filter_map(|w| w.strip_prefix("--")) {
+                let own = words.take_while(|word| *word != "--");
+                for flag in own.filter_map(|w| w.strip_prefix("--")) {
                     let name = flag.split('=').next();
                     let is_there = command.get_arguments().any(|a| a.get_long() == name);
                     assert!(is_there, "{line}: there is no --{flag}");
