@@ -377,6 +377,7 @@ def fill_with_hostile_text(console, service_id):
     return token["id"], deleted
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, console, premium):
     one, text = f"/services/{premium}", urllib.parse.quote(HOSTILE, safe="")
