@@ -182,7 +182,7 @@ async fn look(
     if rests && !due {
         return;
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     match by_schedule(console, service, (due, rests)).await {
         _ if rests => {}
         Ok(()) => *complained = None,
@@ -199,7 +199,7 @@ async fn look(
             }
             // A base costs the nodes and the archive's disk as much each time. One whose node stopped is taken from another.
             let rest = match error {
-                Error::Failed(_) => retry_delay(begun.elapsed()),
+                Error::Failed(_) => retry_delay(started.elapsed()),
                 _ => Duration::ZERO,
             };
             *complained = Some((gist, Instant::now() + rest));
@@ -245,7 +245,7 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     let Some(base) = unproven(console, id) else {
         return;
     };
-    let begun = Instant::now();
+    let started = Instant::now();
     let proven = console.prove(id).await;
     // Pruning may have to wait for a restore, which must not delay other services.
     drop(one);
@@ -283,7 +283,7 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     if known.is_none_or(|told| told.base != base || told.gist != gist) {
         console.note(Some(id), "problem", &text);
     }
-    let until = Instant::now() + verify_retry_delay(begun.elapsed());
+    let until = Instant::now() + verify_retry_delay(started.elapsed());
     *doubt = Some(Doubt { base, gist, until });
 }
 

@@ -28,7 +28,7 @@ pub enum Base {
 pub struct Situation<'a> {
     pub now: u64,
     pub hour: Option<u8>,
-    /// The timeline that the spec names, if it has begun.
+    /// The timeline that the spec names, if it has started.
     pub timeline: Option<&'a Timeline>,
     pub is_backup_requested: bool,
     /// By an annotation, or by a cache that is to be created from this one.

@@ -116,21 +116,21 @@ fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
         change(&mut situation);
         schedule::due(&situation)
     };
-    let (begun, log) = (Some(&timeline), Some(Base::IfNeeded));
+    let (started, log) = (Some(&timeline), Some(Base::IfNeeded));
     assert_eq!(due(None, 0, |_| ()), log);
-    assert_eq!(due(begun, LOG_INTERVAL_MS - 1, |_| ()), None);
-    assert_eq!(due(begun, LOG_INTERVAL_MS, |_| ()), log);
-    assert_eq!(due(begun, DAY_MS, |_| ()), Some(Base::Daily));
-    assert_eq!(due(begun, DAY_MS, |s| s.are_bases_busy = true), log);
-    assert_eq!(due(begun, PAUSE_MS, |s| s.segment_due = true), log);
-    assert_eq!(due(begun, PAUSE_MS - 1, |s| s.archive_due = true), None);
-    assert_eq!(due(begun, 0, |s| s.is_log_requested = true), log);
-    assert_eq!(due(begun, DAY_MS, |s| s.is_backing_off = true), None);
+    assert_eq!(due(started, LOG_INTERVAL_MS - 1, |_| ()), None);
+    assert_eq!(due(started, LOG_INTERVAL_MS, |_| ()), log);
+    assert_eq!(due(started, DAY_MS, |_| ()), Some(Base::Daily));
+    assert_eq!(due(started, DAY_MS, |s| s.are_bases_busy = true), log);
+    assert_eq!(due(started, PAUSE_MS, |s| s.segment_due = true), log);
+    assert_eq!(due(started, PAUSE_MS - 1, |s| s.archive_due = true), None);
+    assert_eq!(due(started, 0, |s| s.is_log_requested = true), log);
+    assert_eq!(due(started, DAY_MS, |s| s.is_backing_off = true), None);
     let urgent = |s: &mut Situation| (s.is_backing_off, s.archive_due) = (true, true);
-    assert_eq!(due(begun, DAY_MS, urgent), Some(Base::Never));
+    assert_eq!(due(started, DAY_MS, urgent), Some(Base::Never));
     let asked = |s: &mut Situation| (s.is_backing_off, s.is_backup_requested) = (true, true);
-    assert_eq!(due(begun, 0, asked), None);
-    assert_eq!(due(begun, PAUSE_MS, asked), Some(Base::Requested));
+    assert_eq!(due(started, 0, asked), None);
+    assert_eq!(due(started, PAUSE_MS, asked), Some(Base::Requested));
 }
 
 #[test]
