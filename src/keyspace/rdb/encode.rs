@@ -1,23 +1,28 @@
-//! Encodes values as Redis 7.2 does.
+//! Encodes values as the servers of a [`Dialect`] do.
 //!
 //! Invariant: a value with a compact encoding (OBJECT ENCODING) is written in the compact format of
-//! the same name. Pontoon and Redis both read back the same value.
+//! the same name, unless it has expiring fields. Pontoon and those servers read back the same value.
 
 use pontoon_resp::number;
 
-use super::listpack::Builder;
+use super::decode::{NODE_PACKED, NODE_PLAIN};
+use super::hash::ExpiringForm;
+use super::listpack::{self, Builder};
 use super::output::{put_int, put_len, put_string};
-use super::{ValueRef, kind, legacy, stream};
+use super::{Dialect, ValueRef, kind, legacy, stream};
 use crate::types::view::parse_int;
-use crate::types::{Limits, List, ZSet};
+use crate::types::{Limits, ZSet};
 
-/// A list's node is a listpack.
-const NODE_PACKED: u64 = 2;
 /// A node of a list whose limit is a count of elements is at most this large, bytes.
 const NODE_SAFE: usize = 8192;
 
 /// The number of the form that [`body`] writes.
 pub fn kind(value: ValueRef<'_>) -> u8 {
+    kind_as(Dialect::needed_by(value), value)
+}
+
+/// The type byte of the form that [`body_as`] writes.
+pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
     match value {
         ValueRef::Str(_) => kind::STRING,
         ValueRef::List(_) => kind::LIST_QUICKLIST_2,
@@ -26,29 +31,39 @@ pub fn kind(value: ValueRef<'_>) -> u8 {
             "listpack" => kind::SET_LISTPACK,
             _ => kind::SET,
         },
+        ValueRef::Hash(hash) if hash.expiring() > 0 => ExpiringForm::new(dialect, 0).kind(),
         ValueRef::Hash(hash) if hash.encoding() == "listpack" => kind::HASH_LISTPACK,
         ValueRef::Hash(_) => kind::HASH,
         ValueRef::ZSet(zset) if zset.encoding() == "listpack" => kind::ZSET_LISTPACK,
         ValueRef::ZSet(_) => kind::ZSET_2,
-        ValueRef::Stream(_) => kind::STREAM_3,
+        ValueRef::Stream(_) => stream::kind_as(dialect),
     }
 }
 
 /// Appends the value in the form of its [`kind`].
 pub fn body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
+    body_as(Dialect::needed_by(value), value, limits, out);
+}
+
+/// Appends the value in the form of its [`kind_as`], without the dialect's [`Dialect::loss`].
+pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
     match value {
         ValueRef::Str(string) if string.encoding() == "int" => {
             put_int(out, string.as_int().unwrap_or_default());
         }
         ValueRef::Str(string) => put_string(out, &string.as_bytes()),
-        ValueRef::List(list) => put_list(out, list, limits),
+        ValueRef::List(list) => {
+            let mut body = Vec::new();
+            put_len(out, put_list_nodes(list.iter(), limits, &mut body));
+            out.extend_from_slice(&body);
+        }
         ValueRef::Set(set) => match kind(value) {
             kind::SET_INTSET => {
                 let ints: Vec<i64> = set.iter().filter_map(|m| parse_int(&m)).collect();
                 put_string(out, &legacy::put_intset(&ints));
             }
             kind::SET_LISTPACK => {
-                let mut pack = Builder::default();
+                let mut pack = Builder::new(dialect);
                 set.iter().for_each(|member| pack.push(&member));
                 put_string(out, &pack.finish());
             }
@@ -57,8 +72,15 @@ pub fn body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
                 set.iter().for_each(|member| put_string(out, &member));
             }
         },
+        ValueRef::Hash(hash) if hash.expiring() > 0 => {
+            let form = ExpiringForm::new(dialect, hash.earliest().unwrap_or(0));
+            form.put_head(out, hash.len() as u64);
+            for (field, value, at) in hash.iter_with_expiry() {
+                form.put_field(out, field, value, at);
+            }
+        }
         ValueRef::Hash(hash) if kind(value) == kind::HASH_LISTPACK => {
-            let mut pack = Builder::default();
+            let mut pack = Builder::new(dialect);
             for (field, value) in hash.iter() {
                 pack.push(field);
                 pack.push(value);
@@ -73,7 +95,7 @@ pub fn body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
             }
         }
         ValueRef::ZSet(zset) if kind(value) == kind::ZSET_LISTPACK => {
-            let mut pack = Builder::default();
+            let mut pack = Builder::new(dialect);
             for (member, score) in zset.iter() {
                 pack.push(member);
                 pack.push(number::format_double(score).as_str().as_bytes());
@@ -81,7 +103,7 @@ pub fn body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
             put_string(out, &pack.finish());
         }
         ValueRef::ZSet(zset) => put_zset(out, zset),
-        ValueRef::Stream(data) => stream::encode(data, limits, out),
+        ValueRef::Stream(data) => stream::encode_as(dialect, data, limits, out),
     }
 }
 
@@ -94,28 +116,39 @@ fn put_zset(out: &mut Vec<u8>, zset: &ZSet) {
     }
 }
 
-/// In nodes that are as full as list-max-listpack-size allows; a larger element is alone in its own.
-fn put_list(out: &mut Vec<u8>, list: &List, limits: &Limits) {
+/// Appends a list's nodes, as full as list-max-listpack-size allows, and returns their count. A
+/// larger element is alone in its node.
+pub fn put_list_nodes<'a>(
+    elements: impl Iterator<Item = &'a [u8]>,
+    limits: &Limits,
+    out: &mut Vec<u8>,
+) -> u64 {
     let (bytes_max, count_max) = match limits.list_max_listpack_size {
         count @ 0.. => (NODE_SAFE, (count as usize).max(1)),
         level => (4096 << ((-level).min(5) - 1), usize::MAX),
     };
-    let (mut nodes, mut body) = (0, Vec::new());
-    let mut pack = Builder::default();
-    let mut close = |pack: &mut Builder| {
+    let mut nodes = 0;
+    let mut put_node = |form: u64, node: &[u8]| {
         nodes += 1;
-        put_len(&mut body, NODE_PACKED);
-        put_string(&mut body, &std::mem::take(pack).finish());
+        put_len(out, form);
+        put_string(out, node);
     };
-    for element in list.iter() {
+    let mut pack = Builder::default();
+    for element in elements {
+        let is_packed = listpack::is_portable(element);
         // An element takes at most 10 bytes beside its own.
         let full = pack.size() + element.len() + 10 > bytes_max || pack.count() >= count_max;
-        if full && pack.count() > 0 {
-            close(&mut pack);
+        if (full || !is_packed) && pack.count() > 0 {
+            put_node(NODE_PACKED, &std::mem::take(&mut pack).finish());
         }
-        pack.push(element);
+        if is_packed {
+            pack.push(element);
+        } else {
+            put_node(NODE_PLAIN, element);
+        }
     }
-    close(&mut pack);
-    put_len(out, nodes);
-    out.extend_from_slice(&body);
+    if pack.count() > 0 {
+        put_node(NODE_PACKED, &pack.finish());
+    }
+    nodes
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariants: the checksum and the byte count cover every byte consumed. A string's memory grows
 //! with the bytes received, not with its declared length. The decompressed size of one value is
-//! bounded.
+//! bounded. After a fault in a value's contents, the rest of the value is skipped in fixed memory.
 
 use std::io::Read;
 
@@ -10,6 +10,9 @@ use pontoon_common::limits::BATCH_LEN_MAX;
 
 use super::{Error, crc64, lzf};
 use crate::types::View;
+
+/// Bytes that are allocated, or skipped, at once for a declared length.
+const CHUNK_LEN: usize = 64 * 1024;
 
 /// What a length says: one, or that an integer or compressed string follows.
 enum Length {
@@ -24,6 +27,8 @@ pub struct Input<R> {
     taken: u64,
     /// Bytes that strings of the current value may still become by decompression.
     room: usize,
+    /// Why the current value cannot be kept, although its end can still be found.
+    fault: Option<Error>,
 }
 
 impl<R: Read> Input<R> {
@@ -34,6 +39,7 @@ impl<R: Read> Input<R> {
             checksum: 0,
             taken: 0,
             room: BATCH_LEN_MAX,
+            fault: None,
         }
     }
 
@@ -50,6 +56,20 @@ impl<R: Read> Input<R> {
     /// A new value begins: what decompression may take is counted anew.
     pub fn next_value(&mut self) {
         self.room = BATCH_LEN_MAX;
+        self.fault = None;
+    }
+
+    /// Runs a step that interprets what was read, unless the value already has a fault. An error
+    /// becomes the value's fault, and reading continues to the value's end.
+    pub(super) fn interpret(&mut self, step: impl FnOnce() -> Result<(), Error>) {
+        if self.fault.is_none() {
+            self.fault = step().err();
+        }
+    }
+
+    /// Ends a value, and returns its first fault.
+    pub(super) fn take_fault(&mut self) -> Option<Error> {
+        self.fault.take()
     }
 
     /// What is behind what was taken.
@@ -79,15 +99,27 @@ impl<R: Read> Input<R> {
     pub fn bytes(&mut self, len: u64) -> Result<Vec<u8>, Error> {
         // A stream's node may be longer than any string, and a string where proto-max-bulk-len says so.
         if len > BATCH_LEN_MAX as u64 {
+            self.skip(len)?;
             return Err(Error::TooLarge);
         }
-        let mut bytes = Vec::new();
-        (&mut self.inner).take(len).read_to_end(&mut bytes)?;
+        let mut bytes = vec![0; CHUNK_LEN.min(len as usize)];
+        self.inner.read_exact(&mut bytes)?;
+        let rest = len - bytes.len() as u64;
+        if rest > 0 {
+            (&mut self.inner).take(rest).read_to_end(&mut bytes)?;
+        }
         if (bytes.len() as u64) < len {
             return Err(Error::Short);
         }
         self.took(&bytes);
         Ok(bytes)
+    }
+
+    fn skip(&mut self, mut len: u64) -> Result<(), Error> {
+        while len > 0 {
+            len -= self.bytes(len.min(CHUNK_LEN as u64))?.len() as u64;
+        }
+        Ok(())
     }
 
     fn form(&mut self) -> Result<Length, Error> {
@@ -122,6 +154,37 @@ impl<R: Read> Input<R> {
             Length::Special(_) => return Err(Error::Corrupt("invalid string encoding")),
         };
         Ok(View::int(int).to_vec())
+    }
+
+    /// A string of a value. It is empty if the value has a fault, which a string over the size limit
+    /// causes.
+    pub(super) fn element(&mut self) -> Result<Vec<u8>, Error> {
+        if self.fault.is_some() {
+            return self.skip_string().map(|()| Vec::new());
+        }
+        match self.string() {
+            Err(Error::TooLarge) => {
+                self.fault = Some(Error::TooLarge);
+                Ok(Vec::new())
+            }
+            other => other,
+        }
+    }
+
+    /// Steps over a string without decompressing or keeping it.
+    pub(super) fn skip_string(&mut self) -> Result<(), Error> {
+        let len = match self.form()? {
+            Length::Plain(len) => len,
+            Length::Special(width @ 0..=2) => 1 << width,
+            Length::Special(3) => (self.count()?, self.count()?).0,
+            Length::Special(_) => return Err(Error::Corrupt("invalid string encoding")),
+        };
+        self.skip(len)
+    }
+
+    /// Steps over that many lengths or counts.
+    pub(super) fn skip_counts(&mut self, counts: usize) -> Result<(), Error> {
+        (0..counts).try_for_each(|_| self.count().map(drop))
     }
 
     fn compressed(&mut self) -> Result<Vec<u8>, Error> {

@@ -5,7 +5,7 @@
 //!
 //! Invariant: an iterator yields only whole entries from within the blob, or an error.
 
-use super::Error;
+use super::{Dialect, Error};
 use crate::types::View;
 use crate::types::view::parse_int;
 
@@ -72,7 +72,9 @@ impl<'a> Entries<'a> {
             0xf4 => (View::int(le_int(take(1, 8)?)), 9),
             _ => return Err(WRONG),
         };
-        let (mut back, len) = ([0; 5], back_len(size));
+        // The longer of the two forms begins with a zero, and the shorter does not.
+        let is_padded = is_ambiguous(size) && take(size, 1)? == [0];
+        let (mut back, len) = ([0; 5], back_len(size) + usize::from(is_padded));
         put_back(&mut back[..len], size);
         if take(size, len)? != &back[..len] {
             return Err(WRONG);
@@ -114,11 +116,23 @@ impl<'a> Iterator for Entries<'a> {
 fn back_len(size: usize) -> usize {
     match size {
         0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
+        128..=16_383 => 2,
+        16_384..=2_097_151 => 3,
+        2_097_152..=268_435_455 => 4,
         _ => 5,
     }
+}
+
+/// After an entry of one of these sizes, Redis 7.4 and older write one byte more than the length
+/// needs. Redis 8.8 and Valkey 9 do not, and neither group reads the other's form.
+fn is_ambiguous(size: usize) -> bool {
+    matches!(size, 16_383 | 2_097_151 | 268_435_455)
+}
+
+/// Whether every server reads a listpack that has this element.
+pub(super) fn is_portable(element: &[u8]) -> bool {
+    // A string of 4,096 bytes or more has a five-byte prefix.
+    !is_ambiguous(element.len() + 5)
 }
 
 /// Writes it: seven bits to a byte, the highest first; all but the first are marked.
@@ -135,9 +149,18 @@ fn put_back(out: &mut [u8], mut size: usize) {
 pub struct Builder {
     body: Vec<u8>,
     count: usize,
+    dialect: Dialect,
 }
 
 impl Builder {
+    /// An empty listpack for servers of this dialect.
+    pub fn new(dialect: Dialect) -> Builder {
+        Builder {
+            dialect,
+            ..Builder::default()
+        }
+    }
+
     /// Appends an entry: as an integer, if it is one's canonical text.
     pub fn push(&mut self, bytes: &[u8]) {
         match parse_int(bytes) {
@@ -189,7 +212,9 @@ impl Builder {
 
     fn close(&mut self, at: usize) {
         let size = self.body.len() - at;
-        let (mut back, len) = ([0; 5], back_len(size));
+        let pads = matches!(self.dialect, Dialect::Redis72 | Dialect::Redis74);
+        let len = back_len(size) + usize::from(pads && is_ambiguous(size));
+        let mut back = [0; 5];
         put_back(&mut back[..len], size);
         self.body.extend_from_slice(&back[..len]);
         self.count += 1;
@@ -266,5 +291,24 @@ mod tests {
             assert_eq!(entries.next().unwrap().unwrap().len(), len);
         }
         assert!(entries.next().is_none());
+    }
+
+    #[test]
+    fn both_forms_of_an_ambiguous_length_are_written_and_read() {
+        // The bytes that Redis 7.4.7 and Valkey 9.1.0 write after such an element.
+        for (dialect, len, back) in [
+            (Dialect::Redis74, 16_378, &[0, 0xff, 0xff][..]),
+            (Dialect::Valkey9, 16_378, &[0x7f, 0xff]),
+            (Dialect::Redis74, 2_097_146, &[0, 0xff, 0xff, 0xff]),
+            (Dialect::Valkey9, 2_097_146, &[0x7f, 0xff, 0xff]),
+        ] {
+            let mut builder = Builder::new(dialect);
+            builder.push(&vec![b'x'; len]);
+            builder.push(b"y");
+            let blob = builder.finish();
+            assert!(blob.ends_with(&[b"x", back, b"\x81y\x02\xff"].concat()));
+            let lengths = entries(&blob).unwrap().map(|entry| entry.unwrap().len());
+            assert_eq!(lengths.collect::<Vec<_>>(), [len, 1]);
+        }
     }
 }

@@ -61,13 +61,15 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
 
 /// Compresses, if the result is at most `max` bytes.
 pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
-    let mut seen = vec![u32::MAX; 1 << HASH_BITS];
+    // Clearing the full table would cost more than compressing a short string.
+    let bits = (input.len().max(1).ilog2() + 4).min(HASH_BITS);
+    let mut seen = vec![u32::MAX; 1 << bits];
     let mut out = Vec::new();
     let (mut at, mut literals_from) = (0, 0);
     // The last bytes cannot begin a match; positions beyond 4 GiB are not remembered, and no string is so long.
     while at + 3 <= input.len() {
         let three = u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]);
-        let slot = &mut seen[(three.wrapping_mul(2_654_435_761) >> (32 - HASH_BITS)) as usize];
+        let slot = &mut seen[(three.wrapping_mul(2_654_435_761) >> (32 - bits)) as usize];
         let candidate = std::mem::replace(slot, at as u32) as usize;
         let is_match = candidate < at
             && at - candidate <= DISTANCE_MAX

@@ -1,17 +1,20 @@
-//! Redis's serialization format, for DUMP payloads and RDB files.
+//! The serialization format of Redis and Valkey, for DUMP payloads and RDB files.
 //!
 //! Reading order: `input` and `output` (lengths, strings, numbers), `listpack` and `legacy`
-//! (compact encodings), `decode` and `encode` (values), `stream`, `payload` (DUMP), `file` (RDB
-//! files).
+//! (compact encodings), `dialect`, `decode` and `encode` (values), `hash`, `stream`, `payload`
+//! (DUMP), `file` (RDB files).
 //!
-//! Invariants: every format since RDB version 6 can be read, and version 11 (Redis 7.2) is written.
-//! Input is untrusted: malformed input returns an [`Error`], and no memory is allocated for a
-//! declared length before that many bytes have arrived.
+//! Invariants: every version up to Redis 8.8's and Valkey 9.1's can be read. Version 11 (Redis 7.2)
+//! is written unless the value or the caller needs another [`Dialect`]. Input is untrusted:
+//! malformed input returns an [`Error`], and at most 64 KiB are allocated for a declared length
+//! before that many bytes have arrived.
 
 pub mod crc64;
 pub mod decode;
+mod dialect;
 pub mod encode;
 pub mod file;
+pub mod hash;
 pub mod input;
 pub mod legacy;
 pub mod listpack;
@@ -23,13 +26,20 @@ pub mod stream;
 mod tests;
 mod value;
 
-pub use file::{Reader, Record, Writer};
+pub use dialect::Dialect;
+pub use file::{Item, Reader, Record, Unsupported, Writer, is_rdb};
 pub use value::{Value, ValueRef};
 
-/// The version that is written, and the newest that RESTORE takes.
+/// The version of Redis 7.2, the last that Redis and Valkey have in common.
 pub const VERSION: u16 = 11;
 
-/// The numbers of what an RDB file's parts are: values, and what stands between them.
+/// What a stream of Redis 8.6 or later remembers to recognize a repeated XADD. It is not kept.
+pub const PRODUCER_STATE: &str = "idempotent-producer state";
+/// What a module attached to a key in Redis 8.6 or later. It is not kept.
+pub const KEY_METADATA: &str = "module key metadata";
+
+/// The type bytes of values and the opcodes of an RDB file. Redis and Valkey have assigned numbers
+/// independently since version 11; Valkey's are prefixed.
 pub mod kind {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
@@ -52,7 +62,21 @@ pub mod kind {
     pub const STREAM_2: u8 = 19;
     pub const SET_LISTPACK: u8 = 20;
     pub const STREAM_3: u8 = 21;
+    /// Hashes with expiring fields, as the release candidates of Redis 7.4 wrote them.
+    pub const HASH_EXPIRING_OLD: u8 = 22;
+    pub const HASH_LISTPACK_EXPIRING_OLD: u8 = 23;
+    pub const HASH_EXPIRING: u8 = 24;
+    pub const HASH_LISTPACK_EXPIRING: u8 = 25;
+    /// Adds idempotent-producer state.
+    pub const STREAM_4: u8 = 26;
+    /// Adds pending entries without a consumer.
+    pub const STREAM_5: u8 = 27;
+    pub const ARRAY: u8 = 28;
+    pub const VALKEY_HASH_EXPIRING: u8 = 22;
 
+    pub const VALKEY_SLOT_IMPORT: u8 = 243;
+    pub const KEY_METADATA: u8 = 243;
+    pub const SLOT_INFO: u8 = 244;
     pub const FUNCTION: u8 = 245;
     pub const FUNCTION_OLD: u8 = 246;
     pub const MODULE_AUX: u8 = 247;
@@ -78,8 +102,8 @@ pub enum Error {
     /// A collection without elements, which no key can hold.
     #[error("empty collection")]
     Empty,
-    /// A value of a kind that Redis 7.2 does not have.
-    #[error("unknown value type {0}, possibly written by a newer Redis")]
+    /// A value of a type that Pontoon does not have.
+    #[error("{}", describe_unknown(*.0))]
     Unknown(u8),
     /// A module's value, which only that module can read.
     #[error("unsupported value of the module {0}")]
@@ -96,6 +120,27 @@ pub enum Error {
     /// They could not be had.
     #[error(transparent)]
     Io(std::io::Error),
+}
+
+impl Error {
+    /// The type of a value that is intact but that Pontoon cannot hold, as TYPE names it.
+    pub fn unsupported_type(&self) -> Option<String> {
+        match self {
+            Error::Module(name) => Some(name.clone()),
+            Error::Unknown(kind::ARRAY) => Some("array".into()),
+            _ => None,
+        }
+    }
+}
+
+fn describe_unknown(kind: u8) -> String {
+    match kind {
+        kind::ARRAY => "unsupported value of the type array".into(),
+        kind::MODULE_OLD => "a module's value in the format of Redis 4.0's release candidates, \
+                             which cannot be skipped; delete the key at the source"
+            .into(),
+        _ => format!("unknown value type {kind}, possibly written by a newer Redis or Valkey"),
+    }
 }
 
 impl From<std::io::Error> for Error {

@@ -1,31 +1,56 @@
 //! The payload of DUMP and RESTORE: a value, the RDB version and a checksum.
 
+use super::dialect::Family;
 use super::input::Input;
-use super::{Error, VERSION, Value, ValueRef, crc64, decode, encode};
+use super::{Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, crc64, decode, encode, kind};
 use crate::types::Limits;
 
 /// Two bytes of version and eight of checksum, the lowest first.
 const FOOTER: usize = 10;
 
-/// The payload of a value.
-pub fn encode(value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
-    let mut out = vec![encode::kind(value)];
-    encode::body(value, limits, &mut out);
-    seal(out)
+/// A value that was read.
+#[derive(Debug)]
+pub struct Decoded {
+    pub value: Value,
+    /// What was stored with the value and is not kept.
+    pub dropped: Option<&'static str>,
 }
 
-/// Appends version and checksum.
-pub fn seal(mut out: Vec<u8>) -> Vec<u8> {
-    out.extend_from_slice(&VERSION.to_le_bytes());
+/// The payload of a value: version 11, unless that cannot hold it.
+pub fn encode(value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
+    encode_as(Dialect::needed_by(value), value, limits)
+}
+
+/// The payload of a value in a dialect, without that dialect's [`Dialect::loss`].
+pub fn encode_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits) -> Vec<u8> {
+    let mut out = Vec::with_capacity(64);
+    out.push(encode::kind_as(dialect, value));
+    encode::body_as(dialect, value, limits, &mut out);
+    seal_as(dialect.version(), out)
+}
+
+/// Appends version 11 and the checksum.
+pub fn seal(out: Vec<u8>) -> Vec<u8> {
+    seal_as(VERSION, out)
+}
+
+/// Appends a version and the checksum.
+pub fn seal_as(version: u16, mut out: Vec<u8>) -> Vec<u8> {
+    out.extend_from_slice(&version.to_le_bytes());
     let sum = crc64::extend(0, &out);
     out.extend_from_slice(&sum.to_le_bytes());
     out
 }
 
+/// Whether RESTORE accepts payloads of this version.
+pub fn is_known(version: u16) -> bool {
+    version <= Dialect::Redis88.version() || version == Dialect::Valkey9.version()
+}
+
 /// What a payload holds before its footer; `None` where version or checksum are wrong.
 pub fn open(payload: &[u8]) -> Option<&[u8]> {
     let (version, body) = open_any(payload)?;
-    (version <= VERSION).then_some(body)
+    is_known(version).then_some(body)
 }
 
 /// The version of a payload, which may be a newer Redis's, and what it holds; `None` where the checksum is wrong.
@@ -37,9 +62,28 @@ pub fn open_any(payload: &[u8]) -> Option<(u16, &[u8])> {
     is_whole.then_some((u16::from_le_bytes([low, high]), body))
 }
 
-/// The value in an opened payload. What follows it is not looked at, as in Redis.
+/// The value in an opened payload that Pontoon wrote. Other servers' payloads need [`read`].
 pub fn decode(body: &[u8], limits: &Limits) -> Result<Value, Error> {
     let mut input = Input::new(body);
     let kind = input.byte()?;
     decode::value(&mut input, kind, limits)
+}
+
+/// The value in a whole payload of any server.
+pub fn read(payload: &[u8], limits: &Limits) -> Result<Decoded, Error> {
+    let (version, body) = open_any(payload).ok_or(Error::Checksum)?;
+    read_opened(version, body, limits)
+}
+
+/// The value in what [`open_any`] returned. Bytes after the value are ignored, as in Redis.
+pub fn read_opened(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
+    let (mut input, family) = (Input::new(body), Family::of_version(version));
+    let (mut kind, mut metadata) = (input.byte()?, None);
+    if family == Family::Redis && kind == kind::KEY_METADATA {
+        metadata = decode::skip_key_metadata(&mut input)?.then_some(KEY_METADATA);
+        kind = input.byte()?;
+    }
+    let mut decoded = decode::read(&mut input, family, kind, limits)??;
+    decoded.dropped = metadata.or(decoded.dropped);
+    Ok(decoded)
 }

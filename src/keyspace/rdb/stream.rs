@@ -2,8 +2,9 @@
 //! followed by the consumer groups.
 //!
 //! Invariant: a decoded stream is valid. IDs ascend, none exceeds the last ID, and each pending
-//! entry belongs to exactly one existing consumer.
+//! entry either belongs to exactly one existing consumer or is released.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
@@ -11,9 +12,9 @@ use pontoon_common::limits::BATCH_LEN_MAX;
 use super::input::Input;
 use super::listpack::{self, Builder, Entries};
 use super::output::{put_len, put_plain, put_string};
-use super::{Error, kind};
+use super::{Dialect, Error, kind};
 use crate::mutation::codec::{get_bytes, put_bytes};
-use crate::types::stream::{Group, Header, Id};
+use crate::types::stream::{Consumer, Group, Header, Id};
 use crate::types::view::parse_int;
 use crate::types::{Limits, Stream};
 
@@ -24,6 +25,9 @@ const SAME_FIELDS: i64 = 2;
 const UNKNOWN_READ: u64 = u64::MAX;
 /// The time of what never happened.
 const NEVER: u64 = u64::MAX;
+
+/// The duration in seconds and the size that Redis gives a new stream's idempotent-producer state.
+const PRODUCER_DEFAULTS: [u64; 2] = [100, 100];
 
 const WRONG: Error = Error::Corrupt("invalid stream");
 
@@ -48,32 +52,40 @@ pub fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 
 /// Reads a stream.
 pub fn decode<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Stream, Error> {
+    let (stream, _) = read(input, kind, limits)?;
+    input.take_fault().map_or(Ok(stream), Err)
+}
+
+/// Reads a stream, and whether it had idempotent-producer state. The input may have a fault.
+pub(super) fn read<R: Read>(
+    input: &mut Input<R>,
+    kind: u8,
+    limits: &Limits,
+) -> Result<(Stream, bool), Error> {
     let mut stream = Stream::new();
     // The names of a node's fields are there once and become a part of each of its entries.
-    let (mut before, mut room) = (None, BATCH_LEN_MAX);
+    let (mut top, mut room) = (0, BATCH_LEN_MAX);
     for _ in 0..input.count()? {
-        let name = input.string()?;
-        let name = Id::from_be_bytes(name.try_into().map_err(|_| WRONG)?);
-        let pack = input.string()?;
-        node(name, &pack, |id, fields| {
-            // 0-0 is no entry's.
-            if id <= before.replace(id).unwrap_or(0) {
-                return Err(WRONG);
-            }
-            room = room.checked_sub(fields.len()).ok_or(Error::TooLarge)?;
-            stream.insert(id, fields, limits);
-            Ok(())
-        })?;
+        let (name, pack) = (input.element()?, input.element()?);
+        input.interpret(|| {
+            let name = Id::from_be_bytes(name.try_into().map_err(|_| WRONG)?);
+            node(name, &pack, |id, fields| {
+                // 0-0 is no entry's.
+                if id <= std::mem::replace(&mut top, id) {
+                    return Err(WRONG);
+                }
+                room = room.checked_sub(fields.len()).ok_or(Error::TooLarge)?;
+                stream.insert(id, fields, limits);
+                Ok(())
+            })
+        });
     }
-    let len = input.count()?;
-    let last = read_id(input)?;
-    if len != stream.len() as u64 || before.is_some_and(|id| id > last) {
-        return Err(WRONG);
-    }
+    // Some early releases miscounted deletions, and servers load their files: the entries decide.
+    let recorded_len = input.count()?;
     stream.header = Header {
-        last,
+        last: read_id(input)?.max(top),
         max_deleted: 0,
-        added: len,
+        added: recorded_len.max(stream.len() as u64),
     };
     if kind != kind::STREAM {
         // The first entry's id, which the entries say too.
@@ -84,7 +96,25 @@ pub fn decode<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Resul
     for _ in 0..input.count()? {
         group(input, kind, &mut stream)?;
     }
-    Ok(stream)
+    let has_producers = kind >= kind::STREAM_4 && skip_producers(input)?;
+    Ok((stream, has_producers))
+}
+
+/// Steps over the idempotent-producer state. Returns whether it differs from a new stream's.
+fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
+    let settings = [input.count()?, input.count()?];
+    let producers = input.count()?;
+    for _ in 0..producers {
+        input.skip_string()?;
+        for _ in 0..input.count()? {
+            // The producer's ID of a message, and the ID of its entry.
+            input.skip_string()?;
+            read_id(input)?;
+        }
+    }
+    // Counters of added and of duplicate messages.
+    input.skip_counts(2)?;
+    Ok(producers > 0 || settings != PRODUCER_DEFAULTS)
 }
 
 /// The entries of one node, whose ids are told by their distance from its name.
@@ -94,7 +124,9 @@ fn node(
     mut take: impl FnMut(Id, &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut pack = listpack::entries(pack)?;
-    let (valid, deleted) = (int(&mut pack)?, int(&mut pack)?);
+    // The counts of live and deleted entries, which can be wrong as the stream's length can.
+    int(&mut pack)?;
+    int(&mut pack)?;
     let mut names = Vec::new();
     for _ in 0..int(&mut pack)? {
         names.push(pack.next().ok_or(WRONG)??.to_vec());
@@ -103,7 +135,6 @@ fn node(
     if int(&mut pack)? != 0 {
         return Err(WRONG);
     }
-    let (mut found, mut gone) = (0i64, 0i64);
     while let Some(flags) = pack.next() {
         let flags = parse_int(&flags?).ok_or(WRONG)?;
         let ms = (name >> 64) as u64;
@@ -127,18 +158,11 @@ fn node(
         }
         // How many listpack entries this was, for reading backwards.
         int(&mut pack)?;
-        if flags & DELETED != 0 {
-            gone += 1;
-        } else {
-            found += 1;
+        if flags & DELETED == 0 {
             take(id(ms, sequence), &fields)?;
         }
     }
-    if (found, gone) == (valid, deleted) {
-        Ok(())
-    } else {
-        Err(WRONG)
-    }
+    Ok(())
 }
 
 fn int(pack: &mut Entries<'_>) -> Result<i64, Error> {
@@ -146,51 +170,57 @@ fn int(pack: &mut Entries<'_>) -> Result<i64, Error> {
 }
 
 fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result<(), Error> {
-    let name = input.string()?;
+    let valid = |is_valid: bool| is_valid.then_some(()).ok_or(WRONG);
+    let name = input.element()?;
     let last = read_id(input)?;
     let read = if kind == kind::STREAM {
         estimate(stream, last)
     } else {
         Some(input.count()?).filter(|&read| read != UNKNOWN_READ)
     };
-    if stream.group(&name).is_some() {
-        return Err(WRONG);
-    }
+    input.interpret(|| valid(stream.group(&name).is_none()));
     stream.set_group(&name, last, read);
     // All that is pending, by id; then each consumer says which of it is its own.
-    let mut pending = std::collections::BTreeMap::new();
+    let mut pending = BTreeMap::new();
     for _ in 0..input.count()? {
-        let id = raw_id(input)?;
-        let (time, count) = (input.u64()?, input.count()?);
-        if pending.insert(id, (time, count)).is_some() {
-            return Err(WRONG);
-        }
+        let (id, time, count) = (raw_id(input)?, input.u64()?, input.count()?);
+        input.interpret(|| valid(pending.insert(id, (time, count)).is_none()));
     }
     for _ in 0..input.count()? {
-        let consumer = input.string()?;
-        let seen = input.u64()?;
+        let (consumer, seen) = (input.element()?, input.u64()?);
         let active = match kind {
-            kind::STREAM_3 => Some(input.u64()?).filter(|&at| at != NEVER),
+            kind::STREAM_3.. => Some(input.u64()?).filter(|&at| at != NEVER),
             _ => Some(seen),
         };
-        if !matches!(
-            stream.set_consumer(&name, &consumer, seen, active),
-            Some(None)
-        ) {
-            return Err(WRONG);
-        }
+        input.interpret(|| {
+            let before = stream.set_consumer(&name, &consumer, seen, active);
+            valid(matches!(before, Some(None)))
+        });
         for _ in 0..input.count()? {
             let id = raw_id(input)?;
-            let (time, count) = pending.remove(&id).ok_or(WRONG)?;
-            stream.set_pending(&name, id, &consumer, time, count);
+            input.interpret(|| {
+                let (time, count) = pending.remove(&id).ok_or(WRONG)?;
+                stream.set_pending(&name, id, &consumer, time, count);
+                Ok(())
+            });
         }
     }
-    // Whose they are nobody said.
-    if pending.is_empty() {
-        Ok(())
-    } else {
-        Err(WRONG)
+    if kind == kind::STREAM_5 {
+        // The entries without a consumer, in the order of their release.
+        for _ in 0..input.count()? {
+            let id = raw_id(input)?;
+            input.interpret(|| {
+                let (_, count) = pending.remove(&id).ok_or(WRONG)?;
+                stream.release(&name, id, count);
+                Ok(())
+            });
+        }
     }
+    // Redis loads entries that nothing claims, and shows them without a consumer.
+    for (id, (_, count)) in pending {
+        stream.release(&name, id, count);
+    }
+    Ok(())
 }
 
 /// How many entries a group at `id` has read, where versions before 7.0 did not say: what can be known.
@@ -209,36 +239,69 @@ fn estimate(stream: &Stream, id: Id) -> Option<u64> {
 
 // ---- writing -------------------------------------------------------------------------------------
 
+/// The type byte of a dialect's streams.
+pub fn kind_as(dialect: Dialect) -> u8 {
+    match dialect {
+        Dialect::Redis88 => kind::STREAM_5,
+        _ => kind::STREAM_3,
+    }
+}
+
 /// Appends a stream in Redis 7.2's form.
 pub fn encode(stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
-    let (mut nodes, mut body) = (0, Vec::new());
+    encode_as(Dialect::Redis72, stream, limits, out);
+}
+
+/// Appends a stream in the form of its [`kind_as`].
+pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
+    let mut body = Vec::new();
+    put_len(out, put_nodes(stream, dialect, limits, &mut body));
+    out.extend_from_slice(&body);
+    let first = stream.first().unwrap_or(0);
+    put_tail(stream, stream.len() as u64, first, dialect, out);
+}
+
+/// Appends the nodes that hold a stream's entries, and returns their count.
+pub fn put_nodes(stream: &Stream, dialect: Dialect, limits: &Limits, out: &mut Vec<u8>) -> u64 {
+    let mut nodes = 0;
     let mut entries = stream.iter().peekable();
     while let Some(&(name, master)) = entries.peek() {
-        let mut node = Node::new(name, master);
+        let mut node = Node::new(name, master, dialect);
         while let Some((id, fields)) = entries.next_if(|(_, f)| !node.is_full(f.len(), limits)) {
             node.push(id, fields);
         }
-        put_plain(&mut body, &name.to_be_bytes());
-        put_string(&mut body, &node.finish());
+        put_plain(out, &name.to_be_bytes());
+        put_string(out, &node.finish(dialect));
         nodes += 1;
     }
-    put_len(out, nodes);
-    out.extend_from_slice(&body);
-    put_len(out, stream.len() as u64);
-    let Header {
-        last,
-        max_deleted,
-        added,
-    } = stream.header;
-    let first = stream.iter().next().map_or(0, |(id, _)| id);
-    for id in [last, first, max_deleted] {
+    nodes
+}
+
+/// Appends what follows the nodes: the header and the groups of `stream`, which need not hold the
+/// `len` entries that begin with `first`.
+pub fn put_tail(stream: &Stream, len: u64, first: Id, dialect: Dialect, out: &mut Vec<u8>) {
+    put_len(out, len);
+    for id in [stream.header.last, first, stream.header.max_deleted] {
         put_id(out, id);
     }
-    put_len(out, added);
+    put_len(out, stream.header.added);
     put_len(out, stream.group_count() as u64);
+    let is_newest = kind_as(dialect) == kind::STREAM_5;
     for (name, group) in stream.groups() {
         put_string(out, name);
-        put_group(out, group);
+        let released: Vec<Id> = stream.released(name).collect();
+        if is_newest {
+            put_group(out, group, &[]);
+            put_raw_ids(out, released.len(), released.iter());
+        } else {
+            put_group(out, group, &released);
+        }
+    }
+    if is_newest {
+        // The settings, then no producers, no added messages and no duplicates.
+        for count in PRODUCER_DEFAULTS.into_iter().chain([0; 3]) {
+            put_len(out, count);
+        }
     }
 }
 
@@ -247,7 +310,16 @@ fn put_id(out: &mut Vec<u8>, id: Id) {
     put_len(out, id as u64);
 }
 
-fn put_group(out: &mut Vec<u8>, group: &Group) {
+fn put_raw_ids<'a>(out: &mut Vec<u8>, len: usize, ids: impl Iterator<Item = &'a Id>) {
+    put_len(out, len as u64);
+    for id in ids {
+        out.extend_from_slice(&id.to_be_bytes());
+    }
+}
+
+/// Older formats need an owner for every pending entry, so the consumer with the empty name gets
+/// the `unowned` ones. Their delivery time is 0, which lets any consumer claim them at once.
+fn put_group(out: &mut Vec<u8>, group: &Group, unowned: &[Id]) {
     put_id(out, group.last);
     put_len(out, group.read.unwrap_or(UNKNOWN_READ));
     put_len(out, group.pending.len() as u64);
@@ -256,16 +328,23 @@ fn put_group(out: &mut Vec<u8>, group: &Group) {
         out.extend_from_slice(&pending.time.to_le_bytes());
         put_len(out, pending.count);
     }
-    put_len(out, group.consumers.len() as u64);
-    for (name, consumer) in &group.consumers {
-        put_string(out, name);
-        out.extend_from_slice(&consumer.seen.to_le_bytes());
-        out.extend_from_slice(&consumer.active.unwrap_or(NEVER).to_le_bytes());
-        put_len(out, consumer.pending.len() as u64);
-        for id in &consumer.pending {
-            out.extend_from_slice(&id.to_be_bytes());
-        }
+    let needs_owner = !unowned.is_empty() && !group.consumers.contains_key(&b""[..]);
+    put_len(out, group.consumers.len() as u64 + u64::from(needs_owner));
+    if needs_owner {
+        put_consumer(out, b"", &Consumer::default(), unowned);
     }
+    for (name, consumer) in &group.consumers {
+        let adopted = if name.is_empty() { unowned } else { &[] };
+        put_consumer(out, name, consumer, adopted);
+    }
+}
+
+fn put_consumer(out: &mut Vec<u8>, name: &[u8], consumer: &Consumer, adopted: &[Id]) {
+    put_string(out, name);
+    out.extend_from_slice(&consumer.seen.to_le_bytes());
+    out.extend_from_slice(&consumer.active.unwrap_or(NEVER).to_le_bytes());
+    let len = consumer.pending.len() + adopted.len();
+    put_raw_ids(out, len, consumer.pending.iter().chain(adopted));
 }
 
 /// A node that is being written.
@@ -279,11 +358,11 @@ struct Node<'a> {
 
 impl<'a> Node<'a> {
     /// Named after its first entry, whose fields are the master entry's.
-    fn new(name: Id, master: &'a [u8]) -> Self {
+    fn new(name: Id, master: &'a [u8], dialect: Dialect) -> Self {
         Node {
             name,
             names: items(master).step_by(2).collect(),
-            entries: Builder::default(),
+            entries: Builder::new(dialect),
             count: 0,
             bytes: 0,
         }
@@ -322,8 +401,8 @@ impl<'a> Node<'a> {
         self.bytes += fields.len();
     }
 
-    fn finish(self) -> Vec<u8> {
-        let mut pack = Builder::default();
+    fn finish(self, dialect: Dialect) -> Vec<u8> {
+        let mut pack = Builder::new(dialect);
         for int in [self.count as i64, 0, self.names.len() as i64] {
             pack.push_int(int);
         }

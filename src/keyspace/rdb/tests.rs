@@ -1,5 +1,7 @@
 //! Tests with values that Redis wrote, and with corrupt input.
 
+mod newer;
+
 use pontoon_resp::number;
 
 use super::*;
@@ -133,17 +135,14 @@ fn a_newer_payload_is_not_restored_but_can_be_read() {
     let value = Value::Str(Str::new(b"text"));
     let mut payload = payload::encode(value.view(), &limits);
     let sum = payload.len() - 8;
-    payload[sum - 2] += 1;
+    payload[sum - 2] = 15;
     assert!(payload::open_any(&payload).is_none(), "its checksum");
     let own = crc64::extend(0, &payload[..sum]).to_le_bytes();
     payload[sum..].copy_from_slice(&own);
     assert!(payload::open(&payload).is_none());
     let (version, body) = payload::open_any(&payload).unwrap();
     let again = payload::decode(body, &limits).unwrap();
-    assert_eq!(
-        (version, show(again.view())),
-        (VERSION + 1, show(value.view()))
-    );
+    assert_eq!((version, show(again.view())), (15, show(value.view())));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use sha2::{Digest, Sha256};
 
+use super::Dialect;
 use crate::types::{Hash, List, Set, Str, Stream, ZSet};
 
 /// A value of one of Redis's types, without a key.
@@ -38,6 +39,29 @@ impl Value {
             Value::Stream(v) => ValueRef::Stream(v),
         }
     }
+
+    /// Whether it is a list, set, hash or sorted set without elements, which no key can hold.
+    pub fn is_empty(&self) -> bool {
+        match self {
+            Value::Str(_) | Value::Stream(_) => false,
+            Value::List(v) => v.is_empty(),
+            Value::Set(v) => v.is_empty(),
+            Value::Hash(v) => v.is_empty(),
+            Value::ZSet(v) => v.is_empty(),
+        }
+    }
+
+    /// Removes the fields of a hash that expire at or before `now_ms`, and returns their count.
+    pub fn remove_due_fields(&mut self, now_ms: u64) -> usize {
+        let Value::Hash(hash) = self else {
+            return 0;
+        };
+        let due: Vec<Box<[u8]>> = hash.due(now_ms).map(Box::from).collect();
+        for field in &due {
+            hash.remove(field);
+        }
+        due.len()
+    }
 }
 
 impl ValueRef<'_> {
@@ -51,6 +75,12 @@ impl ValueRef<'_> {
             ValueRef::ZSet(_) => "zset",
             ValueRef::Stream(_) => "stream",
         }
+    }
+
+    /// Whether storing it needs cluster version 2: it has expiring fields, or pending entries
+    /// without a consumer.
+    pub fn needs_version_2(&self) -> bool {
+        Dialect::needed_by(*self) != Dialect::Redis72
     }
 
     /// A hash of what the value is, whatever its encoding and the order in which its parts lie: equal for
@@ -80,7 +110,10 @@ impl ValueRef<'_> {
             ValueRef::Str(v) => parts.push(part(&[&v.as_bytes()])),
             ValueRef::List(v) => parts.extend(v.iter().map(|e| part(&[e]))),
             ValueRef::Set(v) => parts.extend(v.iter().map(|m| part(&[&m]))),
-            ValueRef::Hash(v) => parts.extend(v.iter().map(|(f, v)| part(&[f, v]))),
+            ValueRef::Hash(v) => parts.extend(v.iter_with_expiry().map(|(f, v, at)| match at {
+                0 => part(&[f, v]),
+                at => part(&[f, v, &at.to_le_bytes()]),
+            })),
             // Adding a zero makes -0 and 0 one score, as they are to Redis.
             ValueRef::ZSet(v) => parts.extend(v.iter().map(|(m, s)| {
                 let score = (s + 0.0).to_bits().to_le_bytes();
@@ -120,6 +153,7 @@ fn stream_parts(stream: &Stream) -> Vec<Vec<u8>> {
                 .concat();
             [&facts, &*p.consumer].concat()
         }));
+        parts.extend(released_parts(stream, name));
     }
     parts
 }
@@ -137,6 +171,13 @@ fn replicated_parts(stream: &Stream) -> Vec<Vec<u8>> {
         parts.push([name, &group.last.to_be_bytes()].concat());
         let pending = group.pending.iter();
         parts.extend(pending.map(|(id, p)| [&id.to_be_bytes(), &*p.consumer].concat()));
+        parts.extend(released_parts(stream, name));
     }
     parts
+}
+
+/// A group's entries without a consumer, in the order in which they will be delivered again.
+fn released_parts(stream: &Stream, group: &[u8]) -> Vec<Vec<u8>> {
+    let released = stream.released(group);
+    released.map(|id| id.to_be_bytes().to_vec()).collect()
 }
