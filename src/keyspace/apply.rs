@@ -122,15 +122,22 @@ impl Keyspace {
                 value,
             } => {
                 let empty = |g| Value::Hash(Box::new(Coll::new(g, Hash::new())));
-                let step = |ks: &mut Self, fx: &mut Effects| ks.hash_set(db, key, field, value, fx);
+                let step = |ks: &mut Self, fx: &mut Effects| {
+                    ks.hash_change(db, key, field, Some(value), fx)
+                };
                 return self
                     .add_element(db, key, empty, fx, step)
                     .ok_or_else(|| diverged("hash", m));
             }
             HashDel { db, key, field } => {
-                self.hash_del(db, key, field, fx)
+                self.hash_change(db, key, field, None, fx)
                     .ok_or_else(|| diverged("hash", m))?;
                 self.drop_if_empty(db, key, fx);
+            }
+            HashExpire { db, key, field, at } => {
+                return self
+                    .hash_expire(db, key, field, at, fx)
+                    .ok_or_else(|| diverged("field expiry", m));
             }
             SetAdd { db, key, member } => {
                 let empty = |g| Value::Set(Box::new(Coll::new(g, Set::new())));
@@ -225,6 +232,7 @@ impl Keyspace {
             | StreamConsumer { .. }
             | StreamConsumerDel { .. }
             | StreamPending { .. }
+            | StreamNack { .. }
             | StreamAck { .. } => {
                 if let StreamAdd {
                     db, key, id: 1.., ..
@@ -246,6 +254,7 @@ impl Keyspace {
 
     /// Inserts an entry whose key is absent.
     pub(super) fn put_entry(&mut self, db: u32, entry: Box<Entry>) {
+        self.relist_hash(db, &entry.key, None, entry.value.earliest_field_expiry());
         let hash = self.seed.hash(entry.key.as_bytes());
         let seed = self.seed;
         let db = &mut self.dbs[db as usize];
@@ -261,8 +270,9 @@ impl Keyspace {
     /// Removes an entry.
     pub(super) fn take_entry(&mut self, db: u32, key: &[u8]) -> Option<Box<Entry>> {
         let seed = self.seed;
+        let entry = self.dbs[db as usize].table.remove(seed.hash(key), key)?;
+        self.relist_hash(db, key, entry.value.earliest_field_expiry(), None);
         let db = &mut self.dbs[db as usize];
-        let entry = db.table.remove(seed.hash(key), key)?;
         db.digest = db.digest.wrapping_sub(digest::key(&entry));
         db.bytes -= entry.bytes();
         db.generations -= usize::from(entry.value.generation().is_some());
@@ -299,7 +309,7 @@ impl Keyspace {
         }
     }
 
-    /// Every key of one slice that expires does so later.
+    /// Delays the expiry of every key of one slice, and of its hash fields.
     ///
     /// # Errors
     /// When a mutation does not fit.
@@ -318,6 +328,7 @@ impl Keyspace {
                 let (key, at) = (key.as_bytes(), at.saturating_add(by_ms));
                 self.apply(&Mutation::Expire { db, key, at }, fx)?;
             }
+            self.shift_field_expiry(db, by_ms, mine, fx)?;
         }
         Ok(())
     }
@@ -392,7 +403,7 @@ impl Keyspace {
     fn delete_rows(&self, db: u32, gone: &Entry, fx: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
         fx.rows.delete(&rows::key_row(slot, gone.key.as_bytes()));
-        rows::delete_generations(gone.value.generation(), &mut fx.rows);
+        rows::delete_generations(gone.value.row_generations(), &mut fx.rows);
     }
 
     /// Frees what nothing will be undone to: here, or elsewhere where it is large.
@@ -503,7 +514,7 @@ impl Keyspace {
         };
         entry.access = place.access;
         let generation = place.value.generation();
-        rows::delete_generations(generation, &mut fx.rows);
+        rows::delete_generations(place.value.row_generations(), &mut fx.rows);
         rows::put_all(at.slot, &entry, &mut fx.rows);
         at.digest = at
             .digest
@@ -518,7 +529,10 @@ impl Keyspace {
         if entry.expire_at != 0 {
             at.expires.insert((entry.expire_at, entry.key.clone()));
         }
-        Some(std::mem::replace(place, entry))
+        let earliest = entry.value.earliest_field_expiry();
+        let old = std::mem::replace(place, entry);
+        self.relist_hash(db, &old.key, old.value.earliest_field_expiry(), earliest);
+        Some(old)
     }
 
     /// A range of a string. The undo keeps a short string whole, and of a long one the bytes of the
@@ -619,7 +633,7 @@ impl Keyspace {
         let slots = (self.dbs[db as usize].slot, self.dbs[to_db as usize].slot);
         fx.rows.delete(&rows::key_row(slots.0, key));
         rows::delete_generations(
-            replaced.as_ref().and_then(|r| r.value.generation()),
+            replaced.iter().flat_map(|r| r.value.row_generations()),
             &mut fx.rows,
         );
         entry.key = Small::new(to);
@@ -659,7 +673,7 @@ impl Keyspace {
         }
         let old = self.take_entry(to_db, to);
         rows::delete_generations(
-            old.as_ref().and_then(|o| o.value.generation()),
+            old.iter().flat_map(|o| o.value.row_generations()),
             &mut fx.rows,
         );
         rows::put_all(self.dbs[to_db as usize].slot, &entry, &mut fx.rows);
@@ -677,10 +691,20 @@ impl Keyspace {
         match was.generations {
             0 => {}
             _ if others => rows::delete_generations(
-                was.table.iter().filter_map(|e| e.value.generation()),
+                was.table.iter().flat_map(|e| e.value.row_generations()),
                 &mut fx.rows,
             ),
             _ => rows::delete_generations_before(self.next_gen, &mut fx.rows),
+        }
+        if self.expiring_hashes(db) > 0 {
+            if !others {
+                rows::delete_field_expiries(self.next_gen, &mut fx.rows);
+            }
+            let was = std::mem::take(self.listed_hashes_mut(db));
+            match &mut fx.undo {
+                Some(undo) => undo.push(Undo::ExpiringHashes { db, was }),
+                None => fx.garbage.push(Box::new(was), 0),
+            }
         }
         match &mut fx.undo {
             Some(undo) => undo.push(Undo::Db {

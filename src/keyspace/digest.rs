@@ -7,6 +7,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
+use super::system::Table;
 use super::value::{Entry, STR_ROW_MAX, Value};
 use super::{Db, Keyspace, streams};
 
@@ -78,10 +79,10 @@ pub fn sum(value: &Value) -> u64 {
             .data
             .iter()
             .fold(0u64, |sum, m| sum.wrapping_add(element(&[&m]))),
-        Value::Hash(c) => c
-            .data
-            .iter()
-            .fold(0u64, |sum, (f, v)| sum.wrapping_add(element(&[f, v]))),
+        Value::Hash(c) => c.data.iter_with_expiry().fold(0u64, |sum, (f, v, at)| {
+            sum.wrapping_add(element(&[f, v]))
+                .wrapping_add(field_expiry(f, at))
+        }),
         Value::ZSet(c) => c
             .data
             .iter()
@@ -109,6 +110,16 @@ pub fn list_element(position: i64, value: &[u8]) -> u64 {
     element(&[&position.to_le_bytes(), value])
 }
 
+/// Digest of a hash field's expiry time. It is 0 for a field without one, so data from before
+/// cluster version 2 keeps its digest.
+pub fn field_expiry(field: &[u8], at: u64) -> u64 {
+    match at {
+        0 => 0,
+        // Three parts, so that it never equals the digest of a field and a value.
+        _ => element(&[b"", field, &at.to_le_bytes()]),
+    }
+}
+
 /// Digest of a sorted set's member.
 pub fn zset_element(member: &[u8], score: f64) -> u64 {
     element(&[&score.to_bits().to_le_bytes(), member])
@@ -117,6 +128,16 @@ pub fn zset_element(member: &[u8], score: f64) -> u64 {
 impl Keyspace {
     /// The digest of the whole data set, in time that depends on the number of databases alone.
     pub fn digest(&self) -> u128 {
+        self.digest_with(self.system.digest())
+    }
+
+    /// The digest without the cluster version, for clients: it is 0 for an empty service, and does
+    /// not change with an upgrade.
+    pub fn digest_without_version(&self) -> u128 {
+        self.digest_with(self.system.digest_without(Table::Vocabulary))
+    }
+
+    fn digest_with(&self, system: u128) -> u128 {
         let mut buf = smallvec::SmallVec::<[u8; 320]>::new();
         for (i, db) in self.dbs.iter().enumerate() {
             if db.digest != 0 {
@@ -124,8 +145,8 @@ impl Keyspace {
                 buf.extend_from_slice(&db.digest.to_le_bytes());
             }
         }
-        if self.system.digest() != 0 {
-            buf.extend_from_slice(&self.system.digest().to_le_bytes());
+        if system != 0 {
+            buf.extend_from_slice(&system.to_le_bytes());
         }
         if buf.is_empty() { 0 } else { xxh3_128(&buf) }
     }

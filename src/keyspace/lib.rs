@@ -10,6 +10,7 @@ pub mod apply;
 mod collections;
 pub mod digest;
 pub mod evict;
+mod field_expiry;
 pub mod lazyfree;
 pub mod limits;
 mod lists;
@@ -19,7 +20,7 @@ pub mod rdb;
 pub mod rows;
 pub mod rules;
 pub mod sequence;
-mod streams;
+pub mod streams;
 pub mod system;
 #[cfg(test)]
 mod tests;
@@ -151,6 +152,8 @@ pub struct Keyspace {
     next_gen: u64,
     /// What the next eviction looks at again; see `evict`.
     nearly_evicted: evict::Keys,
+    /// The hashes with expiring fields, by the slot of their database.
+    hashes_by_slot: Vec<field_expiry::Hashes>,
 }
 
 impl Keyed for Box<Entry> {
@@ -171,6 +174,7 @@ impl Keyspace {
             configured: databases,
             next_gen: 1,
             nearly_evicted: evict::Keys::new(),
+            hashes_by_slot: Vec::new(),
         }
     }
 
@@ -234,7 +238,7 @@ impl Keyspace {
     /// Whether a key is still held, and gone for clients at a service time.
     pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
         let entry = self.entry(db, key);
-        entry.is_some_and(|e| self.is_past(e.expire_at, now_ms))
+        entry.is_some_and(|e| e.expired(now_ms) && !self.imports(now_ms))
     }
 
     /// The entry of a key whose hash is known.

@@ -14,7 +14,7 @@ use super::rows::{self, Kind};
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
 use super::{Keyspace, digest, streams};
 use crate::types::hash_table::{self, Table};
-use crate::types::{Hash, List, Seed, Set, Small, Str, Stream, ZSet};
+use crate::types::{Hash, Limits, List, Seed, Set, Small, Str, Stream, ZSet};
 
 /// Rows that do not make a data set.
 #[derive(Debug, thiserror::Error)]
@@ -121,26 +121,7 @@ impl Part {
             }
             Some(&rows::KEY) if key.len() >= 5 => {
                 let slot = u32::from_be_bytes([key[1], key[2], key[3], key[4]]);
-                let (expire_at, kind) = rows::read_key(value).ok_or_else(|| malformed(key))?;
-                let value = match kind {
-                    Kind::Str(s) => Value::Str(Str::new(s)),
-                    Kind::Long { generation, len } => {
-                        let len = u32::try_from(len).map_err(|_| malformed(key))?;
-                        let zeros = vec![0; len as usize];
-                        Value::Long(Box::new(Coll::new(generation, Str::buffer(zeros))))
-                    }
-                    Kind::List(g) => Value::List(Box::new(Coll::new(g, List::new()))),
-                    Kind::Set(g) => Value::Set(Box::new(Coll::new(g, Set::new()))),
-                    Kind::Hash(g) => Value::Hash(Box::new(Coll::new(g, Hash::new()))),
-                    Kind::ZSet(g) => Value::ZSet(Box::new(Coll::new(g, ZSet::new()))),
-                    Kind::Stream(g) => Value::Stream(Box::new(Coll::new(g, Stream::new()))),
-                };
-                let entry = Box::new(Entry {
-                    key: Small::new(&key[5..]),
-                    value,
-                    expire_at,
-                    access: now_access,
-                });
+                let entry = Box::new(empty_entry(key, value, now_access)?);
                 match entry.value.generation() {
                     Some(_) => self.owners.push((slot, entry)),
                     None => {
@@ -149,14 +130,13 @@ impl Part {
                     }
                 }
             }
-            Some(&rows::ELEMENT) if key.len() >= 9 => {
-                let generation =
-                    u64::from_be_bytes(key[1..9].try_into().map_err(|_| malformed(key))?);
+            Some(&rows::ELEMENT) => {
+                let (generation, name) = split_element_row(key).ok_or_else(|| malformed(key))?;
                 if self.elements.last().is_none_or(|(g, _)| *g != generation) {
                     self.elements.push((generation, Elements::default()));
                 }
                 if let Some((_, elements)) = self.elements.last_mut() {
-                    elements.0.push((key[9..].into(), value.into()));
+                    elements.0.push((name.into(), value.into()));
                 }
             }
             Some(&rows::SYSTEM) if key.len() >= 2 => {
@@ -186,11 +166,7 @@ fn room_for(ks: &mut Keyspace, db: u32) -> Result<(), Error> {
 }
 
 /// Builds the data set of all parts, in the order of their key ranges.
-pub fn build(
-    parts: Vec<Part>,
-    recorded: &Recorded,
-    limits: crate::types::Limits,
-) -> Result<Keyspace, Error> {
+pub fn build(parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Keyspace, Error> {
     let mut ks = Keyspace::new(recorded.databases, recorded.seed);
     ks.limits = limits;
     ks.limits.seed = recorded.seed;
@@ -236,8 +212,11 @@ pub fn build(
     for (generation, part) in elements {
         background::step();
         // Elements without a key: a deletion of theirs that was not written with the key's. Ignored.
-        if let Some((_, entry)) = owners.get_mut(&generation) {
-            fill(entry, part, &ks)?;
+        if let Some((_, entry)) = owners.get_mut(&(generation & !rows::EXPIRY_BIT)) {
+            for (name, value) in part.0 {
+                fill(&mut entry.value, generation, &name, &value, &ks.limits)
+                    .ok_or_else(|| malformed(&entry.key))?;
+            }
         }
     }
     for (_, (db, mut entry)) in owners {
@@ -255,57 +234,119 @@ pub fn build(
     Ok(ks)
 }
 
-fn fill(entry: &mut Entry, elements: Elements, ks: &Keyspace) -> Result<(), Error> {
-    let limits = &ks.limits;
-    let bad = |key: &Small| malformed(key.as_bytes());
-    match &mut entry.value {
+/// The entry that a key's row describes, without its elements.
+fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
+    let name = key.get(5..).filter(|_| key[0] == rows::KEY);
+    let (name, (expire_at, kind)) = name
+        .zip(rows::read_key(value))
+        .ok_or_else(|| malformed(key))?;
+    let value = match kind {
+        Kind::Str(s) => Value::Str(Str::new(s)),
+        Kind::Long { generation, len } => {
+            let len = u32::try_from(len).map_err(|_| malformed(key))?;
+            let zeros = vec![0; len as usize];
+            Value::Long(Box::new(Coll::new(generation, Str::buffer(zeros))))
+        }
+        Kind::List(g) => Value::List(Box::new(Coll::new(g, List::new()))),
+        Kind::Set(g) => Value::Set(Box::new(Coll::new(g, Set::new()))),
+        Kind::Hash(g) => Value::Hash(Box::new(Coll::new(g, Hash::new()))),
+        Kind::ZSet(g) => Value::ZSet(Box::new(Coll::new(g, ZSet::new()))),
+        Kind::Stream(g) => Value::Stream(Box::new(Coll::new(g, Stream::new()))),
+    };
+    Ok(Entry {
+        key: Small::new(name),
+        value,
+        expire_at,
+        access,
+    })
+}
+
+/// The generation and the element in the key of an element's row.
+fn split_element_row(key: &[u8]) -> Option<(u64, &[u8])> {
+    let (generation, name) = key.strip_prefix(&[rows::ELEMENT])?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*generation), name))
+}
+
+/// Adds one element row to a value. Rows must arrive in key order. Returns `None` for a malformed
+/// row.
+fn fill(
+    into: &mut Value,
+    generation: u64,
+    name: &[u8],
+    value: &[u8],
+    limits: &Limits,
+) -> Option<()> {
+    match into {
+        // Expiry times sort after all fields.
+        Value::Hash(c) if generation & rows::EXPIRY_BIT != 0 => {
+            c.data.set_expiry(name, rows::read_field_expiry(value)?)?;
+        }
+        _ if generation & rows::EXPIRY_BIT != 0 => return None,
         Value::Str(_) => {}
         Value::Long(c) => {
-            for (number, chunk) in elements.0 {
-                let number: [u8; 4] = (*number).try_into().map_err(|_| bad(&entry.key))?;
-                let from = u32::from_be_bytes(number) as usize * STR_ROW_MAX;
-                if from + chunk.len() > c.data.len() {
-                    return Err(bad(&entry.key));
-                }
-                c.data.set_range(from, &chunk);
+            let from = u32::from_be_bytes(name.try_into().ok()?) as usize * STR_ROW_MAX;
+            if from + value.len() > c.data.len() {
+                return None;
             }
+            c.data.set_range(from, value);
         }
         Value::List(c) => {
-            // It may lie in several parts: the first of them says where it begins.
-            let begins = c.data.is_empty();
-            let mut first = None;
-            for (position, value) in elements.0 {
-                let position: [u8; 8] = (*position).try_into().map_err(|_| bad(&entry.key))?;
-                first.get_or_insert(rows::list_position(position));
-                c.data.push_back(&value, limits);
-            }
-            if let Some(first) = first.filter(|_| begins) {
-                c.data.set_first_pos(first);
+            let position = rows::list_position(name.try_into().ok()?);
+            c.data.push_back(value, limits);
+            if c.data.len() == 1 {
+                c.data.set_first_pos(position);
             }
         }
         Value::Set(c) => {
-            for (member, _) in elements.0 {
-                c.data.insert(&member, limits);
-            }
+            c.data.insert(name, limits);
         }
         Value::Hash(c) => {
-            for (field, value) in elements.0 {
-                c.data.set(&field, &value, limits);
-            }
+            c.data.set(name, value, limits);
         }
-        Value::Stream(c) => {
-            for (name, value) in elements.0 {
-                streams::load_row(&mut c.data, &name, &value, limits)
-                    .ok_or_else(|| bad(&entry.key))?;
-            }
-        }
+        Value::Stream(c) => streams::load_row(&mut c.data, name, value, limits)?,
         Value::ZSet(c) => {
-            for (member, score) in elements.0 {
-                let bits: [u8; 8] = (*score).try_into().map_err(|_| bad(&entry.key))?;
-                c.data
-                    .insert(&member, f64::from_bits(u64::from_be_bytes(bits)), limits);
-            }
+            let score = f64::from_bits(u64::from_be_bytes(value.try_into().ok()?));
+            c.data.insert(name, score, limits);
         }
     }
-    Ok(())
+    Some(())
+}
+
+/// Builds the value of a single key from its rows, so that a store can be read one key at a time.
+pub struct KeyLoader {
+    entry: Entry,
+    limits: Limits,
+}
+
+impl KeyLoader {
+    /// Starts from the key's own row.
+    pub fn new(key: &[u8], value: &[u8], limits: Limits) -> Result<KeyLoader, Error> {
+        let entry = empty_entry(key, value, 0)?;
+        Ok(KeyLoader { entry, limits })
+    }
+
+    /// The prefixes of the key's other rows, in the order in which they must be read.
+    pub fn prefixes(&self) -> Vec<Box<[u8]>> {
+        let times = match &self.entry.value {
+            Value::Hash(c) => Some(rows::expiry_generation(c.generation)),
+            _ => None,
+        };
+        let generations = self.entry.value.generation().into_iter().chain(times);
+        generations.map(|g| rows::element_row(g, &[])).collect()
+    }
+
+    /// Adds a row that starts with one of the prefixes. Rows must arrive in key order.
+    pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        let Entry { value: into, .. } = &mut self.entry;
+        split_element_row(key)
+            .filter(|(generation, _)| into.generation() == Some(generation & !rows::EXPIRY_BIT))
+            .and_then(|(generation, name)| fill(into, generation, name, value, &self.limits))
+            .ok_or_else(|| malformed(key))
+    }
+
+    /// The key with its value and expiry time.
+    pub fn finish(mut self) -> Entry {
+        digest::resum(&mut self.entry.value);
+        self.entry
+    }
 }

@@ -3,8 +3,11 @@
 //! A key has one row: `K`, its database's slot, its name → type, expiry, generation and, for a
 //! string of up to `STR_ROW_MAX` bytes, the string. Elements have rows of their own under the
 //! generation: `E`, generation, element. `S` and a database number → the slot, where they differ.
-//! `X`, a table's number, a name → an entry of `keyspace::system`.
-//! Formats are versioned by the store's format row.
+//! `X`, a table's number, a name → an entry of `keyspace::system`. A hash field's expiry time is an
+//! element row under [`expiry_generation`].
+//!
+//! Formats are versioned by the store's format row. Rows that only the mutations of a later cluster
+//! version write are covered by that version, which a node checks before it loads them.
 
 use std::sync::Arc;
 
@@ -43,6 +46,35 @@ pub fn element_row(generation: u64, element: &[u8]) -> Box<[u8]> {
     row.extend_from_slice(&generation.to_be_bytes());
     row.extend_from_slice(element);
     row.into()
+}
+
+/// The bit that marks a generation of expiry times. The generation counter never reaches it.
+pub(super) const EXPIRY_BIT: u64 = 1 << 63;
+
+/// The generation under which a hash's expiry times are stored. A field can be any bytes, so the
+/// hash's own generation has no names left for them.
+pub fn expiry_generation(generation: u64) -> u64 {
+    generation | EXPIRY_BIT
+}
+
+/// Sets the row of a hash field's expiry time, or deletes it for a time of 0.
+pub fn put_field_expiry(generation: u64, field: &[u8], at: u64, rows: &mut WriteBatch) {
+    let generation = expiry_generation(generation);
+    match at {
+        0 => rows.delete(&element_row(generation, field)),
+        _ => put_element(generation, field, &at.to_be_bytes(), rows),
+    }
+}
+
+/// Reads the value of the row of a field's expiry time; `None` if it is malformed.
+pub fn read_field_expiry(value: &[u8]) -> Option<u64> {
+    value.try_into().ok().map(u64::from_be_bytes)
+}
+
+/// Deletes the expiry times of the fields of all generations before `end`.
+pub(super) fn delete_field_expiries(end: u64, rows: &mut WriteBatch) {
+    let [from, to] = [0, end].map(|generation| element_row(expiry_generation(generation), &[]));
+    rows.delete_range(&from, &to);
 }
 
 /// The row key of a list's element: positions in order as bytes.
@@ -209,8 +241,11 @@ pub fn put_all(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
             }
         }
         Value::Hash(c) => {
-            for (field, value) in c.data.iter() {
+            for (field, value, at) in c.data.iter_with_expiry() {
                 put_element(c.generation, field, value, rows);
+                if at != 0 {
+                    put_field_expiry(c.generation, field, at, rows);
+                }
             }
         }
         Value::ZSet(c) => {

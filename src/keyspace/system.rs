@@ -104,6 +104,12 @@ impl System {
         self.digest
     }
 
+    pub(super) fn digest_without(&self, table: Table) -> u128 {
+        self.iter(table).fold(self.digest, |sum, (name, value)| {
+            sum.wrapping_sub(digest_of(table as u8, name, value))
+        })
+    }
+
     /// Empty, with the digest computed from scratch.
     pub(super) fn redigested(&self) -> System {
         let digest = self.entries.iter().fold(0, |sum: u128, ((t, name), v)| {
@@ -142,6 +148,14 @@ impl System {
 }
 
 impl Keyspace {
+    /// Sets the cluster version without a mutation or a row, for a keyspace that has no log and no
+    /// store.
+    pub fn set_cluster_version(&mut self, number: u32) {
+        let entry = Bytes::from(version::entry(number));
+        self.system
+            .set(Table::Vocabulary as u8, version::NAME, Some(entry));
+    }
+
     /// Applies a change of a table; `None` where what is to be removed is not there.
     pub(super) fn system_set(
         &mut self,

@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use pontoon_common::write_batch::RowOp;
 
-use super::load::{Part, Recorded, build};
+use super::load::{KeyLoader, Part, Recorded, build};
 use super::*;
 use crate::mutation::Mutation;
 use crate::mutation::codec::{Reader, Writer};
@@ -32,7 +32,20 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     let (to_db, to) = (rng.random_range(0..2), names[rng.random_range(0..4)]);
     let table = 1 + u8::from(front);
     let (id, count) = (rng.random_range(0..9), rng.random_range(0..4));
-    match rng.random_range(0..34) {
+    match rng.random_range(0..38) {
+        37 => Mutation::StreamNack {
+            db,
+            key,
+            group: member,
+            id: id.into(),
+            count,
+        },
+        34..37 => Mutation::HashExpire {
+            db,
+            key,
+            field: member,
+            at: count,
+        },
         22 | 23 => Mutation::StreamAdd {
             db,
             key,
@@ -177,10 +190,10 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
 
 /// A store that keeps the rows in a map.
 #[derive(Default)]
-struct Rows(BTreeMap<Box<[u8]>, Box<[u8]>>);
+pub(crate) struct Rows(BTreeMap<Box<[u8]>, Box<[u8]>>);
 
 impl Rows {
-    fn write(&mut self, rows: pontoon_common::write_batch::WriteBatch) {
+    pub(crate) fn write(&mut self, rows: pontoon_common::write_batch::WriteBatch) {
         for row in rows.iter() {
             match row {
                 RowOp::Put { key, value } => drop(self.0.insert(key.into(), value.into())),
@@ -192,7 +205,7 @@ impl Rows {
         }
     }
 
-    fn load(&self, like: &Keyspace) -> Keyspace {
+    pub(crate) fn load(&self, like: &Keyspace) -> Keyspace {
         // Cut anywhere, as files are: within a key's elements, too.
         let mut parts = Vec::new();
         for (i, (key, value)) in self.0.iter().enumerate() {
@@ -210,6 +223,29 @@ impl Rows {
         };
         build(parts, &recorded, like.limits).expect("the digest that was recorded")
     }
+
+    fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let all = self.0.iter().map(|(key, value)| (&**key, &**value));
+        all.filter(move |(key, _)| key.starts_with(prefix))
+    }
+
+    /// Asserts that each key loads on its own, and that no element row is left without a key.
+    pub(crate) fn check_key_by_key(&self, ks: &Keyspace) {
+        let (mut sum, mut elements) = (0u128, 0);
+        for (key, value) in self.with_prefix(&[super::rows::KEY]) {
+            let mut loader = KeyLoader::new(key, value, ks.limits).expect("a key's row");
+            for prefix in loader.prefixes() {
+                for (key, value) in self.with_prefix(&prefix) {
+                    loader.row(key, value).expect("an element's row");
+                    elements += 1;
+                }
+            }
+            sum = sum.wrapping_add(digest::key(&loader.finish()));
+        }
+        let expected = ks.dbs.iter().fold(0u128, |s, db| s.wrapping_add(db.digest));
+        assert_eq!(sum, expected);
+        assert_eq!(elements, self.with_prefix(&[super::rows::ELEMENT]).count());
+    }
 }
 
 /// Whether each database knows how many of its values have elements in the store.
@@ -220,7 +256,24 @@ fn counts_generations(ks: &Keyspace) -> bool {
     })
 }
 
-fn empty() -> Keyspace {
+/// Whether the index lists exactly the hashes with expiring fields, each under its earliest time.
+pub(crate) fn lists_expiring_hashes(ks: &Keyspace) -> bool {
+    let mut expected = Vec::new();
+    for db in 0..ks.databases() {
+        for entry in ks.db(db).table.iter() {
+            let earliest = entry.value.earliest_field_expiry();
+            expected.extend(earliest.map(|at| (db, at, entry.key.to_vec())));
+        }
+    }
+    expected.sort();
+    (0..4).all(|now| {
+        let due = expected.iter().filter(|(_, at, _)| *at <= now);
+        let due = due.map(|(db, _, key)| (*db, key.clone()));
+        due.eq(ks.due_hashes(now, usize::MAX))
+    })
+}
+
+pub(crate) fn empty() -> Keyspace {
     let mut ks = Keyspace::new(2, Seed::new(1, 2));
     ks.limits.stream_node_max_entries = 2;
     ks
@@ -249,6 +302,7 @@ fn digests_undos_followers_and_loads_agree() {
                     "seed {seed}: after {m:?}"
                 );
                 assert!(counts_generations(&leader), "seed {seed}: after {m:?}");
+                assert!(lists_expiring_hashes(&leader), "seed {seed}: after {m:?}");
             }
             if rng.random_ratio(1, 3) {
                 leader.undo(fx.undo.take().expect("undoable"));
@@ -256,6 +310,7 @@ fn digests_undos_followers_and_loads_agree() {
                 assert_eq!(leader.digest(), digest, "seed {seed}: undone");
                 assert_eq!(leader.digest_slow(), digest, "seed {seed}: undone");
                 assert!(counts_generations(&leader), "seed {seed}: undone");
+                assert!(lists_expiring_hashes(&leader), "seed {seed}: undone");
                 assert_eq!(
                     leader.is_empty(),
                     bytes == 0,
@@ -283,6 +338,8 @@ fn digests_undos_followers_and_loads_agree() {
             "seed {seed}: the load"
         );
         assert!(counts_generations(&loaded), "seed {seed}: the load");
+        assert!(lists_expiring_hashes(&loaded), "seed {seed}: the load");
+        rows.check_key_by_key(&leader);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The undo log: before-images with which the primary rolls back mutations that it executed but
 //! Raft did not commit.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::types::{INLINE_MAX, Limits, List, Small, Str};
@@ -138,6 +139,18 @@ pub enum Undo {
         table: u8,
         name: Box<[u8]>,
         was: Option<bytes::Bytes>,
+    },
+    /// A hash field had this expiry time; 0 for none.
+    FieldExpiry {
+        db: u32,
+        key: Key,
+        field: Small,
+        at: u64,
+    },
+    /// A database that was flushed had these hashes with expiring fields.
+    ExpiringHashes {
+        db: u32,
+        was: BTreeSet<(u64, Small)>,
     },
 }
 
@@ -307,23 +320,14 @@ impl Keyspace {
                 was,
             } => {
                 let limits = self.limits;
-                self.change(db, key.as_bytes(), |entry| {
-                    let Value::Hash(c) = &mut entry.value else {
-                        return;
-                    };
-                    let now = match &was {
-                        Some(value) => c.data.set(&field, value, &limits),
-                        None => c.data.remove(&field),
-                    };
-                    let element = |v: &Option<Box<[u8]>>| {
-                        v.as_ref().map_or(0, |v| digest::element(&[&field, v]))
-                    };
-                    c.sum = c
-                        .sum
-                        .wrapping_sub(element(&now))
-                        .wrapping_add(element(&was));
+                self.change_hash(db, key.as_bytes(), |c| {
+                    Some(c.set_field(&field, was.as_deref(), &limits))
                 });
             }
+            Undo::FieldExpiry { db, key, field, at } => {
+                self.change_hash(db, key.as_bytes(), |c| c.set_field_expiry(&field, at));
+            }
+            Undo::ExpiringHashes { db, was } => *self.listed_hashes_mut(db) = was,
             Undo::SetMember {
                 db,
                 key,

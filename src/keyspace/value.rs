@@ -1,5 +1,6 @@
 //! The value and metadata of a key.
 
+use crate::rows::expiry_generation;
 use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
 
 /// Strings up to this many bytes are one row of the store; longer ones are kept in chunks.
@@ -78,6 +79,25 @@ impl Value {
         }
     }
 
+    /// Every generation under which the value has rows: its own, and that of its fields' expiry
+    /// times.
+    pub(crate) fn row_generations(&self) -> impl Iterator<Item = u64> + use<> {
+        let times = match self {
+            Value::Hash(c) if c.data.expiring() > 0 => Some(expiry_generation(c.generation)),
+            _ => None,
+        };
+        self.generation().into_iter().chain(times)
+    }
+
+    /// The earliest expiry time of a hash's fields; `None` if none expires, and for other types.
+    #[inline]
+    pub fn earliest_field_expiry(&self) -> Option<u64> {
+        match self {
+            Value::Hash(c) => c.data.earliest(),
+            _ => None,
+        }
+    }
+
     /// Gives the value a generation of its own (a copy's).
     pub fn set_generation(&mut self, generation: u64) {
         match self {
@@ -138,9 +158,11 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether the key has expired at a service time.
+    /// Whether the key has expired at a cluster time. A hash also expires with its last field.
+    #[inline]
     pub fn expired(&self, now_ms: u64) -> bool {
-        self.expire_at != 0 && self.expire_at <= now_ms
+        (self.expire_at != 0 && self.expire_at <= now_ms)
+            || matches!(&self.value, Value::Hash(c) if c.data.all_due(now_ms))
     }
 
     /// Estimated bytes of the key, its value and its place in the table.

@@ -202,6 +202,10 @@ impl Writer {
                 put_bytes(buf, value);
             }
             HashDel { field, .. } => put_bytes(buf, field),
+            HashExpire { field, at, .. } => {
+                put_bytes(buf, field);
+                put_u64(buf, at);
+            }
             SetAdd { member, .. } | SetDel { member, .. } | ZSetDel { member, .. } => {
                 put_bytes(buf, member)
             }
@@ -282,6 +286,13 @@ impl Writer {
                 put_bytes(buf, group);
                 put_id(buf, id);
             }
+            StreamNack {
+                group, id, count, ..
+            } => {
+                put_bytes(buf, group);
+                put_id(buf, id);
+                put_u64(buf, count);
+            }
             SystemPut { table, name, value } => {
                 buf.push(table);
                 put_bytes(buf, name);
@@ -327,6 +338,8 @@ pub(super) fn kind_of(m: &Mutation<'_>) -> u8 {
         StreamConsumerDel { .. } => 27,
         StreamPending { .. } => 28,
         StreamAck { .. } => 29,
+        HashExpire { .. } => 30,
+        StreamNack { .. } => 31,
         SystemPut { .. } => 100,
         SystemDel { .. } => 101,
     }
@@ -389,7 +402,7 @@ impl<'a> Reader<'a> {
                 name: self.bytes()?,
             });
         }
-        if !(1..=29).contains(&kind) {
+        if !(1..=31).contains(&kind) {
             return Err(Error::UnknownKind(tag));
         }
         let (db, key) = if tag & SAME_KEY != 0 {
@@ -514,6 +527,12 @@ impl<'a> Reader<'a> {
                 key,
                 index: self.number()?,
             },
+            30 => Mutation::HashExpire {
+                db,
+                key,
+                field: self.bytes()?,
+                at: self.number()?,
+            },
             _ => self.stream(kind, db, key)?,
         })
     }
@@ -577,6 +596,13 @@ impl<'a> Reader<'a> {
                 consumer: self.bytes()?,
                 id: get_id(&mut self.rest)?,
                 time: self.number()?,
+                count: self.number()?,
+            },
+            31 => Mutation::StreamNack {
+                db,
+                key,
+                group: self.bytes()?,
+                id: get_id(&mut self.rest)?,
                 count: self.number()?,
             },
             _ => Mutation::StreamAck {
@@ -767,6 +793,19 @@ mod tests {
                 value: b"e",
             },
             ListRemove { db, key, index: 1 },
+            HashExpire {
+                db,
+                key,
+                field: b"f",
+                at: 1 << 42,
+            },
+            StreamNack {
+                db,
+                key,
+                group: b"g",
+                id: 7 << 64 | 1,
+                count: 2,
+            },
         ]
     }
 

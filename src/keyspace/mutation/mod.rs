@@ -56,7 +56,7 @@ pub enum Mutation<'a> {
     FlushDb { db: u32 },
     /// Two databases change places.
     SwapDb { a: u32, b: u32 },
-    /// A hash's field has this value.
+    /// A hash's field has this value, and no expiry time.
     HashSet {
         db: u32,
         key: &'a [u8],
@@ -199,6 +199,22 @@ pub enum Mutation<'a> {
     },
     /// An entry of a table beside the databases is gone.
     SystemDel { table: u8, name: &'a [u8] },
+    /// An existing field of a hash expires at this time; 0: never. Since cluster version 2.
+    HashExpire {
+        db: u32,
+        key: &'a [u8],
+        field: &'a [u8],
+        at: u64,
+    },
+    /// An entry is pending without a consumer, last in its group's release order, and was delivered
+    /// `count` times. Since cluster version 2.
+    StreamNack {
+        db: u32,
+        key: &'a [u8],
+        group: &'a [u8],
+        id: u128,
+        count: u64,
+    },
 }
 
 impl<'a> Mutation<'a> {
@@ -221,6 +237,7 @@ impl<'a> Mutation<'a> {
             | Copy { db, key, .. }
             | HashSet { db, key, .. }
             | HashDel { db, key, .. }
+            | HashExpire { db, key, .. }
             | SetAdd { db, key, .. }
             | SetDel { db, key, .. }
             | ZSetAdd { db, key, .. }
@@ -239,6 +256,7 @@ impl<'a> Mutation<'a> {
             | StreamConsumer { db, key, .. }
             | StreamConsumerDel { db, key, .. }
             | StreamPending { db, key, .. }
+            | StreamNack { db, key, .. }
             | StreamAck { db, key, .. } => Some((db, key)),
         }
     }

@@ -8,7 +8,11 @@
 use pontoon_common::fault_injection::staged;
 
 /// The newest version that this build knows. Each has all kinds of the one before.
-const NEWEST: u32 = 1;
+const NEWEST: u32 = 2;
+/// The version that introduced expiry times for hash fields.
+pub const FIELD_EXPIRY: u32 = 2;
+/// The version that introduced pending stream entries without a consumer.
+pub const UNOWNED_PENDING: u32 = 2;
 /// The name of the entry that says which version is in force, in a table of its own beside the databases.
 pub const NAME: &[u8] = b"in force";
 /// A staged next version, for tests: COPY is new in it.
@@ -25,6 +29,8 @@ pub(super) fn since(kind: u8) -> u32 {
     match kind {
         6 if staged(NEXT) => NEWEST + 1,
         1..=29 => 1,
+        30 => FIELD_EXPIRY,
+        31 => UNOWNED_PENDING,
         // The version in force is itself written by these.
         100 | 101 => 0,
         _ => u32::MAX,
@@ -82,14 +88,14 @@ mod tests {
     use crate::mutation::codec::{Error, Reader};
 
     #[test]
-    fn every_kind_has_a_version_and_version_1_gets_no_more() {
+    fn every_kind_has_a_version_and_old_versions_get_no_more() {
         for kind in 0..0x80 {
             let unknown = Some(Err(Error::UnknownKind(kind)));
             let read = Reader::new(&[kind]).next() != unknown;
             assert_eq!(read, since(kind) <= known(), "kind {kind}");
         }
-        let first = (0..0x80).filter(|kind| since(*kind) <= 1);
-        assert_eq!(first.count(), 31, "a new kind belongs to a new version");
+        let kinds = [1, 2].map(|version| (0..0x80).filter(|k| since(*k) <= version).count());
+        assert_eq!(kinds, [31, 33], "a new kind belongs to a new version");
     }
 
     #[test]

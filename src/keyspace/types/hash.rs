@@ -1,16 +1,28 @@
-//! The value of a hash key.
+//! The value of a hash key: fields with values and, optionally, expiry times.
 //!
-//! A small hash alternates fields and values in one vector ("listpack"). A large one is a hash
-//! table with one allocation per pair ("hashtable").
+//! A small hash is one vector ("listpack", `pack`). A large one is a hash table ("hashtable",
+//! `large`). An expiry time is in milliseconds since 1970, and 0 means none. A field whose time has
+//! passed stays until it is removed; callers hide it.
 //!
 //! Invariants: fields are unique. A listpack respects the limits on entry count and length that
-//! applied when it last grew. A hash never converts back to a listpack.
+//! applied when it last grew. A hash never converts back to a listpack. A hash in which no field
+//! expires stores nothing for expiry.
+
+mod expiry_index;
+#[cfg(test)]
+mod expiry_tests;
+mod large;
+mod pack;
+mod pair;
 
 use rand::RngCore;
 
-use super::hash_table::{Keyed, Table, below};
-use super::size::{alloc_size, vec_bytes};
-use super::{Limits, Seed, packed};
+use self::large::Large;
+use self::pack::Pack;
+use self::pair::Pair;
+use super::hash_table::below;
+use super::{Limits, Seed};
+use crate::limits::DUE_COUNT_BUCKETS_MAX;
 
 /// A map from field to value.
 #[derive(Clone, Debug, Default)]
@@ -18,87 +30,14 @@ pub struct Hash(Repr);
 
 #[derive(Clone, Debug)]
 enum Repr {
-    Pack { buf: Vec<u8>, len: usize },
-    Table(Box<Large>),
+    Pack(Pack),
+    Table(Large),
 }
 
 impl Default for Repr {
     fn default() -> Self {
-        Repr::Pack {
-            buf: Vec::new(),
-            len: 0,
-        }
+        Repr::Pack(Pack::default())
     }
-}
-
-#[derive(Clone, Debug)]
-struct Large {
-    seed: Seed,
-    table: Table<Pair>,
-    /// Heap bytes of all pairs.
-    bytes: usize,
-}
-
-/// Field and value in one block: the field's length, the field, the value.
-#[derive(Clone, Debug)]
-struct Pair(Box<[u8]>);
-
-impl Pair {
-    fn new(field: &[u8], value: &[u8]) -> Self {
-        let prefix = packed::len_size(field.len() as u64);
-        let mut block = Vec::with_capacity(prefix + field.len() + value.len());
-        packed::put_len(&mut block, field.len() as u64);
-        block.extend_from_slice(field);
-        block.extend_from_slice(value);
-        Self(block.into_boxed_slice())
-    }
-
-    fn split(&self) -> (&[u8], &[u8]) {
-        let (field, at) = packed::get(&self.0, 0);
-        (field, &self.0[at..])
-    }
-
-    fn value_mut(&mut self) -> &mut [u8] {
-        let (_, at) = packed::get(&self.0, 0);
-        &mut self.0[at..]
-    }
-
-    fn heap_bytes(&self) -> usize {
-        alloc_size(self.0.len())
-    }
-}
-
-impl Keyed for Pair {
-    fn key(&self) -> &[u8] {
-        self.split().0
-    }
-}
-
-/// A field's place in a listpack.
-struct Place {
-    start: usize,
-    value: usize,
-    value_bytes: usize,
-    end: usize,
-}
-
-fn place(buf: &[u8], field: &[u8]) -> Option<Place> {
-    let mut start = 0;
-    while start < buf.len() {
-        let (candidate, value) = packed::get(buf, start);
-        let (len, value_bytes) = packed::get_len(buf, value);
-        let end = value_bytes + len as usize;
-        if packed::same(candidate, field) {
-            return Some(Place {
-                start,
-                value,
-                value_bytes,
-                end,
-            });
-        }
-        start = end;
-    }
-    None
 }
 
 impl Hash {
@@ -110,8 +49,8 @@ impl Hash {
     /// How many fields there are.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Repr::Pack { len, .. } => *len,
-            Repr::Table(large) => large.table.len(),
+            Repr::Pack(pack) => pack.len(),
+            Repr::Table(large) => large.pairs.table.len(),
         }
     }
 
@@ -122,15 +61,20 @@ impl Hash {
 
     /// The field's value.
     pub fn get(&self, field: &[u8]) -> Option<&[u8]> {
+        self.get_with_expiry(field).map(|(value, _)| value)
+    }
+
+    /// The field's value and expiry time.
+    pub fn get_with_expiry(&self, field: &[u8]) -> Option<(&[u8], u64)> {
         match &self.0 {
-            Repr::Pack { buf, .. } => {
-                place(buf, field).map(|place| &buf[place.value_bytes..place.end])
-            }
-            Repr::Table(large) => {
-                let pair = large.table.find(large.seed.hash(field), field)?;
-                Some(pair.split().1)
-            }
+            Repr::Pack(pack) => pack.get(field),
+            Repr::Table(large) => large.get(field),
         }
+    }
+
+    /// The field's expiry time, or `None` if there is no such field.
+    pub fn expiry(&self, field: &[u8]) -> Option<u64> {
+        self.get_with_expiry(field).map(|(_, at)| at)
     }
 
     /// Whether the field is there.
@@ -138,96 +82,176 @@ impl Hash {
         self.get(field).is_some()
     }
 
-    /// Sets a field; returns its old value, or `None` if it is new.
+    /// Sets a field and clears its expiry time. Returns its old value, or `None` if it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
         // There may be more fields than the limit allows, where it was lowered.
-        if let Repr::Pack { len, .. } = &self.0
-            && (*len > limits.hash_max_listpack_entries
+        if let Repr::Pack(pack) = &self.0
+            && (pack.len() > limits.hash_max_listpack_entries
                 || field.len().max(value.len()) > limits.hash_max_listpack_value)
         {
             self.enlarge(limits.seed);
         }
         match &mut self.0 {
-            Repr::Pack { buf, len } => {
-                if let Some(place) = place(buf, field) {
-                    let old = buf[place.value_bytes..place.end].into();
-                    if value.len() == place.end - place.value_bytes {
-                        buf[place.value_bytes..place.end].copy_from_slice(value);
-                    } else {
-                        let mut entry = Vec::with_capacity(value.len() + 10);
-                        packed::put(&mut entry, value);
-                        packed::replace(buf, place.value, place.end, &entry);
-                    }
-                    return Some(old);
-                }
-                packed::put(buf, field);
-                packed::put(buf, value);
-                *len += 1;
-                if *len > limits.hash_max_listpack_entries {
+            Repr::Pack(pack) => {
+                let old = pack.set(field, value);
+                if pack.len() > limits.hash_max_listpack_entries {
                     self.enlarge(limits.seed);
                 }
-                None
+                old
             }
             Repr::Table(large) => large.set(field, value),
+        }
+    }
+
+    /// Sets a field's expiry time. Returns the old time, or `None` if there is no such field.
+    pub fn set_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
+        match &mut self.0 {
+            Repr::Pack(pack) => pack.set_expiry(field, at),
+            Repr::Table(large) => large.set_expiry(field, at),
         }
     }
 
     /// Takes a field out; returns its value.
     pub fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
         match &mut self.0 {
-            Repr::Pack { buf, len } => {
-                let place = place(buf, field)?;
-                let old = buf[place.value_bytes..place.end].into();
-                packed::replace(buf, place.start, place.end, b"");
-                *len -= 1;
-                Some(old)
-            }
-            Repr::Table(large) => {
-                let pair = large.table.remove(large.seed.hash(field), field)?;
-                large.bytes -= pair.heap_bytes();
-                Some(pair.split().1.into())
-            }
+            Repr::Pack(pack) => pack.remove(field),
+            Repr::Table(large) => large.remove(field),
         }
+    }
+
+    /// The number of fields that have an expiry time.
+    #[inline]
+    pub fn expiring(&self) -> usize {
+        match &self.0 {
+            Repr::Pack(pack) => pack.expiring(),
+            Repr::Table(large) => large.index.as_ref().map_or(0, |i| i.total().count),
+        }
+    }
+
+    /// The earliest expiry time of any field.
+    #[inline]
+    pub fn earliest(&self) -> Option<u64> {
+        match &self.0 {
+            Repr::Pack(pack) if pack.expiring() == 0 => None,
+            Repr::Pack(pack) => pack.iter().map(|(_, _, at)| at).filter(|at| *at != 0).min(),
+            Repr::Table(large) => large.index.as_ref().map(|i| i.total().earliest),
+        }
+    }
+
+    /// The fields whose expiry time is at or before `now_ms`, in no exact order. Finding the next
+    /// one takes O(log n).
+    pub fn due(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        let (pack, buckets) = match &self.0 {
+            Repr::Pack(pack) => ((pack.expiring() > 0).then(|| pack.iter()), None),
+            Repr::Table(Large { pairs, index }) => {
+                let index = index.as_ref();
+                (None, index.map(|i| i.due_buckets(&pairs.table, now_ms)))
+            }
+        };
+        let pairs = buckets.into_iter().flatten().flatten().map(Pair::parts);
+        let candidates = pack.into_iter().flatten().chain(pairs);
+        candidates.filter_map(move |(field, _, at)| (at != 0 && at <= now_ms).then_some(field))
+    }
+
+    /// The number of due fields. In a large hash this reads each bucket that has both due and later
+    /// times, which can be all of them.
+    pub fn count_due(&self, now_ms: u64) -> usize {
+        self.count_due_in(now_ms, usize::MAX)
+    }
+
+    /// Like [`Hash::count_due`], in bounded time. The result can be too low, but only if at least
+    /// [`DUE_COUNT_BUCKETS_MAX`] fields of a large hash are due.
+    pub fn count_due_bounded(&self, now_ms: u64) -> usize {
+        self.count_due_in(now_ms, DUE_COUNT_BUCKETS_MAX)
+    }
+
+    fn count_due_in(&self, now_ms: u64, buckets_max: usize) -> usize {
+        match &self.0 {
+            Repr::Pack(_) => self.due(now_ms).count(),
+            Repr::Table(Large { pairs, index }) => index
+                .as_ref()
+                .map_or(0, |i| i.count_due(&pairs.table, now_ms, buckets_max)),
+        }
+    }
+
+    /// Whether there are fields and all of them are due. O(1) for a large hash.
+    #[inline]
+    pub fn all_due(&self, now_ms: u64) -> bool {
+        self.expiring() > 0
+            && self.expiring() == self.len()
+            && match &self.0 {
+                Repr::Pack(pack) => pack.iter().all(|(_, _, at)| at <= now_ms),
+                Repr::Table(large) => large.index.iter().all(|i| i.total().latest <= now_ms),
+            }
     }
 
     /// All pairs of field and value, in an order that holds until the next change.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.iter_with_expiry()
+            .map(|(field, value, _)| (field, value))
+    }
+
+    /// Like [`Hash::iter`], with each field's expiry time.
+    pub fn iter_with_expiry(&self) -> impl Iterator<Item = (&[u8], &[u8], u64)> {
         let (pack, table) = match &self.0 {
-            Repr::Pack { buf, .. } => (Some(PackIter { buf, at: 0 }), None),
-            Repr::Table(large) => (None, Some(large.table.iter().map(Pair::split))),
+            Repr::Pack(pack) => (Some(pack.iter()), None),
+            Repr::Table(large) => (None, Some(large.pairs.table.iter().map(Pair::parts))),
         };
         pack.into_iter()
             .flatten()
             .chain(table.into_iter().flatten())
     }
 
-    /// Visits pairs as [`Table::scan`] does; a listpack is visited whole, and 0 returned.
+    /// Visits pairs as [`super::Table::scan`] does; a listpack is visited whole, and 0 returned.
     pub fn scan(&self, cursor: u64, count: usize, mut f: impl FnMut(&[u8], &[u8])) -> u64 {
+        self.scan_with_expiry(cursor, count, |field, value, _| f(field, value))
+    }
+
+    /// Like [`Hash::scan`], with each field's expiry time.
+    pub fn scan_with_expiry(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut f: impl FnMut(&[u8], &[u8], u64),
+    ) -> u64 {
         match &self.0 {
-            Repr::Pack { .. } => {
-                self.iter().for_each(|(field, value)| f(field, value));
+            Repr::Pack(pack) => {
+                pack.iter()
+                    .for_each(|(field, value, at)| f(field, value, at));
                 0
             }
-            Repr::Table(large) => large.table.scan(&large.seed, cursor, count, |pair| {
-                let (field, value) = pair.split();
-                f(field, value);
-            }),
+            Repr::Table(Large { pairs, .. }) => {
+                pairs.table.scan(&pairs.seed, cursor, count, |pair| {
+                    let (field, value, at) = pair.parts();
+                    f(field, value, at);
+                })
+            }
         }
     }
 
     /// A pair by chance, all equally likely; `None` if there are none.
     pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<(&[u8], &[u8])> {
+        self.random_with_expiry(rng)
+            .map(|(field, value, _)| (field, value))
+    }
+
+    /// Like [`Hash::random`], with the field's expiry time.
+    pub fn random_with_expiry(
+        &self,
+        rng: &mut (impl RngCore + ?Sized),
+    ) -> Option<(&[u8], &[u8], u64)> {
         match &self.0 {
-            Repr::Pack { len: 0, .. } => None,
-            Repr::Pack { buf, len } => PackIter { buf, at: 0 }.nth(below(rng, *len)),
-            Repr::Table(large) => large.table.random(rng).map(Pair::split),
+            Repr::Pack(pack) if pack.len() == 0 => None,
+            Repr::Pack(pack) => pack.iter().nth(below(rng, pack.len())),
+            Repr::Table(large) => large.pairs.table.random(rng).map(Pair::parts),
         }
     }
 
-    /// Redis's name: "listpack" or "hashtable".
+    /// Redis's name: "listpack", "listpackex" (with expiring fields) or "hashtable".
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
-            Repr::Pack { .. } => "listpack",
+            Repr::Pack(pack) if pack.expiring() == 0 => "listpack",
+            Repr::Pack(_) => "listpackex",
             Repr::Table(_) => "hashtable",
         }
     }
@@ -235,64 +259,20 @@ impl Hash {
     /// Heap bytes of all of it, beside the value itself.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
-            Repr::Pack { buf, .. } => vec_bytes(buf),
-            Repr::Table(large) => {
-                alloc_size(size_of::<Large>()) + large.table.heap_bytes() + large.bytes
-            }
+            Repr::Pack(pack) => pack.heap_bytes(),
+            Repr::Table(large) => large.heap_bytes(),
         }
     }
 
     fn enlarge(&mut self, seed: Seed) {
-        let mut large = Box::new(Large {
-            seed,
-            table: Table::new(),
-            bytes: 0,
-        });
-        for (field, value) in self.iter() {
+        let mut large = Large::new(seed);
+        for (field, value, at) in self.iter_with_expiry() {
             large.set(field, value);
+            if at != 0 {
+                large.set_expiry(field, at);
+            }
         }
         self.0 = Repr::Table(large);
-    }
-}
-
-impl Large {
-    fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
-        let hash = self.seed.hash(field);
-        let Some(pair) = self.table.find_mut(hash, field) else {
-            let pair = Pair::new(field, value);
-            self.bytes += pair.heap_bytes();
-            self.table.insert_new(hash, pair, &self.seed);
-            return None;
-        };
-        let old = pair.split().1.into();
-        let place = pair.value_mut();
-        if place.len() == value.len() {
-            place.copy_from_slice(value);
-        } else {
-            let new = Pair::new(field, value);
-            self.bytes = self.bytes + new.heap_bytes() - pair.heap_bytes();
-            *pair = new;
-        }
-        Some(old)
-    }
-}
-
-struct PackIter<'a> {
-    buf: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Iterator for PackIter<'a> {
-    type Item = (&'a [u8], &'a [u8]);
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.at == self.buf.len() {
-            return None;
-        }
-        let (field, at) = packed::get(self.buf, self.at);
-        let (value, at) = packed::get(self.buf, at);
-        self.at = at;
-        Some((field, value))
     }
 }
 
@@ -303,6 +283,7 @@ mod tests {
     use rand::{Rng, SeedableRng, rngs::StdRng};
 
     use super::*;
+    use crate::types::alloc_size;
 
     type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -419,6 +400,6 @@ mod tests {
         for n in 0..100_000 {
             hash.remove(format!("field:{n:010}").as_bytes());
         }
-        assert_eq!(hash.heap_bytes(), alloc_size(size_of::<Large>()));
+        assert_eq!(hash.heap_bytes(), alloc_size(size_of::<large::Pairs>()));
     }
 }

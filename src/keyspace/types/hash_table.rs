@@ -208,6 +208,20 @@ impl<T: Keyed> Table<T> {
         self.raw.random(rng)
     }
 
+    /// The length of the longest prefix that a bucket can have until the directory grows.
+    pub(super) fn depth(&self) -> u32 {
+        self.raw.depth
+    }
+
+    /// The prefix length and the items of the bucket that a hash belongs to.
+    pub(super) fn bucket(&self, hash: u64) -> (u32, &[T]) {
+        let Some(&id) = self.raw.directory.get(self.raw.slot(hash)) else {
+            return (0, &[]);
+        };
+        let bucket = self.raw.buckets.at(id as usize);
+        (bucket.depth, &bucket.items)
+    }
+
     /// Heap bytes of the table, without what items own.
     pub fn heap_bytes(&self) -> usize {
         self.raw.heap_bytes()

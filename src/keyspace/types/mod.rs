@@ -6,7 +6,7 @@
 //! Invariants: with the same seed and the same operations, every structure gives the same results.
 //! Compact encodings only convert to large ones, except that a list also converts back. Growth
 //! never moves more than a bounded amount of data at once. `heap_bytes` is O(1) everywhere. This
-//! module knows nothing of keys, clocks, expiry or the log.
+//! module knows nothing of keys, clocks or the log.
 
 mod btree;
 pub mod bytes;

@@ -1,0 +1,98 @@
+//! The index of hashes by the earliest expiry time of their fields, for active expiry.
+//!
+//! Invariant: a hash is listed once, under its earliest time, exactly while one of its fields
+//! expires. The lists are kept by store slot, so they follow their databases through a swap.
+
+use std::collections::BTreeSet;
+
+use crate::mutation::Mutation;
+use crate::types::Small;
+use crate::{Diverged, Effects, Keyspace, Value};
+
+/// The hashes of one database that have expiring fields, soonest first.
+pub(super) type Hashes = BTreeSet<(u64, Small)>;
+
+impl Keyspace {
+    fn listed_hashes(&self, db: u32) -> Option<&Hashes> {
+        self.hashes_by_slot.get(self.db(db).slot as usize)
+    }
+
+    pub(super) fn listed_hashes_mut(&mut self, db: u32) -> &mut Hashes {
+        let slot = self.dbs[db as usize].slot as usize;
+        if slot >= self.hashes_by_slot.len() {
+            self.hashes_by_slot.resize_with(slot + 1, Hashes::new);
+        }
+        &mut self.hashes_by_slot[slot]
+    }
+
+    /// Records that the earliest field time of a key has changed.
+    #[inline]
+    pub(super) fn relist_hash(&mut self, db: u32, key: &[u8], was: Option<u64>, at: Option<u64>) {
+        if was == at {
+            return;
+        }
+        let hashes = self.listed_hashes_mut(db);
+        if let Some(was) = was {
+            hashes.remove(&(was, Small::new(key)));
+        }
+        if let Some(at) = at {
+            hashes.insert((at, Small::new(key)));
+        }
+    }
+
+    /// The number of hashes in a database that have expiring fields.
+    pub fn expiring_hashes(&self, db: u32) -> usize {
+        self.listed_hashes(db).map_or(0, Hashes::len)
+    }
+
+    /// At most `max` hashes with a field that is due, soonest first in each database.
+    pub fn due_hashes(&self, now_ms: u64, max: usize) -> Vec<(u32, Vec<u8>)> {
+        let due = (0..self.databases()).flat_map(|db| {
+            let hashes = self.listed_hashes(db).into_iter().flatten();
+            hashes
+                .take_while(move |(at, _)| *at <= now_ms)
+                .map(move |(_, key)| (db, key.to_vec()))
+        });
+        due.take(max).collect()
+    }
+
+    /// Whether a key is a hash that still holds a field which clients must no longer see.
+    pub fn has_due_fields(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
+        let first = self.listed_hashes(db).and_then(Hashes::first);
+        first.is_some_and(|(at, _)| *at <= now_ms)
+            && self
+                .entry(db, key)
+                .and_then(|entry| entry.value.earliest_field_expiry())
+                .is_some_and(|at| self.is_past(at, now_ms))
+    }
+
+    /// Delays the expiry of every field of the selected keys of a database.
+    pub(super) fn shift_field_expiry(
+        &mut self,
+        db: u32,
+        by_ms: u64,
+        selected: impl Fn(&Small) -> bool,
+        fx: &mut Effects,
+    ) -> Result<(), Diverged> {
+        let hashes = self.listed_hashes(db).into_iter().flatten();
+        let keys = hashes.map(|(_, key)| key).filter(|key| selected(key));
+        let keys: Vec<Small> = keys.cloned().collect();
+        for key in &keys {
+            let Some(Value::Hash(hash)) = self.entry(db, key).map(|entry| &entry.value) else {
+                continue;
+            };
+            let fields = hash.data.iter_with_expiry().filter(|(_, _, at)| *at != 0);
+            let mut fields: Vec<(u64, Small)> = fields.map(|(f, _, at)| (at, f.into())).collect();
+            // Latest first: each move of a bucket's earliest field makes the index read the bucket.
+            fields.sort_unstable_by_key(|(at, _)| std::cmp::Reverse(*at));
+            for (at, field) in &fields {
+                let at = at.saturating_add(by_ms);
+                self.apply(&Mutation::HashExpire { db, key, field, at }, fx)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,207 @@
+//! Finds and counts the due fields of a large hash, for about one byte per field.
+//!
+//! The index stores no fields. The table's buckets are the leaves of a binary trie over hash
+//! prefixes, and the index keeps a summary of the expiry times under each node of that trie. Due
+//! fields are found by descending to a bucket and reading it. A change reads at most one bucket and
+//! updates one path.
+//!
+//! Invariants: the node for prefix `p` of length `d` is at `2^d + p`. Each bucket's node and all
+//! nodes above it are exact. Nodes below a bucket are stale and never read.
+
+use smallvec::{SmallVec, smallvec};
+
+use super::pair::Pair;
+use crate::types::hash_table::Table;
+use crate::types::size::{alloc_size, vec_bytes};
+
+const ROOT: usize = 1;
+
+/// The expiry times of a set of fields.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    pub count: usize,
+    pub earliest: u64,
+    pub latest: u64,
+}
+
+impl Summary {
+    const NONE: Summary = Summary {
+        count: 0,
+        earliest: u64::MAX,
+        latest: 0,
+    };
+
+    /// The summary of one field; 0 is no time.
+    fn of(at: u64) -> Summary {
+        match at {
+            0 => Summary::NONE,
+            _ => Summary {
+                count: 1,
+                earliest: at,
+                latest: at,
+            },
+        }
+    }
+
+    fn and(self, other: Summary) -> Summary {
+        Summary {
+            count: self.count + other.count,
+            earliest: self.earliest.min(other.earliest),
+            latest: self.latest.max(other.latest),
+        }
+    }
+
+    /// The summary of a bucket from which the time `was` has gone.
+    fn without(mut self, was: u64, pairs: &[Pair]) -> Summary {
+        self.count -= 1;
+        if was != self.earliest && was != self.latest {
+            return self;
+        }
+        let mut found = Summary::NONE;
+        for at in pairs.iter().map(Pair::expiry) {
+            // Fields often share a time, and each pair that is not read saves a cache miss.
+            if at == was {
+                return self;
+            }
+            found = found.and(Summary::of(at));
+        }
+        found
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct ExpiryIndex {
+    nodes: Vec<Summary>,
+}
+
+/// A field was added, removed or given another expiry time.
+pub struct Change {
+    /// The hash of the field.
+    pub hash: u64,
+    /// The depth of the field's bucket before the change.
+    pub depth: u32,
+    /// The old and the new time; 0 for none, or for no field.
+    pub was: u64,
+    pub at: u64,
+}
+
+fn node_of(hash: u64, depth: u32) -> usize {
+    // Two shifts, because one by 64 would overflow.
+    (1 << depth) | (hash >> 1 >> (63 - depth)) as usize
+}
+
+/// The pairs of a node that is a bucket, or `None` for a node above the buckets.
+fn bucket_at(table: &Table<Pair>, node: usize) -> Option<&[Pair]> {
+    let depth = node.ilog2();
+    let (bucket_depth, pairs) = table.bucket((node as u64) << 1 << (63 - depth));
+    (bucket_depth <= depth).then_some(pairs)
+}
+
+impl ExpiryIndex {
+    /// The index of a table in which no field expires.
+    pub fn new(table: &Table<Pair>) -> Self {
+        Self {
+            nodes: vec![Summary::NONE; 2 << table.depth()],
+        }
+    }
+
+    /// The summary of the whole hash.
+    pub fn total(&self) -> Summary {
+        self.nodes[ROOT]
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        alloc_size(size_of::<Self>()) + vec_bytes(&self.nodes)
+    }
+
+    /// Records a change that was just made to `table`.
+    pub fn update(&mut self, table: &Table<Pair>, change: &Change) {
+        let &Change { hash, was, at, .. } = change;
+        let len = 2 << table.depth();
+        if len != self.nodes.len() {
+            self.nodes.resize(len, Summary::NONE);
+            self.nodes.shrink_to_fit();
+        }
+        // A merge needs no work: the node of the merged bucket already covers both halves.
+        let (depth, pairs) = table.bucket(hash);
+        let mut node = node_of(hash, depth.min(change.depth));
+        if depth > change.depth {
+            self.rebuild(table, node);
+        } else if was == at {
+            return;
+        } else {
+            let summary = self.nodes[node].and(Summary::of(at));
+            self.nodes[node] = match was {
+                0 => summary,
+                _ => summary.without(was, pairs),
+            };
+        }
+        while node > ROOT {
+            self.nodes[node / 2] = self.nodes[node].and(self.nodes[node ^ 1]);
+            node /= 2;
+        }
+    }
+
+    /// Recomputes the nodes of a bucket that was split.
+    fn rebuild(&mut self, table: &Table<Pair>, node: usize) -> Summary {
+        let summary = match bucket_at(table, node) {
+            Some(pairs) => {
+                let each = pairs.iter().map(|pair| Summary::of(pair.expiry()));
+                each.fold(Summary::NONE, Summary::and)
+            }
+            None => {
+                let lower = self.rebuild(table, 2 * node);
+                lower.and(self.rebuild(table, 2 * node + 1))
+            }
+        };
+        self.nodes[node] = summary;
+        summary
+    }
+
+    /// The buckets in which a field is due, starting with that of the earliest field.
+    pub fn due_buckets<'a>(
+        &'a self,
+        table: &'a Table<Pair>,
+        now_ms: u64,
+    ) -> impl Iterator<Item = &'a [Pair]> {
+        let mut stack: SmallVec<[usize; 32]> = smallvec![ROOT];
+        std::iter::from_fn(move || {
+            loop {
+                let node = stack.pop()?;
+                if self.nodes[node].earliest > now_ms {
+                    continue;
+                }
+                if let Some(pairs) = bucket_at(table, node) {
+                    return Some(pairs);
+                }
+                let upper_first = self.nodes[2 * node + 1].earliest < self.nodes[2 * node].earliest;
+                let first = 2 * node + usize::from(upper_first);
+                stack.extend([first ^ 1, first]);
+            }
+        })
+    }
+
+    /// Counts due fields. Only buckets with both due and later times are read, and the count stops
+    /// short after `buckets_max` of those.
+    pub fn count_due(&self, table: &Table<Pair>, now_ms: u64, mut buckets_max: usize) -> usize {
+        let mut stack: SmallVec<[usize; 32]> = smallvec![ROOT];
+        let mut count = 0;
+        while buckets_max > 0
+            && let Some(node) = stack.pop()
+        {
+            let summary = self.nodes[node];
+            if summary.latest <= now_ms {
+                count += summary.count;
+            } else if summary.earliest <= now_ms {
+                let Some(pairs) = bucket_at(table, node) else {
+                    stack.extend([2 * node, 2 * node + 1]);
+                    continue;
+                };
+                let times = pairs.iter().map(Pair::expiry);
+                count += times.filter(|at| (1..=now_ms).contains(at)).count();
+                buckets_max -= 1;
+            }
+        }
+        count
+    }
+}

@@ -1,0 +1,172 @@
+//! A small hash: fields and values alternate in one vector.
+//!
+//! Invariant: while any field expires, every value is followed by its field's expiry time in LEB128
+//! (0 for none). Otherwise the vector holds no times at all.
+
+use crate::types::packed;
+use crate::types::size::{reserve_class, vec_bytes};
+
+#[derive(Clone, Debug, Default)]
+pub struct Pack {
+    buf: Vec<u8>,
+    len: u32,
+    expiring: u32,
+}
+
+/// The offsets of a field's parts in the vector, and its expiry time.
+struct Place {
+    start: usize,
+    value: usize,
+    value_bytes: usize,
+    value_end: usize,
+    end: usize,
+    at: u64,
+}
+
+impl Pack {
+    pub fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    pub fn expiring(&self) -> usize {
+        self.expiring as usize
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        vec_bytes(&self.buf)
+    }
+
+    /// The expiry time that follows a value, and the offset of the next field.
+    #[inline]
+    fn time_at(&self, value_end: usize) -> (u64, usize) {
+        match self.expiring {
+            0 => (0, value_end),
+            _ => packed::get_len(&self.buf, value_end),
+        }
+    }
+
+    fn place(&self, field: &[u8]) -> Option<Place> {
+        let mut start = 0;
+        while start < self.buf.len() {
+            let (candidate, value) = packed::get(&self.buf, start);
+            let (len, value_bytes) = packed::get_len(&self.buf, value);
+            let value_end = value_bytes + len as usize;
+            let (at, end) = self.time_at(value_end);
+            if packed::same(candidate, field) {
+                return Some(Place {
+                    start,
+                    value,
+                    value_bytes,
+                    value_end,
+                    end,
+                    at,
+                });
+            }
+            start = end;
+        }
+        None
+    }
+
+    pub fn get(&self, field: &[u8]) -> Option<(&[u8], u64)> {
+        let place = self.place(field)?;
+        Some((&self.buf[place.value_bytes..place.value_end], place.at))
+    }
+
+    /// Sets a field and clears its expiry time. Returns the old value.
+    pub fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
+        let Some(place) = self.place(field) else {
+            packed::put(&mut self.buf, field);
+            packed::put(&mut self.buf, value);
+            if self.expiring > 0 {
+                reserve_class(&mut self.buf, 1);
+                packed::put_len(&mut self.buf, 0);
+            }
+            self.len += 1;
+            return None;
+        };
+        let old = self.buf[place.value_bytes..place.value_end].into();
+        if value.len() == place.value_end - place.value_bytes {
+            self.buf[place.value_bytes..place.value_end].copy_from_slice(value);
+        } else {
+            let mut entry = Vec::with_capacity(value.len() + 10);
+            packed::put(&mut entry, value);
+            packed::replace(&mut self.buf, place.value, place.value_end, &entry);
+        }
+        if place.at != 0 {
+            self.set_expiry(field, 0);
+        }
+        Some(old)
+    }
+
+    pub fn set_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
+        let mut place = self.place(field)?;
+        if place.at == at {
+            return Some(at);
+        }
+        if self.expiring == 0 {
+            self.buf = self.repacked(true);
+            self.expiring = 1;
+            place = self.place(field)?;
+        } else if place.at == 0 {
+            self.expiring += 1;
+        }
+        let mut time = Vec::with_capacity(10);
+        packed::put_len(&mut time, at);
+        packed::replace(&mut self.buf, place.value_end, place.end, &time);
+        if at == 0 {
+            self.one_less_expiring();
+        }
+        Some(place.at)
+    }
+
+    pub fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
+        let place = self.place(field)?;
+        let old = self.buf[place.value_bytes..place.value_end].into();
+        packed::replace(&mut self.buf, place.start, place.end, b"");
+        self.len -= 1;
+        if place.at != 0 {
+            self.one_less_expiring();
+        }
+        Some(old)
+    }
+
+    fn one_less_expiring(&mut self) {
+        if self.expiring == 1 {
+            self.buf = self.repacked(false);
+        }
+        self.expiring -= 1;
+    }
+
+    /// The fields and values, each followed by a time of 0 or by no time.
+    fn repacked(&self, with_times: bool) -> Vec<u8> {
+        let size = |bytes: &[u8]| packed::len_size(bytes.len() as u64) + bytes.len();
+        let sizes = self
+            .iter()
+            .map(|(field, value, _)| size(field) + size(value) + usize::from(with_times));
+        let mut buf = Vec::new();
+        reserve_class(&mut buf, sizes.sum());
+        for (field, value, _) in self.iter() {
+            packed::put(&mut buf, field);
+            packed::put(&mut buf, value);
+            if with_times {
+                packed::put_len(&mut buf, 0);
+            }
+        }
+        buf
+    }
+
+    /// Fields, values and expiry times.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], u64)> {
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            if next == self.buf.len() {
+                return None;
+            }
+            let (field, value) = packed::get(&self.buf, next);
+            let (value, value_end) = packed::get(&self.buf, value);
+            let at;
+            (at, next) = self.time_at(value_end);
+            Some((field, value, at))
+        })
+    }
+}
