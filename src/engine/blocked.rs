@@ -35,9 +35,21 @@ impl EngineState {
         }
     }
 
+    /// Serves the blocked XREADGROUP CLAIM requests for which an entry has become idle long enough.
+    pub fn serve_claims(&mut self) {
+        if self.blocking.is_empty() || !self.leading_role() || self.is_turn_full() {
+            return;
+        }
+        let now = self.tick();
+        if now >= self.settings.paused_until {
+            self.blocking.touch_claimable(&self.ks, now);
+            self.serve_blocked();
+        }
+    }
+
     fn wants(&self, client: u64, db: u32, key: &[u8]) -> bool {
         let now = self.now_ms();
-        let present = |e: &&Entry| !self.ks.is_past(e.expire_at, now);
+        let present = |e: &&Entry| !e.expired(now) || self.ks.imports(now);
         let entry = self.ks.entry(db, key).filter(present);
         self.blocking.get(client).is_some_and(|w| {
             let comes = w.block.on_gone || entry.is_some_and(|e| w.block.kind.is(&e.value));

@@ -97,7 +97,7 @@ impl EngineState {
     }
 
     /// Tells the latency monitor of work that held up clients for as long as it watches for.
-    fn note_cycle(&self, event: &'static str, begun_us: u64) {
+    pub(super) fn note_cycle(&self, event: &'static str, begun_us: u64) {
         let ms = self.boottime_us().saturating_sub(begun_us) / 1000;
         let threshold = self.settings.latency_monitor_ms;
         if threshold > 0
@@ -108,15 +108,22 @@ impl EngineState {
         }
     }
 
-    /// Deletes keys whose time has come, a bounded number. Says whether more may be due.
-    pub fn expire_due(&mut self) -> bool {
+    /// The current time if active expiry may run now.
+    pub(super) fn expiry_time(&mut self) -> Option<u64> {
         if !matches!(self.role, Role::Leading { .. }) || !self.settings.active_expire {
-            return false;
+            return None;
         }
         let now = self.tick();
-        if now < self.settings.paused_until || self.settings.follows || self.ks.imports(now) {
+        let suspended =
+            now < self.settings.paused_until || self.settings.follows || self.ks.imports(now);
+        (!suspended).then_some(now)
+    }
+
+    /// Deletes keys whose time has come, a bounded number. Says whether more may be due.
+    pub fn expire_due(&mut self) -> bool {
+        let Some(now) = self.expiry_time() else {
             return false;
-        }
+        };
         // Millions may expire at once. As clients do, they wait until the log has taken what there is.
         if self.is_turn_full() {
             return false;

@@ -19,6 +19,7 @@ pub mod blocked;
 pub mod clock;
 pub mod command;
 pub mod evictor;
+mod field_expiry;
 mod group_commit;
 pub mod limits;
 pub mod pause;

@@ -16,6 +16,15 @@ pub const DIGESTS_REMEMBERED: usize = 8192;
 pub const EVICT_PER_COMMAND_MAX: usize = 1000;
 /// Expired keys deleted under one hold of the engine's lock.
 pub const EXPIRE_PER_TICK_MAX: usize = 200;
+/// Expired hash fields deleted in the background under one hold of the engine's lock. Beyond: the
+/// next slice continues.
+pub const EXPIRE_FIELDS_PER_SLICE_MAX: usize = 256;
+/// Slices of field expiry that may join one batch when clients write as much. Beyond: expiry waits
+/// for the commit.
+pub const EXPIRE_SLICES_PER_BATCH_MAX: usize = 64;
+/// Expired fields deleted by one lookup of a hash. Beyond: they stay hidden until a later lookup or
+/// background expiry deletes them.
+pub const EXPIRE_FIELDS_PER_LOOKUP_MAX: usize = 16;
 /// Reply bytes of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER with a negative count, which may ask for
 /// more than there is. Beyond: "ERR value is out of range".
 pub const RANDOM_REPLY_LEN_MAX: usize = REPLY_LEN_MAX / 2;

@@ -232,12 +232,17 @@ impl EngineState {
 
     /// Mutations executed here since the last SAVE or BGSAVE, which note this.
     pub fn unsaved(&self) -> u64 {
-        (self.changes + self.turn.count).saturating_sub(self.saved)
+        self.executed().saturating_sub(self.saved)
+    }
+
+    /// Mutations executed on this node.
+    pub(super) fn executed(&self) -> u64 {
+        self.changes + self.turn.count
     }
 
     /// Notes a SAVE or BGSAVE.
     pub fn saved(&mut self) {
-        self.saved = self.changes + self.turn.count;
+        self.saved = self.executed();
     }
 
     /// Replaces the data, as loaded from the store at a position. The node follows from there.

@@ -2,9 +2,10 @@
 //!
 //! Every key lookup goes through here. A lookup deletes the key if it has expired (by a mutation,
 //! on the primary), records the access for eviction, and raises the batch number that the reply
-//! must wait for.
+//! must wait for. `fields` does the same for the fields of a hash.
 
 mod budget;
+mod fields;
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ use super::batch::{Event, PendingBatch};
 use super::propagate::Record;
 use super::settings::notify;
 use super::{Block, Blocking, CommandError, Settings, Tracking, UncommittedKeys};
-use crate::limits::EFFECTS_LEN_MAX;
+use crate::limits::{EFFECTS_LEN_MAX, EXPIRE_FIELDS_PER_LOOKUP_MAX};
 
 pub use super::watch::{State, Watches};
 
@@ -67,7 +68,7 @@ pub struct Ctx<'a> {
     pub source: bool,
     /// A script calls the command: what it replies must not depend on how a set lies in memory.
     pub script: bool,
-    /// What is applied now is the end of a key whose time has come.
+    /// The current mutation deletes an expired key or field.
     pub expires: bool,
     /// The batch that the reply waits for; 0: none.
     pub wait: u64,
@@ -88,6 +89,10 @@ impl Told {
         watchers: true,
         waiters: true,
     };
+    const NOBODY: Told = Told {
+        watchers: false,
+        waiters: false,
+    };
 
     /// What groups of a stream know is no change of the key to those who watch it; and those who wait for
     /// entries are told only of what may serve them: what they do when run anew changes their group.
@@ -100,8 +105,10 @@ impl Told {
             | StreamConsumerDel { .. }
             | StreamPending { .. }
             | StreamAck { .. } => (false, false),
-            StreamGroupDel { .. } => (false, true),
-            Expire { .. } | StreamDel { .. } | StreamTrim { .. } => (true, false),
+            StreamGroupDel { .. } | StreamNack { .. } => (false, true),
+            Expire { .. } | HashExpire { .. } | StreamDel { .. } | StreamTrim { .. } => {
+                (true, false)
+            }
             _ => (true, true),
         };
         Told { watchers, waiters }
@@ -144,6 +151,8 @@ impl Ctx<'_> {
                 self.wrote(to_db, to, Told::ALL);
             }
             Mutation::Copy { to_db, to, .. } => self.wrote(to_db, to, Told::ALL),
+            // `expire_fields` tells only the watchers for whom this is a change.
+            Mutation::HashDel { db, key, .. } if self.expires => self.wrote(db, key, Told::NOBODY),
             // No reply is formed from these: they change with each change of the source.
             Mutation::SystemPut { table, .. } | Mutation::SystemDel { table, .. }
                 if table == Table::Source as u8 => {}
@@ -160,6 +169,26 @@ impl Ctx<'_> {
             self.notify_in(notify::NEW, "new", db, key);
         }
         Ok(())
+    }
+
+    /// Fails unless cluster version `version` is in force. A command that needs a newer kind of
+    /// mutation calls this before its first change.
+    pub fn require_cluster_version(&mut self, version: u32) -> Result<(), CommandError> {
+        if version > self.ks.system.vocabulary() {
+            return Err(CommandError::vocabulary(version, &self.settings.known));
+        }
+        Ok(())
+    }
+
+    /// Sends Redis replicas the command's mutations, as plain commands, in place of the command.
+    pub fn propagate_changes(&mut self) {
+        self.record.replace_by_changes();
+    }
+
+    /// Sends Redis replicas `words` in place of the command. Each call adds one command, after
+    /// those of [`Ctx::propagate_changes`].
+    pub fn propagate_as(&mut self, words: &[&[u8]]) {
+        self.record.replace_by(self.db, words);
     }
 
     /// The last two mutations were one change: something was moved.
@@ -265,24 +294,38 @@ impl Ctx<'_> {
         self.ks.is_past(expire_at, self.now) && !self.source
     }
 
+    /// Whether a key is gone for this command: it has expired, or all its fields have.
+    #[inline]
+    pub fn is_gone(&self, entry: &Entry) -> bool {
+        entry.expired(self.now) && !self.source && !self.ks.imports(self.now)
+    }
+
     /// Prepares a look at a key: deletes it if it has expired, and makes the reply wait for what
     /// changed it. After this, `ks.entry` of several keys may be held at once ([`Ctx::peek`]).
     pub fn prepare(&mut self, db: u32, key: &[u8]) {
         let hash = self.ks.seed.hash(key);
         self.wait = self.wait.max(self.gate.key(db, hash));
-        if self
-            .ks
-            .entry_at(db, hash, key)
-            .is_some_and(|e| self.is_past(e.expire_at))
-        {
-            self.found_expired(db, key);
+        let entry = self.ks.entry_at(db, hash, key);
+        if entry.is_some_and(|e| has_due(e, self.now)) {
+            self.delete_due(db, key);
         }
     }
 
-    fn found_expired(&mut self, db: u32, key: &[u8]) {
+    /// Deletes an expired key, or some expired fields of a hash, unless deletion is suspended.
+    ///
+    /// The deletion also makes the reply wait for a batch that carries the current time. A later
+    /// primary's clock starts from there, so what the reply treats as expired never returns.
+    #[cold]
+    fn delete_due(&mut self, db: u32, key: &[u8]) {
         let held = self.now < self.settings.paused_until;
-        if !self.standby && !held && !self.settings.follows {
+        if self.standby || held || self.settings.follows {
+            return;
+        }
+        let entry = self.ks.entry(db, key);
+        if entry.is_some_and(|e| self.is_past(e.expire_at)) {
             self.expire_now(db, key);
+        } else {
+            self.expire_due_fields(db, key, EXPIRE_FIELDS_PER_LOOKUP_MAX);
         }
     }
 
@@ -306,18 +349,25 @@ impl Ctx<'_> {
     /// The entry of a prepared key, without noting an access; `None` where absent or expired.
     pub fn peek(&self, db: u32, key: &[u8]) -> Option<&Entry> {
         let entry = self.ks.entry(db, key);
-        entry.filter(|e| !self.is_past(e.expire_at))
+        entry.filter(|e| !self.is_gone(e))
     }
 
     /// Looks at a key for reading: counts a hit or a miss and notes the access.
     pub fn lookup(&mut self, key: &[u8]) -> Option<&Entry> {
-        let Some(place) = self.look(key) else {
+        let place = self.look_and_count(key)?;
+        Some(self.ks.db(self.db).table.at(place))
+    }
+
+    #[inline]
+    fn look_and_count(&mut self, key: &[u8]) -> Option<Place> {
+        let place = self.look(key);
+        if place.is_some() {
+            self.stats.hits += 1;
+        } else {
             self.stats.misses += 1;
             self.notify(notify::KEY_MISS, "keymiss", key);
-            return None;
-        };
-        self.stats.hits += 1;
-        Some(self.ks.db(self.db).table.at(place))
+        }
+        place
     }
 
     /// Looks at a key for writing: notes the access, counts neither hit nor miss.
@@ -338,16 +388,15 @@ impl Ctx<'_> {
     fn look(&mut self, key: &[u8]) -> Option<Place> {
         let hash = self.ks.seed.hash(key);
         self.wait = self.wait.max(self.gate.key(self.db, hash));
-        let place = self.ks.db(self.db).table.place(hash, key)?;
-        let entry = self.ks.entry_at_mut(self.db, place);
-        if entry.expired(self.now) && !self.source {
-            if self.ks.imports(self.now) {
-                return Some(place);
-            }
-            self.found_expired(self.db, key);
-            return None;
+        let table = &self.ks.db(self.db).table;
+        let mut place = table.place(hash, key)?;
+        if has_due(table.at(place), self.now) {
+            self.delete_due(self.db, key);
+            self.peek(self.db, key)?;
+            place = self.ks.db(self.db).table.place(hash, key)?;
         }
         if !self.no_touch && !self.standby {
+            let entry = self.ks.entry_at_mut(self.db, place);
             let eviction = &self.settings.eviction;
             evict::touch(&mut entry.access, self.now, eviction, self.rng);
         }
@@ -364,6 +413,7 @@ impl Ctx<'_> {
         typed(self.lookup(key), Value::as_str)
     }
 
+    /// The stored hash, which can include expired fields; [`Ctx::live_hash`] hides them.
     pub fn hash(&mut self, key: &[u8]) -> Result<Option<&Hash>, CommandError> {
         typed(self.lookup(key), as_hash)
     }
@@ -486,6 +536,13 @@ impl Ctx<'_> {
             });
         }
     }
+}
+
+/// Whether the time of a key, or of one of its fields, has come.
+#[inline]
+fn has_due(entry: &Entry, now: u64) -> bool {
+    let first_field = || as_hash(&entry.value)?.earliest();
+    (1..=now).contains(&entry.expire_at) || first_field().is_some_and(|at| at <= now)
 }
 
 fn typed<'a, T>(

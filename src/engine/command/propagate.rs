@@ -8,6 +8,10 @@
 //! offset counts a unit's bytes when it is executed, so it covers every write that can still be
 //! acknowledged.
 
+mod changes;
+
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use pontoon_keyspace::mutation::Mutation;
@@ -63,8 +67,15 @@ pub struct Record {
     /// Somebody reads the stream.
     pub on: bool,
     ops: Vec<Op>,
-    /// Keys that were deleted since their time had come: said already.
-    expired: Vec<(u32, Bytes)>,
+    /// The keys and hash fields that expired during the command, in order. Their deletion is
+    /// already recorded.
+    expired: VecDeque<(u32, Bytes, Option<Bytes>)>,
+    /// The command is replaced by its mutations.
+    by_changes: bool,
+    /// The command is replaced by these.
+    replacement: Said,
+    /// Hash fields that have expired, for INFO. `Stats` is public and cannot gain a field.
+    pub(crate) expired_fields: u64,
     /// The command counts as one that changed something, though the data stayed as they were.
     touched: bool,
     number: u64,
@@ -101,7 +112,31 @@ impl Record {
         let args = vec![Bytes::from_static(removal(unlink)), key.clone()];
         self.ops.push(Op { db, args });
         if expired {
-            self.expired.push((db, key));
+            self.expired.push_back((db, key, None));
+        }
+    }
+
+    /// Fields of a hash were deleted because they had expired.
+    pub(crate) fn fields_deleted(&mut self, db: u32, key: &[u8], fields: &[Box<[u8]>]) {
+        let mut args = command(&[b"HDEL", key]);
+        for field in fields {
+            let field = Bytes::copy_from_slice(field);
+            self.expired
+                .push_back((db, args[1].clone(), Some(field.clone())));
+            args.push(field);
+        }
+        self.ops.push(Op { db, args });
+    }
+
+    /// See [`super::Ctx::propagate_changes`].
+    pub(crate) fn replace_by_changes(&mut self) {
+        self.by_changes = self.on;
+    }
+
+    /// See [`super::Ctx::propagate_as`].
+    pub(crate) fn replace_by(&mut self, db: u32, words: &[&[u8]]) {
+        if self.on {
+            self.replacement.push((db, command(words)));
         }
     }
 
@@ -109,6 +144,8 @@ impl Record {
     pub fn begin(&mut self) {
         self.expired.clear();
         self.touched = false;
+        self.by_changes = false;
+        self.replacement.clear();
     }
 
     /// The command counts as one that changed something.
@@ -122,17 +159,35 @@ impl Record {
         let changes: Vec<Mutation<'_>> = done
             .changes
             .iter()
-            .filter(|m| match m {
-                Mutation::Del { db, key } => {
-                    let at = expired.iter().position(|(d, k)| d == db && k == key);
-                    at.inspect(|&at| drop(expired.swap_remove(at))).is_none()
+            .filter(|m| {
+                let deleted = match **m {
+                    Mutation::Del { db, key } => (db, key, None),
+                    Mutation::HashDel { db, key, field } => (db, key, Some(field)),
+                    _ => return true,
+                };
+                let next = expired.front();
+                let is_expiry = next.is_some_and(|(d, k, f)| (*d, &k[..], f.as_deref()) == deleted);
+                if is_expiry {
+                    expired.pop_front();
                 }
-                _ => true,
+                !is_expiry
             })
             .copied()
             .collect();
         let touched = std::mem::take(&mut self.touched);
-        let said = done.said(&changes, touched);
+        let by_changes = std::mem::take(&mut self.by_changes);
+        let replacement = std::mem::take(&mut self.replacement);
+        let said = if done.reply.first() == Some(&b'-') && changes.is_empty() {
+            Said::new()
+        } else if by_changes {
+            let mut said = done.commands_for(&changes);
+            said.extend(replacement);
+            said
+        } else if replacement.is_empty() {
+            done.said(&changes, touched)
+        } else {
+            replacement
+        };
         self.ops
             .extend(said.into_iter().map(|(db, args)| Op { db, args }));
     }
@@ -142,6 +197,8 @@ impl Record {
         if self.ops.is_empty() {
             return None;
         }
+        // Background expiry runs outside any command, so `begin` does not clear its entries.
+        self.expired.clear();
         self.number += 1;
         let mut unit = Unit {
             number: self.number,
@@ -224,9 +281,6 @@ impl Done<'_> {
 
     fn said(&self, changes: &[Mutation<'_>], touched: bool) -> Said {
         let name = self.spec.full_name;
-        if self.reply.first() == Some(&b'-') && changes.is_empty() {
-            return Vec::new();
-        }
         match name {
             // What they run speaks for itself.
             "exec" | "eval" | "evalsha" | "fcall" | "eval_ro" | "evalsha_ro" | "fcall_ro" => {
@@ -239,7 +293,7 @@ impl Done<'_> {
             return Vec::new();
         }
         if !self.spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) {
-            return from_changes(changes);
+            return self.commands_for(changes);
         }
         self.rewritten(name, changes)
             .unwrap_or_else(|| self.verbatim())
@@ -304,9 +358,13 @@ impl Done<'_> {
             "brpoplpush" => self.one(&[b"RPOPLPUSH", key, args[2]]),
             "xadd" => return self.added(changes),
             "xtrim" => self.trimmed(2),
-            "geoadd" | "xreadgroup" | "xclaim" | "xautoclaim" | "migrate" => from_changes(changes),
+            "geoadd" | "xreadgroup" | "xclaim" | "xautoclaim" | "migrate" => {
+                self.commands_for(changes)
+            }
             // Which of equal ones they store depends on how each server sorts.
-            "geosearchstore" | "georadius" | "georadiusbymember" | "sort" => from_changes(changes),
+            "geosearchstore" | "georadius" | "georadiusbymember" | "sort" => {
+                self.commands_for(changes)
+            }
             _ => return None,
         })
     }
@@ -407,120 +465,4 @@ impl Done<'_> {
         }
         said
     }
-}
-
-/// Changes as commands, for those whose own words would not do.
-fn from_changes(changes: &[Mutation<'_>]) -> Said {
-    use Mutation::*;
-    let pending = changes.iter().any(|m| matches!(m, StreamPending { .. }));
-    let last_of = |key: &[u8], group: &[u8]| {
-        changes.iter().rev().find_map(|m| match *m {
-            StreamGroup {
-                key: k,
-                group: g,
-                last,
-                ..
-            } if k == key && g == group => Some(id_text(last)),
-            _ => None,
-        })
-    };
-    let mut said = Said::new();
-    for change in changes {
-        let (db, parts) = match *change {
-            StrSet {
-                db,
-                key,
-                value,
-                expire_at,
-            } => {
-                let mut parts = command(&[b"SET", key, value]);
-                if expire_at != 0 {
-                    parts.extend(command(&[b"PXAT", &number(expire_at)]));
-                }
-                (db, parts)
-            }
-            Del { db, key } => (db, command(&[b"DEL", key])),
-            Expire { db, key, at: 0 } => (db, command(&[b"PERSIST", key])),
-            Expire { db, key, at } => (db, command(&[b"PEXPIREAT", key, &number(at)])),
-            HashSet {
-                db,
-                key,
-                field,
-                value,
-            } => (db, command(&[b"HSET", key, field, value])),
-            SetAdd { db, key, member } => (db, command(&[b"SADD", key, member])),
-            ZSetAdd {
-                db,
-                key,
-                member,
-                score,
-            } => {
-                let score = pontoon_resp::number::format_double(score);
-                (
-                    db,
-                    command(&[b"ZADD", key, score.as_str().as_bytes(), member]),
-                )
-            }
-            ListPush {
-                db,
-                key,
-                front,
-                value,
-            } => {
-                let push: &[u8] = if front { b"LPUSH" } else { b"RPUSH" };
-                (db, command(&[push, key, value]))
-            }
-            StreamAck { db, key, group, id } => (db, command(&[b"XACK", key, group, &id_text(id)])),
-            StreamPending {
-                db,
-                key,
-                group,
-                consumer,
-                id,
-                time,
-                count,
-            } => {
-                let mut parts = command(&[b"XCLAIM", key, group, consumer, b"0", &id_text(id)]);
-                parts.extend(command(&[
-                    b"TIME",
-                    &number(time),
-                    b"RETRYCOUNT",
-                    &number(count),
-                ]));
-                parts.extend(command(&[b"FORCE", b"JUSTID"]));
-                if let Some(last) = last_of(key, group) {
-                    parts.extend(command(&[b"LASTID", &last]));
-                }
-                (db, parts)
-            }
-            // A claim says these, too.
-            StreamGroup { .. } | StreamConsumer { .. } if pending => continue,
-            StreamGroup {
-                db,
-                key,
-                group,
-                last,
-                read,
-            } => {
-                let mut parts = command(&[b"XGROUP", b"SETID", key, group, &id_text(last)]);
-                if let Some(read) = read {
-                    parts.extend(command(&[b"ENTRIESREAD", &number(read)]));
-                }
-                (db, parts)
-            }
-            StreamConsumer {
-                db,
-                key,
-                group,
-                consumer,
-                ..
-            } => (
-                db,
-                command(&[b"XGROUP", b"CREATECONSUMER", key, group, consumer]),
-            ),
-            _ => continue,
-        };
-        said.push((db, parts));
-    }
-    said
 }

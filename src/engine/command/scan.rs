@@ -9,6 +9,25 @@ use pontoon_resp::glob;
 
 use super::{Args, CommandError, Cursor};
 
+/// An option that omits the second half of each pair, and the one command that accepts it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NamesOnly {
+    option: &'static str,
+    command: &'static str,
+}
+
+/// HSCAN's option to return fields alone.
+pub const NOVALUES: NamesOnly = NamesOnly {
+    option: "NOVALUES",
+    command: "HSCAN",
+};
+
+/// ZSCAN's option to return members alone.
+pub const NOSCORES: NamesOnly = NamesOnly {
+    option: "NOSCORES",
+    command: "ZSCAN",
+};
+
 /// What follows the cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ScanArgs<'a> {
@@ -22,7 +41,17 @@ pub struct ScanArgs<'a> {
 
 impl<'a> ScanArgs<'a> {
     /// Reads the options up to the last argument; `with_type` for SCAN.
-    pub fn parse(mut args: Cursor<'a>, with_type: bool) -> Result<Self, CommandError> {
+    pub fn parse(args: Cursor<'a>, with_type: bool) -> Result<Self, CommandError> {
+        Ok(Self::parse_with(args, with_type, None)?.0)
+    }
+
+    /// Also accepts the option `own`, and returns whether it was given.
+    fn parse_with(
+        mut args: Cursor<'a>,
+        with_type: bool,
+        own: Option<NamesOnly>,
+    ) -> Result<(Self, bool), CommandError> {
+        let mut names_only = false;
         let mut options = ScanArgs {
             pattern: None,
             count: 10,
@@ -40,10 +69,19 @@ impl<'a> ScanArgs<'a> {
             } else if with_type && args.keyword("type") {
                 options.kind = Some(args.next()?);
             } else {
-                return Err(CommandError::SYNTAX);
+                let mut known = [NOVALUES, NOSCORES].into_iter();
+                let given = known.find(|known| args.keyword(known.option));
+                let given = given.ok_or(CommandError::SYNTAX)?;
+                if Some(given) != own {
+                    return Err(CommandError::text(format!(
+                        "ERR {} option can only be used in {}",
+                        given.option, given.command
+                    )));
+                }
+                names_only = true;
             }
         }
-        Ok(options)
+        Ok((options, names_only))
     }
 
     /// Whether a name is asked for.
@@ -97,6 +135,11 @@ pub fn reply(out: &mut ReplyBuffer, next: u64, write: impl FnOnce(&mut ReplyBuff
 /// The options of HSCAN, SSCAN and ZSCAN; to be read once the key was found.
 pub fn options(line: Args<'_>) -> Result<ScanArgs<'_>, CommandError> {
     ScanArgs::parse(Cursor::from(line, 3), false)
+}
+
+/// The same for a command that accepts the option `own`; also returns whether it was given.
+pub fn options_with(line: Args<'_>, own: NamesOnly) -> Result<(ScanArgs<'_>, bool), CommandError> {
+    ScanArgs::parse_with(Cursor::from(line, 3), false, Some(own))
 }
 
 #[cfg(test)]

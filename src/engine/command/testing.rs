@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::Reader;
+use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, Value, parse_value};
@@ -68,11 +68,21 @@ impl Shell {
         }
     }
 
-    /// 16 empty databases; the time is 1,000,000,000,000 ms.
+    /// 16 empty databases at the newest cluster version; the time is 1,000,000,000,000 ms.
     pub fn new() -> Shell {
+        Shell::at_version(version::known())
+    }
+
+    /// The same at a given cluster version.
+    pub fn at_version(version: u32) -> Shell {
+        let keyspace = || {
+            let mut ks = Keyspace::new(16, Seed::new(1, 2));
+            ks.set_cluster_version(version);
+            ks
+        };
         Shell {
-            ks: Keyspace::new(16, Seed::new(1, 2)),
-            follower: Keyspace::new(16, Seed::new(1, 2)),
+            ks: keyspace(),
+            follower: keyspace(),
             gate: UncommittedKeys::default(),
             watches: Watches::default(),
             tracking: Tracking::default(),
@@ -126,7 +136,7 @@ impl Shell {
     pub fn watched<R>(&mut self, key: &[u8], run: impl FnOnce(&mut Shell) -> R) -> bool {
         let dirty = Arc::new(AtomicBool::new(false));
         let expired = self.ks.entry(0, key).is_some_and(|e| e.expired(self.now));
-        self.watches.add(0, key, expired, &dirty);
+        self.watches.add_since(0, key, expired, self.now, &dirty);
         run(self);
         dirty.load(Ordering::Relaxed)
     }

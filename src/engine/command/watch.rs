@@ -2,7 +2,7 @@
 //!
 //! A key that had already expired when it was watched counts as absent: deleting it is not a
 //! change, but any later write is. A flush or swap changes only the keys that exist before or after
-//! it.
+//! it. Likewise a hash field changes its key by expiring, unless it had expired before the watch.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
@@ -29,6 +29,8 @@ struct Watcher {
     dirty: Weak<AtomicBool>,
     /// The key is there, but had expired already when the session watched it.
     expired: bool,
+    /// Hash fields that expire up to this time were already gone when the watch began.
+    since: u64,
 }
 
 impl Watcher {
@@ -65,6 +67,18 @@ impl Watches {
     /// A session watches a key: its flag is raised when the key changes. `expired`: the key is there
     /// but its time has passed.
     pub fn add(&mut self, db: u32, key: &[u8], expired: bool, dirty: &Arc<AtomicBool>) {
+        self.add_since(db, key, expired, 0, dirty);
+    }
+
+    /// The same for a session to which hash fields that expire up to `since` are already gone.
+    pub(crate) fn add_since(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        expired: bool,
+        since: u64,
+        dirty: &Arc<AtomicBool>,
+    ) {
         if self.keys >= self.sweep_at || self.added_bytes > self.kept_bytes.max(SWEEP_BYTES_MIN) {
             self.retain(|_, _, watcher| watcher.dirty.strong_count() > 0);
             let kept = self.dbs.values().flat_map(HashMap::keys);
@@ -84,6 +98,7 @@ impl Watches {
         watchers.push(Watcher {
             dirty: Arc::downgrade(dirty),
             expired,
+            since,
         });
     }
 
@@ -95,6 +110,11 @@ impl Watches {
     /// Whether a session's key counts as expired already when its watch began: its time then is no change.
     pub fn counts_expired(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> bool {
         self.own(db, key, dirty).is_some_and(|w| w.expired)
+    }
+
+    /// The time up to which hash fields had expired when a session's watch began.
+    pub(crate) fn since(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> u64 {
+        self.own(db, key, dirty).map_or(0, |w| w.since)
     }
 
     fn own(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> Option<&Watcher> {
@@ -109,11 +129,22 @@ impl Watches {
 
     /// A key changed; `after` is what it is now.
     pub fn touch(&mut self, db: u32, key: &[u8], after: State) {
+        self.retain_of(db, key, |w| w.saw(State::Present, after));
+    }
+
+    /// Expired fields of a hash were deleted; `latest` is the latest of their expiry times.
+    pub(crate) fn fields_expired(&mut self, db: u32, key: &[u8], latest: u64) {
+        self.retain_of(db, key, |w| {
+            latest <= w.since || w.saw(State::Present, State::Present)
+        });
+    }
+
+    fn retain_of(&mut self, db: u32, key: &[u8], keep: impl FnMut(&mut Watcher) -> bool) {
         let Some(keys) = self.dbs.get_mut(&db) else {
             return;
         };
         if let Some(watchers) = keys.get_mut(key) {
-            watchers.retain_mut(|w| w.saw(State::Present, after));
+            watchers.retain_mut(keep);
             if watchers.is_empty() {
                 keys.remove(key);
                 self.keys -= 1;

@@ -11,6 +11,8 @@ use sha2::{Digest, Sha256};
 
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_engine::command::args::{self, is};
+use pontoon_engine::command::ctx::as_hash;
+use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
@@ -85,13 +87,17 @@ fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         }
         ("rules", 2) if x.session.operator => return rules(x, out),
         ("digest", 2) => {
-            let digest = x.core.ks.digest();
+            let digest = x.core.ks.digest_without_version();
             out.simple(&format!("{digest:040x}"));
         }
         ("digest-value", _) => {
             out.array(args.len() - 2);
+            let until = x.core.ctx(x.session.db).expired_until();
             for key in &args[2..] {
-                let digest = x.core.ks.entry(x.session.db, key).map(digest_value);
+                let entry = x.core.ks.entry(x.session.db, key);
+                let is_emptied = |e: &&Entry| as_hash(&e.value).is_some_and(|h| h.all_due(until));
+                let entry = entry.filter(|e| !is_emptied(e));
+                let digest = entry.map(|e| digest_value(e, until));
                 out.simple(&digest.unwrap_or_else(|| "0".repeat(40)));
             }
         }
@@ -281,8 +287,9 @@ fn encoded(
     Ok(())
 }
 
-/// A digest of a value and whether it expires, whatever its key, encoding or history.
-fn digest_value(entry: &Entry) -> String {
+/// A digest of a value and whether it expires, whatever its key, encoding or history. Hash fields
+/// that expire by `until` are left out.
+fn digest_value(entry: &Entry, until: u64) -> String {
     let hash = |parts: &[&[u8]]| -> [u8; 20] {
         let mut sha = Sha256::new();
         for part in parts {
@@ -310,7 +317,14 @@ fn digest_value(entry: &Entry) -> String {
             }
         }
         Value::Set(c) => c.data.iter().for_each(|m| mix(hash(&[&m]))),
-        Value::Hash(c) => c.data.iter().for_each(|(f, v)| mix(hash(&[f, v]))),
+        Value::Hash(c) => {
+            for (field, value, at) in LiveHash::new(&c.data, until).iter() {
+                mix(match at {
+                    0 => hash(&[field, value]),
+                    _ => hash(&[field, value, b"expires"]),
+                });
+            }
+        }
         Value::ZSet(c) => {
             for (member, score) in c.data.iter() {
                 mix(hash(&[member, &score.to_bits().to_be_bytes()]));

@@ -25,6 +25,7 @@ fn payload_len(m: &Mutation<'_>) -> usize {
         HashSet {
             key, field, value, ..
         } => key.len() + field.len() + value.len(),
+        HashExpire { key, field, .. } => key.len() + field.len(),
         SetAdd { key, member, .. } | ZSetAdd { key, member, .. } => key.len() + member.len(),
         StreamAdd { key, fields, .. } => key.len() + fields.len(),
         Rename { to, .. } | Copy { to, .. } => to.len(),
@@ -75,8 +76,9 @@ impl Ctx<'_> {
         held: usize,
         cost: usize,
     ) -> Result<(), CommandError> {
-        // Deleting keys frees memory, and a followed Redis has already made its change.
-        if self.source || matches!(m, Mutation::Del { .. } | Mutation::FlushDb { .. }) {
+        // Deleting frees memory, and a followed Redis has already made its change.
+        let frees = self.expires || matches!(m, Mutation::Del { .. } | Mutation::FlushDb { .. });
+        if self.source || frees {
             return Ok(());
         }
         let (log, room) = (&mut self.turn.mutations, payload_len(m) + STEP);

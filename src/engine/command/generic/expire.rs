@@ -11,7 +11,7 @@ use crate::command::{Args, CommandError, Ctx, quoted};
 
 /// NX, XX, GT, LT.
 #[derive(Default)]
-struct When {
+pub(crate) struct When {
     nx: bool,
     xx: bool,
     gt: bool,
@@ -19,7 +19,7 @@ struct When {
 }
 
 impl When {
-    fn parse(options: Args<'_>) -> Result<When, CommandError> {
+    pub(crate) fn parse(options: Args<'_>) -> Result<When, CommandError> {
         let mut when = When::default();
         for option in options {
             let flag = match &option.to_ascii_lowercase()[..] {
@@ -49,8 +49,8 @@ impl When {
         Ok(when)
     }
 
-    /// Whether a key that expires at `was` (0: never) gets `at`.
-    fn allows(&self, was: u64, at: i64) -> bool {
+    /// Whether a key or field that expires at `was` (0: never) gets `at`.
+    pub(crate) fn allows(&self, was: u64, at: i64) -> bool {
         let was = (was != 0).then_some(was as i64);
         !(self.nx && was.is_some()
             || self.xx && was.is_none()

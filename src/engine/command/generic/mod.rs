@@ -4,7 +4,7 @@ mod databases;
 mod dump;
 #[cfg(test)]
 mod dump_tests;
-mod expire;
+pub(super) mod expire;
 mod keys;
 mod object;
 mod rename;

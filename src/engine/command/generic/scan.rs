@@ -26,7 +26,7 @@ pub(super) fn keys(
     } else {
         for entry in ctx.ks.db(db).table.iter() {
             let key = entry.key.as_bytes();
-            if !ctx.is_past(entry.expire_at) && (all || glob::matches(pattern, key)) {
+            if !ctx.is_gone(entry) && (all || glob::matches(pattern, key)) {
                 out.bulk(key);
                 found += 1;
             }
@@ -55,7 +55,7 @@ pub(super) fn scan(
             if !options.matches(key) {
                 return;
             }
-            if ctx.is_past(entry.expire_at) {
+            if ctx.is_gone(entry) {
                 expired.push(entry.key.clone());
                 return;
             }
@@ -100,7 +100,13 @@ pub(super) fn randomkey(
             break;
         };
         let key = entry.key.clone();
-        let expired = ctx.is_past(entry.expire_at);
+        let expired = ctx.is_gone(entry);
+        // Hashes whose fields have all expired are left to background expiry.
+        if expired && draw >= DRAWS_MAX && !ctx.is_past(entry.expire_at) {
+            let live = ctx.ks.db(db).table.iter().find(|e| !ctx.is_gone(e));
+            out.bulk_or_null(live.map(|e| e.key.as_bytes()));
+            return Ok(());
+        }
         if expired {
             ctx.prepare(db, key.as_bytes());
         }

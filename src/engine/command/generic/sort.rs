@@ -14,6 +14,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::args as arg;
+use crate::command::hash::LiveHash;
 use crate::command::settings::notify;
 use crate::command::table;
 use crate::command::{Args, CommandError, Ctx, Cursor, REPLY_TOO_LONG};
@@ -304,13 +305,15 @@ fn pointed_at<'a>(ctx: &'a mut Ctx<'_>, pattern: &[u8], element: &'a [u8]) -> Op
         return Some(View::Bytes(element));
     }
     let (key, field) = named(pattern, element)?;
-    held(ctx.lookup(&key)?, field)
+    let until = field.map_or(0, |_| ctx.expired_until());
+    held(ctx.lookup(&key)?, field, until)
 }
 
 /// The same of a key that was looked at already; for holding several at once.
 fn seen<'a>(ctx: &'a Ctx<'_>, pattern: &[u8], element: &[u8]) -> Option<View<'a>> {
     let (key, field) = named(pattern, element)?;
-    held(ctx.peek(ctx.db, &key)?, field)
+    let until = field.map_or(0, |_| ctx.expired_until());
+    held(ctx.peek(ctx.db, &key)?, field, until)
 }
 
 /// The key, and the field if there is one, that a pattern with a star names for an element.
@@ -326,9 +329,10 @@ fn named<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [
     Some(([head, element, tail].concat(), field))
 }
 
-fn held<'a>(entry: &'a Entry, field: Option<&[u8]>) -> Option<View<'a>> {
+/// A key's string, or a field of its hash that does not expire by `until`.
+fn held<'a>(entry: &'a Entry, field: Option<&[u8]>, until: u64) -> Option<View<'a>> {
     match (&entry.value, field) {
-        (Value::Hash(c), Some(field)) => c.data.get(field).map(View::Bytes),
+        (Value::Hash(c), Some(field)) => LiveHash::new(&c.data, until).get(field).map(View::Bytes),
         (value, None) => value.as_str().map(Str::as_bytes),
         _ => None,
     }

@@ -2,10 +2,11 @@
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
 
-use pontoon_keyspace::types::Hash;
 use pontoon_resp::ReplyBuffer;
 
+use super::LiveHash;
 use crate::command::random::{self, Count};
 use crate::command::{Args, CommandError, Ctx, scan};
 
@@ -14,7 +15,7 @@ pub(super) fn hget(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let hash = ctx.hash(args[1])?;
+    let hash = ctx.live_hash(args[1])?;
     out.bulk_or_null(hash.and_then(|h| h.get(args[2])));
     Ok(())
 }
@@ -24,7 +25,7 @@ pub(super) fn hmget(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let hash = ctx.hash(args[1])?;
+    let hash = ctx.live_hash(args[1])?;
     out.array(args.len() - 2);
     for field in &args[2..] {
         out.bulk_or_null(hash.and_then(|h| h.get(field)));
@@ -37,8 +38,8 @@ pub(super) fn hexists(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let hash = ctx.hash(args[1])?;
-    out.int(hash.is_some_and(|h| h.contains(args[2])).into());
+    let hash = ctx.live_hash(args[1])?;
+    out.int(hash.is_some_and(|h| h.get(args[2]).is_some()).into());
     Ok(())
 }
 
@@ -47,8 +48,8 @@ pub(super) fn hlen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let hash = ctx.hash(args[1])?;
-    out.len_int(hash.map_or(0, Hash::len));
+    let hash = ctx.live_hash(args[1])?;
+    out.len_int(hash.map_or(0, LiveHash::len_bounded));
     Ok(())
 }
 
@@ -57,7 +58,7 @@ pub(super) fn hstrlen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let value = ctx.hash(args[1])?.and_then(|h| h.get(args[2]));
+    let value = ctx.live_hash(args[1])?.and_then(|h| h.get(args[2]));
     out.len_int(value.map_or(0, <[u8]>::len));
     Ok(())
 }
@@ -67,12 +68,12 @@ pub(super) fn hgetall(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let Some(hash) = ctx.hash(args[1])? else {
+    let Some(hash) = ctx.live_hash(args[1])? else {
         out.map(0);
         return Ok(());
     };
     out.map(hash.len());
-    for (field, value) in hash.iter() {
+    for (field, value) in hash.pairs() {
         out.bulk(field);
         out.bulk(value);
     }
@@ -101,12 +102,12 @@ fn column(
     out: &mut ReplyBuffer,
     which: impl for<'a> Fn((&'a [u8], &'a [u8])) -> &'a [u8],
 ) -> Result<(), CommandError> {
-    let Some(hash) = ctx.hash(args[1])? else {
+    let Some(hash) = ctx.live_hash(args[1])? else {
         out.array(0);
         return Ok(());
     };
     out.array(hash.len());
-    for pair in hash.iter() {
+    for pair in hash.pairs() {
         out.bulk(which(pair));
     }
     Ok(())
@@ -118,23 +119,23 @@ pub(super) fn hscan(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let cursor = scan::cursor(args[2])?;
-    let Some(hash) = ctx.hash(args[1])? else {
+    let Some(hash) = ctx.live_hash(args[1])? else {
         scan::nothing(out);
         return Ok(());
     };
-    let options = scan::options(args)?;
+    let (options, names_only) = scan::options_with(args, scan::NOVALUES)?;
     let mut found = Vec::new();
     let next = hash.scan(cursor, options.count, |field, value| {
         if options.matches(field) {
-            found.push((Box::<[u8]>::from(field), Box::<[u8]>::from(value)));
+            found.push(Box::<[u8]>::from(field));
+            if !names_only {
+                found.push(value.into());
+            }
         }
     });
     scan::reply(out, next, |out| {
-        for (field, value) in &found {
-            out.bulk(field);
-            out.bulk(value);
-        }
-        found.len() * 2
+        found.iter().for_each(|item| out.bulk(item));
+        found.len()
     });
     Ok(())
 }
@@ -146,12 +147,12 @@ pub(super) fn hrandfield(
 ) -> Result<(), CommandError> {
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
     if args.len() == 2 {
-        let field = ctx.hash(args[1])?.and_then(|h| h.random(&mut rng));
+        let field = ctx.live_hash(args[1])?.and_then(|h| h.random(&mut rng));
         out.bulk_or_null(field.map(|(field, _)| field));
         return Ok(());
     }
     let (count, with_values) = Count::with_option(args, "withvalues")?;
-    let Some(hash) = ctx.hash(args[1])? else {
+    let Some(hash) = ctx.live_hash(args[1])? else {
         out.array(0);
         return Ok(());
     };
@@ -169,12 +170,13 @@ pub(super) fn hrandfield(
     };
     match count {
         Count::Distinct(count) => {
-            out.array(count.min(hash.len()) * per_field);
+            let len = hash.len();
+            out.array(count.min(len) * per_field);
             random::distinct(
                 &mut rng,
-                hash.len(),
+                len,
                 count,
-                hash.iter(),
+                hash.pairs(),
                 |rng| hash.random(rng),
                 |field, value| write(out, field, value),
             );
@@ -182,8 +184,15 @@ pub(super) fn hrandfield(
         }
         Count::Repeated(count) => {
             out.array(count.saturating_mul(per_field));
+            // Listing the live fields once is then cheaper than skipping expired ones in each draw.
+            let listed: Option<Vec<_>> =
+                (hash.has_expired() && count > hash.len_bounded()).then(|| hash.pairs().collect());
             random::repeated(out, count, |out| {
-                if let Some((field, value)) = hash.random(&mut rng) {
+                let pair = match &listed {
+                    Some(pairs) => pairs.choose(&mut rng).copied(),
+                    None => hash.random(&mut rng),
+                };
+                if let Some((field, value)) = pair {
                     write(out, field, value);
                 }
             })

@@ -7,30 +7,66 @@ use pontoon_resp::number::{self, LongDouble};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, args as arg};
 
-/// Sets a field; says whether it is new. The key was looked at.
-fn set_field(
+/// What a write does to a field's expiry.
+#[derive(Clone, Copy)]
+pub(super) enum Expiry {
+    Clear,
+    Keep,
+}
+
+/// Sets a field of a key that [`Ctx::hash_for_update`] has prepared. Returns whether it is new.
+pub(super) fn set_field(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     field: &[u8],
     value: &[u8],
+    expiry: Expiry,
 ) -> Result<bool, CommandError> {
     let db = ctx.db;
-    let hash = ctx
-        .peek(db, key)
-        .and_then(|e| crate::command::ctx::as_hash(&e.value));
-    let was = hash.and_then(|h| h.get(field));
-    let (new, same) = (was.is_none(), was == Some(value));
+    let was = ctx.field(key, field);
+    let at = match (expiry, was) {
+        (Expiry::Keep, Some((_, at))) => at,
+        _ => 0,
+    };
+    let (new, same) = (was.is_none(), was == Some((value, at)));
     if same {
         ctx.touched(db, key);
-    } else {
-        ctx.apply(Mutation::HashSet {
-            db,
-            key,
-            field,
-            value,
-        })?;
+        return Ok(false);
+    }
+    ctx.apply(Mutation::HashSet {
+        db,
+        key,
+        field,
+        value,
+    })?;
+    if at != 0 {
+        ctx.apply(Mutation::HashExpire { db, key, field, at })?;
     }
     Ok(new)
+}
+
+/// Deletes a field unless it is missing or has expired. Returns whether it did.
+pub(super) fn delete_field(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    field: &[u8],
+) -> Result<bool, CommandError> {
+    let (db, exists) = (ctx.db, ctx.field(key, field).is_some());
+    if exists {
+        ctx.apply(Mutation::HashDel { db, key, field })?;
+    }
+    Ok(exists)
+}
+
+/// Notifies subscribers that fields were deleted, and that the key was if they were its last.
+pub(super) fn deleted_fields(ctx: &mut Ctx<'_>, key: &[u8], event: &'static str) {
+    ctx.notify(notify::HASH, event, key);
+    match ctx.ks.entry(ctx.db, key) {
+        None => ctx.notify(notify::GENERIC, "del", key),
+        // Only expired fields are left.
+        Some(entry) if ctx.is_gone(entry) => ctx.prepare(ctx.db, key),
+        Some(_) => {}
+    }
 }
 
 /// The notification of a write.
@@ -64,10 +100,10 @@ fn set_fields(ctx: &mut Ctx<'_>, args: Args<'_>, name: &str) -> Result<i64, Comm
         return Err(CommandError::arity(name));
     }
     let key = args[1];
-    ctx.hash_write(key)?;
+    ctx.hash_for_update(key, pairs.iter().map(|[field, _]| *field))?;
     let mut new = 0;
     for [field, value] in pairs {
-        new += i64::from(set_field(ctx, key, field, value)?);
+        new += i64::from(set_field(ctx, key, field, value, Expiry::Clear)?);
     }
     wrote(ctx, key, "hset");
     Ok(new)
@@ -79,12 +115,12 @@ pub(super) fn hsetnx(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let (key, field, value) = (args[1], args[2], args[3]);
-    let hash = ctx.hash_write(key)?;
-    if hash.is_some_and(|h| h.contains(field)) {
+    ctx.hash_for_update(key, [field])?;
+    if ctx.field(key, field).is_some() {
         out.int(0);
         return Ok(());
     }
-    set_field(ctx, key, field, value)?;
+    set_field(ctx, key, field, value, Expiry::Clear)?;
     wrote(ctx, key, "hset");
     out.int(1);
     Ok(())
@@ -97,15 +133,15 @@ pub(super) fn hincrby(
 ) -> Result<(), CommandError> {
     let (key, field) = (args[1], args[2]);
     let increment = arg::int(args[3])?;
-    let hash = ctx.hash_write(key)?;
-    let was = match hash.and_then(|h| h.get(field)) {
-        Some(value) => {
+    ctx.hash_for_update(key, [field])?;
+    let was = match ctx.field(key, field) {
+        Some((value, _)) => {
             number::parse_i64(value).ok_or(CommandError::new("ERR hash value is not an integer"))?
         }
         None => 0,
     };
     let value = was.checked_add(increment).ok_or(CommandError::OVERFLOW)?;
-    set_field(ctx, key, field, &number::format_i64(value))?;
+    set_field(ctx, key, field, &number::format_i64(value), Expiry::Keep)?;
     wrote(ctx, key, "hincrby");
     out.int(value);
     Ok(())
@@ -121,9 +157,9 @@ pub(super) fn hincrbyfloat(
     if increment.is_infinite() {
         return Err(CommandError::new("ERR value is NaN or Infinity"));
     }
-    let hash = ctx.hash_write(key)?;
-    let was = match hash.and_then(|h| h.get(field)) {
-        Some(value) => {
+    ctx.hash_for_update(key, [field])?;
+    let was = match ctx.field(key, field) {
+        Some((value, _)) => {
             LongDouble::parse(value).ok_or(CommandError::new("ERR hash value is not a float"))?
         }
         None => LongDouble::ZERO,
@@ -133,7 +169,11 @@ pub(super) fn hincrbyfloat(
         return Err(CommandError::NAN_OR_INF);
     }
     let text = value.to_human();
-    set_field(ctx, key, field, text.as_bytes())?;
+    // The HSET that replicas usually get would clear the field's expiry.
+    if ctx.record.on && ctx.field(key, field).is_some_and(|(_, at)| at != 0) {
+        ctx.propagate_changes();
+    }
+    set_field(ctx, key, field, text.as_bytes(), Expiry::Keep)?;
     wrote(ctx, key, "hincrbyfloat");
     out.bulk(text.as_bytes());
     Ok(())
@@ -144,23 +184,14 @@ pub(super) fn hdel(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key) = (ctx.db, args[1]);
+    let key = args[1];
     ctx.hash_write(key)?;
     let mut gone = 0;
-    for &field in &args[2..] {
-        let hash = ctx
-            .peek(db, key)
-            .and_then(|e| crate::command::ctx::as_hash(&e.value));
-        if hash.is_some_and(|h| h.contains(field)) {
-            ctx.apply(Mutation::HashDel { db, key, field })?;
-            gone += 1;
-        }
+    for field in &args[2..] {
+        gone += i64::from(delete_field(ctx, key, field)?);
     }
     if gone > 0 {
-        ctx.notify(notify::HASH, "hdel", key);
-        if ctx.peek(db, key).is_none() {
-            ctx.notify(notify::GENERIC, "del", key);
-        }
+        deleted_fields(ctx, key, "hdel");
     }
     out.int(gone);
     Ok(())

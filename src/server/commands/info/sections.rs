@@ -204,6 +204,7 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
     field(text, "sync_partial_ok", 0);
     field(text, "sync_partial_err", n(&c.refused_syncs));
     field(text, "expired_keys", x.core.stats.expired);
+    field(text, "expired_fields", x.core.expired_fields());
     field(text, "expired_stale_perc", format!("{:.2}", stale(x)));
     zeros(
         text,
@@ -282,7 +283,7 @@ pub fn replication(x: &Exec<'_>, text: &mut String) {
         }
         // As in Redis, one that is gone is none: by their number monitoring learns of it.
         let standbys: Vec<_> = facts.followers.iter().filter(|f| f.2).collect();
-        let replicas = x.server.replicas.list();
+        let replicas = x.server.replicas.described();
         field(text, "connected_slaves", standbys.len() + replicas.len());
         if x.core.settings.replicas_wanted() > 0 {
             field(text, "min_slaves_good_slaves", standbys.len());
@@ -293,9 +294,9 @@ pub fn replication(x: &Exec<'_>, text: &mut String) {
             let line = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
             field(text, &format!("slave{i}"), line);
         }
-        for (i, (addr, port, offset)) in replicas.iter().enumerate() {
-            let (ip, _) = split(addr);
-            let line = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
+        for (i, replica) in replicas.iter().enumerate() {
+            let (ip, _) = split(&replica.addr);
+            let line = format!("ip={ip},{replica}");
             field(text, &format!("slave{}", standbys.len() + i), line);
         }
     } else {
@@ -458,11 +459,16 @@ pub fn keyspace(x: &Exec<'_>, text: &mut String) {
             .chain(db.expires.iter().rev().take(TTL_SAMPLES));
         let ttls: Vec<u64> = ends.map(|(at, _)| at.saturating_sub(now)).collect();
         let average = ttls.iter().sum::<u64>() / ttls.len().max(1) as u64;
-        let line = format!(
+        let mut line = format!(
             "keys={},expires={},avg_ttl={average}",
             db.len(),
             db.expires.len()
         );
+        // Only where the feature is in use: some parsers expect exactly Redis 7.2's three items.
+        let hashes = x.core.ks.expiring_hashes(i);
+        if hashes > 0 {
+            line += &format!(",keys_with_volatile_items={hashes}");
+        }
         field(text, &format!("db{i}"), line);
     }
 }

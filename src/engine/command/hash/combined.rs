@@ -1,0 +1,162 @@
+//! HGETEX, HSETEX and HGETDEL, which read or write fields and also expire or delete them.
+//!
+//! Invariant: an invalid request, or one that needs a newer cluster version, changes nothing.
+
+use pontoon_resp::ReplyBuffer;
+
+use super::expire::Change;
+use super::fields::{self, NUMFIELDS};
+use super::write::{Expiry, delete_field, deleted_fields, set_field};
+use crate::command::settings::notify;
+use crate::command::string::expiry::Lifetime;
+use crate::command::{Args, CommandError, Ctx, Cursor};
+
+/// The change that an expiry option asks for, if any.
+fn change_of(
+    ctx: &mut Ctx<'_>,
+    lifetime: Lifetime<'_>,
+    name: &str,
+) -> Result<Option<Change>, CommandError> {
+    match lifetime {
+        Lifetime::Unsaid | Lifetime::Keep => Ok(None),
+        Lifetime::Persist => Ok(Some(Change::Persist)),
+        Lifetime::Until(unit, arg) => {
+            let at = fields::time(unit, arg, ctx.now, name)?;
+            Change::to(ctx, at).map(Some)
+        }
+    }
+}
+
+pub(super) fn hgetdel(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let (key, fields) = (args[1], fields::counted(&args[3..], 1, NUMFIELDS)?);
+    ctx.hash_write(key)?;
+    ctx.propagate_changes();
+    out.array(fields.len());
+    let mut deleted = false;
+    for field in fields {
+        out.bulk_or_null(ctx.field(key, field).map(|(value, _)| value));
+        deleted |= delete_field(ctx, key, field)?;
+    }
+    if deleted {
+        deleted_fields(ctx, key, "hdel");
+    }
+    Ok(())
+}
+
+pub(super) fn hgetex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let key = args[1];
+    let (options, list) = fields::split(&args[2..])?;
+    let (mut options, mut lifetime) = (Cursor::from(options, 0), Lifetime::Unsaid);
+    while lifetime.take_for_get(&mut options)? {}
+    options.end()?;
+    let fields = fields::counted(list, 1, NUMFIELDS)?;
+    ctx.hash(key)?;
+    let change = change_of(ctx, lifetime, "hgetex")?;
+    out.array(fields.len());
+    let mut changed = false;
+    for field in fields {
+        let found = ctx.field(key, field);
+        out.bulk_or_null(found.map(|(value, _)| value));
+        if let (Some(change), Some((_, was))) = (change, found) {
+            changed |= change.apply(ctx, key, field, was)? > 0;
+        }
+    }
+    if let Some(change) = change.filter(|_| changed) {
+        change.notify(ctx, key);
+    }
+    Ok(())
+}
+
+/// The options of HSETEX.
+struct SetOptions<'a> {
+    /// Whether the key must exist (XX) or must not (NX).
+    key_exists: Option<bool>,
+    /// Whether all fields must exist (FXX) or none may (FNX).
+    fields_exist: Option<bool>,
+    lifetime: Lifetime<'a>,
+}
+
+impl<'a> SetOptions<'a> {
+    fn parse(options: Args<'a>) -> Result<Self, CommandError> {
+        let mut options = Cursor::from(options, 0);
+        let (mut key_exists, mut fields_exist, mut lifetime) = (None, None, Lifetime::Unsaid);
+        while !options.is_empty() {
+            let (condition, exists) = if lifetime.take_for_set(&mut options)? {
+                continue;
+            } else if options.keyword("nx") {
+                (&mut key_exists, false)
+            } else if options.keyword("xx") {
+                (&mut key_exists, true)
+            } else if options.keyword("fnx") {
+                (&mut fields_exist, false)
+            } else if options.keyword("fxx") {
+                (&mut fields_exist, true)
+            } else {
+                return Err(CommandError::SYNTAX);
+            };
+            if condition.replace(exists) == Some(!exists) {
+                return Err(CommandError::SYNTAX);
+            }
+        }
+        Ok(SetOptions {
+            key_exists,
+            fields_exist,
+            lifetime,
+        })
+    }
+}
+
+pub(super) fn hsetex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let key = args[1];
+    let (options, list) = fields::split(&args[2..])?;
+    let options = SetOptions::parse(options)?;
+    let (pairs, _) = fields::counted(list, 2, NUMFIELDS)?.as_chunks::<2>();
+    let fields = || pairs.iter().map(|[field, _]| *field);
+    let exists = ctx.hash_for_update(key, fields())?;
+    if options.key_exists == Some(!exists) {
+        out.int(0);
+        return Ok(());
+    }
+    let change = change_of(ctx, options.lifetime, "hsetex")?;
+    if let Some(wanted) = options.fields_exist
+        && fields().any(|field| ctx.field(key, field).is_some() != wanted)
+    {
+        out.int(0);
+        return Ok(());
+    }
+    ctx.propagate_changes();
+    let expiry = match options.lifetime {
+        Lifetime::Keep => Expiry::Keep,
+        _ => Expiry::Clear,
+    };
+    for [field, value] in pairs {
+        set_field(ctx, key, field, value, expiry)?;
+    }
+    ctx.notify(notify::HASH, "hset", key);
+    // A second pass, so that replicas get one HSET and one HPEXPIREAT.
+    if let Some(change) = change {
+        for field in fields() {
+            if let Some((_, was)) = ctx.field(key, field) {
+                change.apply(ctx, key, field, was)?;
+            }
+        }
+        if matches!(change, Change::Delete) {
+            ctx.notify(notify::HASH, "hexpire", key);
+        }
+        change.notify(ctx, key);
+    }
+    out.int(1);
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! The HEXPIRE and HTTL command families, and HPERSIST.
+//!
+//! Relative times are converted using the cluster time, so the log and Redis replicas get only
+//! absolute times. A time that has passed deletes the field, except during an import.
+
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_resp::ReplyBuffer;
+
+use super::fields::{self, NUMFIELDS};
+use super::write::deleted_fields;
+use crate::command::generic::expire::When;
+use crate::command::settings::notify;
+use crate::command::string::expiry::Unit;
+use crate::command::{Args, CommandError, Ctx};
+
+/// Replies for one field.
+const MISSING: i64 = -2;
+const NO_EXPIRY: i64 = -1;
+const CONDITION_NOT_MET: i64 = 0;
+const CHANGED: i64 = 1;
+const DELETED: i64 = 2;
+
+/// What a command does to the expiry of its fields.
+#[derive(Clone, Copy)]
+pub(super) enum Change {
+    Persist,
+    ExpireAt(u64),
+    /// The time has already passed.
+    Delete,
+}
+
+impl Change {
+    /// The change that an expiry time means. Fails before cluster version 2.
+    pub(super) fn to(ctx: &mut Ctx<'_>, at: u64) -> Result<Change, CommandError> {
+        ctx.require_cluster_version(version::FIELD_EXPIRY)?;
+        Ok(if at == 0 || ctx.is_past(at) {
+            Change::Delete
+        } else {
+            Change::ExpireAt(at)
+        })
+    }
+
+    /// Applies the change to a field that expires at `was` (0: never). Returns the field's reply.
+    pub(super) fn apply(
+        self,
+        ctx: &mut Ctx<'_>,
+        key: &[u8],
+        field: &[u8],
+        was: u64,
+    ) -> Result<i64, CommandError> {
+        let db = ctx.db;
+        ctx.propagate_changes();
+        let at = match self {
+            Change::Persist if was == 0 => return Ok(NO_EXPIRY),
+            Change::Persist => 0,
+            Change::ExpireAt(at) => at,
+            Change::Delete => {
+                ctx.apply(Mutation::HashDel { db, key, field })?;
+                ctx.record.expired_fields += 1;
+                return Ok(DELETED);
+            }
+        };
+        if at == was {
+            ctx.touched(db, key);
+        } else {
+            ctx.apply(Mutation::HashExpire { db, key, field, at })?;
+        }
+        Ok(CHANGED)
+    }
+
+    /// Notifies subscribers, once, that the change took effect on some field.
+    pub(super) fn notify(self, ctx: &mut Ctx<'_>, key: &[u8]) {
+        match self {
+            Change::Persist => ctx.notify(notify::HASH, "hpersist", key),
+            Change::ExpireAt(_) => ctx.notify(notify::HASH, "hexpire", key),
+            Change::Delete => deleted_fields(ctx, key, "hexpired"),
+        }
+    }
+
+    /// Applies the change to each of `fields` whose expiry time `allows` accepts, and replies.
+    fn apply_to_all(
+        self,
+        ctx: &mut Ctx<'_>,
+        key: &[u8],
+        fields: Args<'_>,
+        allows: impl Fn(u64) -> bool,
+        out: &mut ReplyBuffer,
+    ) -> Result<(), CommandError> {
+        ctx.hash_write(key)?;
+        out.array(fields.len());
+        let mut changed = false;
+        for field in fields {
+            let reply = match ctx.field(key, field).map(|(_, at)| at) {
+                None => MISSING,
+                Some(was) if !allows(was) => CONDITION_NOT_MET,
+                Some(was) => self.apply(ctx, key, field, was)?,
+            };
+            changed |= reply >= CHANGED;
+            out.int(reply);
+        }
+        if changed {
+            self.notify(ctx, key);
+        }
+        Ok(())
+    }
+}
+
+fn set(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    unit: Unit,
+    name: &str,
+) -> Result<(), CommandError> {
+    let (options, list) = fields::split(&args[3..])?;
+    let when = When::parse(options)?;
+    let fields = fields::counted(list, 1, NUMFIELDS)?;
+    let at = fields::time(unit, args[2], ctx.now, name)?;
+    let allows = |was| when.allows(was, at as i64);
+    Change::to(ctx, at)?.apply_to_all(ctx, args[1], fields, allows, out)
+}
+
+pub(super) fn hexpire(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    set(ctx, args, out, Unit::Ex, "hexpire")
+}
+
+pub(super) fn hpexpire(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    set(ctx, args, out, Unit::Px, "hpexpire")
+}
+
+pub(super) fn hexpireat(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    set(ctx, args, out, Unit::ExAt, "hexpireat")
+}
+
+pub(super) fn hpexpireat(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    set(ctx, args, out, Unit::PxAt, "hpexpireat")
+}
+
+pub(super) fn hpersist(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    // Valkey does not check the word FIELDS here, nor in HTTL and HGETDEL.
+    let fields = fields::counted(&args[3..], 1, NUMFIELDS)?;
+    Change::Persist.apply_to_all(ctx, args[1], fields, |_| true, out)
+}
+
+/// Replies with what `show` makes of each field's expiry time and the current time.
+fn times(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+    show: impl Fn(u64, u64) -> u64,
+) -> Result<(), CommandError> {
+    let fields = fields::counted(&args[3..], 1, CommandError::SYNTAX)?;
+    let now = ctx.now;
+    let hash = ctx.live_hash(args[1])?;
+    out.array(fields.len());
+    for field in fields {
+        out.int(match hash.and_then(|h| h.expiry(field)) {
+            None => MISSING,
+            Some(0) => NO_EXPIRY,
+            Some(at) => i64::try_from(show(at, now)).unwrap_or(i64::MAX),
+        });
+    }
+    Ok(())
+}
+
+fn nearest_second(ms: u64) -> u64 {
+    ms.saturating_add(500) / 1000
+}
+
+pub(super) fn httl(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    times(ctx, args, out, |at, now| {
+        nearest_second(at.saturating_sub(now))
+    })
+}
+
+pub(super) fn hpttl(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    times(ctx, args, out, |at, now| at.saturating_sub(now))
+}
+
+pub(super) fn hexpiretime(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    times(ctx, args, out, |at, _| nearest_second(at))
+}
+
+pub(super) fn hpexpiretime(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    times(ctx, args, out, |at, _| at)
+}

@@ -1,0 +1,41 @@
+//! The arguments that the field expiry commands share: `FIELDS numfields field...` and times.
+//!
+//! Invariant: of several mistakes in one request, the one that Valkey reports is reported.
+
+use crate::command::args::{int, is};
+use crate::command::string::expiry::Unit;
+use crate::command::{Args, CommandError};
+
+pub(super) const NUMFIELDS: CommandError = CommandError::new(
+    "ERR numfields should be greater than 0 and match the provided number of fields",
+);
+
+/// Splits arguments at FIELDS into the options before it and the list, with its count, after it.
+pub(super) fn split(args: Args<'_>) -> Result<(Args<'_>, Args<'_>), CommandError> {
+    let candidates = &args[..args.len().saturating_sub(1)];
+    let at = candidates.iter().position(|arg| is(arg, "fields"));
+    let at = at.ok_or(NUMFIELDS)?;
+    Ok((&args[..at], &args[at + 1..]))
+}
+
+/// The items of a list that starts with its count; each field takes `width` arguments.
+pub(super) fn counted(
+    list: Args<'_>,
+    width: i64,
+    mismatch: CommandError,
+) -> Result<Args<'_>, CommandError> {
+    let (count, items) = (int(list[0])?, &list[1..]);
+    if count <= 0 || count.checked_mul(width) != Some(items.len() as i64) {
+        return Err(mismatch);
+    }
+    Ok(items)
+}
+
+/// The time that `arg` means, in milliseconds since 1970. Unlike SET, these commands accept 0.
+pub(super) fn time(unit: Unit, arg: &[u8], now: u64, command: &str) -> Result<u64, CommandError> {
+    match int(arg)? {
+        0 if unit.is_absolute() => Ok(0),
+        0 => Ok(now),
+        _ => unit.resolve(arg, now, command),
+    }
+}

@@ -1,0 +1,124 @@
+//! A hash as clients see it: without the fields that have expired but are not deleted yet.
+//!
+//! Invariant: for a hash without such fields, every method costs what the hash's own does.
+
+use std::borrow::Cow;
+
+use rand::RngCore;
+
+use pontoon_keyspace::types::hash_table::below;
+use pontoon_keyspace::types::{Hash, Limits};
+
+/// A view of a hash that hides its expired fields.
+#[derive(Clone, Copy)]
+pub struct LiveHash<'a> {
+    hash: &'a Hash,
+    /// Fields that expire up to this time are hidden; 0 if there are none.
+    until: u64,
+}
+
+impl<'a> LiveHash<'a> {
+    /// Hides the fields that expire up to `until`.
+    #[inline]
+    pub fn new(hash: &'a Hash, until: u64) -> Self {
+        let hides = until != 0 && hash.earliest().is_some_and(|at| at <= until);
+        let until = if hides { until } else { 0 };
+        LiveHash { hash, until }
+    }
+
+    /// Whether any field is hidden.
+    pub fn has_expired(self) -> bool {
+        self.until != 0
+    }
+
+    fn is_live(self, at: u64) -> bool {
+        at == 0 || at > self.until
+    }
+
+    /// The number of live fields.
+    pub fn len(self) -> usize {
+        if self.has_expired() {
+            self.hash.len() - self.hash.count_due(self.until)
+        } else {
+            self.hash.len()
+        }
+    }
+
+    /// Like [`LiveHash::len`], in bounded time. It is too high while a very large hash has many
+    /// expired fields among ones that expire later; see [`Hash::count_due_bounded`].
+    pub fn len_bounded(self) -> usize {
+        if self.has_expired() {
+            self.hash.len() - self.hash.count_due_bounded(self.until)
+        } else {
+            self.hash.len()
+        }
+    }
+
+    /// Whether no field is live.
+    pub fn is_empty(self) -> bool {
+        self.hash.is_empty() || self.hash.all_due(self.until)
+    }
+
+    /// The value of a field.
+    #[inline]
+    pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
+        if !self.has_expired() {
+            return self.hash.get(field);
+        }
+        let (value, at) = self.hash.get_with_expiry(field)?;
+        self.is_live(at).then_some(value)
+    }
+
+    /// The expiry time of a field: 0 if it has none, `None` if the field is missing.
+    pub fn expiry(self, field: &[u8]) -> Option<u64> {
+        self.hash.expiry(field).filter(|at| self.is_live(*at))
+    }
+
+    /// Each field with its value and expiry time.
+    pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8], u64)> {
+        let all = self.hash.iter_with_expiry();
+        all.filter(move |(_, _, at)| self.is_live(*at))
+    }
+
+    /// Each field with its value.
+    pub fn pairs(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        self.iter().map(|(field, value, _)| (field, value))
+    }
+
+    /// One step of a scan; see [`Hash::scan`]. Hidden fields count towards `count`.
+    pub fn scan(self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
+        self.hash
+            .scan_with_expiry(cursor, count, |field, value, at| {
+                if self.is_live(at) {
+                    visit(field, value);
+                }
+            })
+    }
+
+    /// A random field with its value; all live fields are equally likely.
+    pub fn random(self, rng: &mut impl RngCore) -> Option<(&'a [u8], &'a [u8])> {
+        // A draw costs several steps of a walk, so a walk is cheaper when few fields are live.
+        for _ in 0..=self.hash.len() / 8 {
+            let (field, value, at) = self.hash.random_with_expiry(rng)?;
+            if self.is_live(at) {
+                return Some((field, value));
+            }
+        }
+        self.pairs().nth(below(rng, self.len().max(1)))
+    }
+
+    /// The live fields as a hash, which is a copy if any field is hidden.
+    pub fn to_hash(self, limits: &Limits) -> Cow<'a, Hash> {
+        if !self.has_expired() {
+            return Cow::Borrowed(self.hash);
+        }
+        let mut copy = Hash::new();
+        for (field, value, at) in self.iter() {
+            copy.set(field, value, limits);
+            if at != 0 {
+                copy.set_expiry(field, at);
+            }
+        }
+        Cow::Owned(copy)
+    }
+}

@@ -1,0 +1,128 @@
+//! Active expiry of hash fields, its counter, and its effect on WATCH.
+//!
+//! Invariants: one hold of the engine's lock deletes one bounded slice. Expiry adds to a batch only
+//! one slice more than clients have written, so commits stay short and writers cannot outrun it.
+
+#[cfg(test)]
+mod tests;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+
+use super::{Engine, EngineState, Outcome};
+use crate::command::ctx::{Stats, as_hash};
+use crate::limits::{EXPIRE_FIELDS_PER_SLICE_MAX, EXPIRE_SLICES_PER_BATCH_MAX};
+
+impl Engine {
+    /// Deletes expired fields until none is left, expiry is suspended, or `has_space` says that the
+    /// log is full.
+    pub async fn expire_fields(&self, has_space: impl Fn() -> bool) {
+        const SLICE: u64 = EXPIRE_FIELDS_PER_SLICE_MAX as u64;
+        // Client changes that expiry has not matched yet, and the count after the last slice.
+        let (mut credit, mut executed) = (0, u64::MAX);
+        while self.leading() && has_space() {
+            let (era, batch) = {
+                let mut core = self.locked().await;
+                if self.pause.active() || self.settling.active() {
+                    return;
+                }
+                credit += core.executed().saturating_sub(executed);
+                credit = credit.min(SLICE * EXPIRE_SLICES_PER_BATCH_MAX as u64);
+                if core.expire_due_fields() < EXPIRE_FIELDS_PER_SLICE_MAX {
+                    return;
+                }
+                executed = core.executed();
+                (core.era(), core.batch())
+            };
+            if credit >= SLICE && !self.crowded.active() {
+                credit -= SLICE;
+                tokio::task::yield_now().await;
+            } else {
+                self.resolved(era, batch).await;
+            }
+        }
+    }
+
+    /// Returns when a batch has committed or its era has ended.
+    async fn resolved(&self, era: u64, batch: u64) {
+        let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
+        {
+            let mut core = self.locked().await;
+            if core.outcome(era, batch) != Outcome::Pending {
+                return;
+            }
+            core.wait(batch, &waker);
+        }
+        // The lock's guard publishes both before it wakes anybody.
+        let is_pending = || self.era() == era && self.committed.load(Ordering::Acquire) < batch;
+        poll_fn(|_| {
+            if is_pending() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
+        })
+        .await;
+    }
+}
+
+impl EngineState {
+    /// Deletes one slice of expired fields, and returns how many. Below
+    /// `EXPIRE_FIELDS_PER_SLICE_MAX`, there is nothing more to delete now.
+    pub fn expire_due_fields(&mut self) -> usize {
+        let Some(now) = self.expiry_time() else {
+            return 0;
+        };
+        let due = self.ks.due_hashes(now, EXPIRE_FIELDS_PER_SLICE_MAX);
+        if due.is_empty() {
+            return 0;
+        }
+        let begun_us = self.boottime_us();
+        let mut deleted = 0;
+        for (db, key) in &due {
+            let left = EXPIRE_FIELDS_PER_SLICE_MAX - deleted;
+            deleted += self.ctx(*db).expire_due_fields(*db, key, left);
+            self.end_unit(false);
+            if deleted >= EXPIRE_FIELDS_PER_SLICE_MAX {
+                break;
+            }
+        }
+        self.serve_blocked();
+        self.note_cycle("expire-cycle", begun_us);
+        deleted
+    }
+
+    /// Hash fields that have expired on this node since the last CONFIG RESETSTAT.
+    pub fn expired_fields(&self) -> u64 {
+        self.record.expired_fields
+    }
+
+    /// Resets the engine's counters, for CONFIG RESETSTAT.
+    pub fn reset_stats(&mut self) {
+        self.stats = Stats::default();
+        self.record.expired_fields = 0;
+    }
+
+    /// Starts a session's watch of a key. `dirty` is raised when the key changes.
+    pub fn watch(&mut self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) {
+        let expired = self.ks.has_expired(db, key, self.now_ms());
+        let since = self.ctx(db).expired_until();
+        self.watches.add_since(db, key, expired, since, dirty);
+    }
+
+    /// Whether a watched key, or one of its fields, has expired since the watch began and is not
+    /// deleted yet. The deletion would have raised `dirty`.
+    pub fn expired_since_watch(&self, db: u32, key: &[u8], dirty: &Arc<AtomicBool>) -> bool {
+        let now = self.now_ms();
+        if self.ks.has_expired(db, key, now) {
+            return !self.watches.counts_expired(db, key, dirty);
+        }
+        let hash = self.ks.entry(db, key).and_then(|e| as_hash(&e.value));
+        hash.is_some_and(|hash| {
+            hash.earliest().is_some_and(|at| self.ks.is_past(at, now))
+                && hash.count_due(now) > hash.count_due(self.watches.since(db, key, dirty))
+        })
+    }
+}
