@@ -1,17 +1,21 @@
-//! Compares the command table with what a running Redis 7.2 reports of its commands, which is kept
-//! in `compat/redis-7.2-commands.json`. Always: every entry and every field.
+//! Compares the command table with what running servers report: Redis 7.2 for its commands, and
+//! Valkey 9.1 or Redis 8.8 for later commands and options. Always: every entry and every field.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
 use pontoon_engine::command::table::{
     Argument, Begin, COUNT, Find, Flags, KeySpec, SPECS, Spec, by_full_name, key,
 };
-use pontoon_testkit::EXTENSIONS;
+use pontoon_testkit::{ADDITIONS, EXTENSIONS};
 
 /// What Redis 7.2.6 replied to COMMAND and COMMAND DOCS.
 const REFERENCE: &str = include_str!("compat/redis-7.2-commands.json");
+
+/// What Valkey 9.1 and Redis 8.8 replied: whole entries for the commands that Redis 7.2 lacks, and
+/// for the others only the fields that have grown since.
+const LATER: &str = include_str!("compat/later-commands.json");
 
 /// Every command and subcommand of the reference by its full name.
 fn entries(reference: &Value) -> Vec<(&String, &Value)> {
@@ -149,17 +153,43 @@ fn check(name: &str, spec: &Spec, expected: &Value) {
 #[test]
 fn the_table_is_redis() {
     let reference: Value = serde_json::from_str(REFERENCE).expect("the reference is JSON");
-    let entries = entries(&reference);
-    assert_eq!(entries.len(), 241 + 129);
+    let later: Value = serde_json::from_str(LATER).expect("the reference is JSON");
+    let mut expected: BTreeMap<&str, Value> = entries(&reference)
+        .into_iter()
+        .map(|(name, entry)| (name.as_str(), entry.clone()))
+        .collect();
+    assert_eq!(expected.len(), 241 + 129);
+    let later = entries(&later);
+    let added = later.iter().map(|(name, _)| name.as_str());
+    assert_eq!(
+        set(added.filter(|name| !expected.contains_key(name))),
+        set(ADDITIONS.iter().copied())
+    );
+    for (name, fields) in later {
+        let entry = expected.entry(name.as_str()).or_default();
+        for (field, value) in fields.as_object().expect("an object") {
+            entry[field] = value.clone();
+        }
+    }
     assert_eq!(
         COUNT,
-        entries.len() + EXTENSIONS.len(),
-        "list a command that Redis 7.2 lacks in EXTENSIONS, in tests/testkit/lib.rs"
+        expected.len() + EXTENSIONS.len(),
+        "list a command that Redis 7.2 lacks in ADDITIONS or EXTENSIONS, in tests/testkit/lib.rs"
     );
-    for (name, expected) in entries {
+    for (name, expected) in &expected {
         let spec =
             by_full_name(name.as_bytes()).unwrap_or_else(|| panic!("{name} is not in the table"));
         check(name, spec, expected);
+    }
+}
+
+/// An older node cannot parse an ACL rule that names an addition.
+#[test]
+fn only_additions_need_a_later_cluster_version() {
+    for spec in &SPECS {
+        let name = spec.full_name;
+        let is_later = spec.cluster_version() > 1;
+        assert_eq!(is_later, ADDITIONS.contains(&name), "{name}");
     }
 }
 

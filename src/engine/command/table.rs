@@ -1,10 +1,9 @@
-//! The command table: the metadata of every Redis 7.2 command, for clients, dispatch checks and
-//! tools.
+//! The command table: the metadata of every command, for clients, dispatch checks and tools.
 //!
 //! Invariants: each command has one line in `data`, the single source of its metadata, and one in
 //! `docs`. Derived facts (implied ACL categories, the legacy key range, movable keys, the name
 //! index) are computed at compile time. Subcommands follow their container.
-//! `tests/command_table.rs` compares every entry with what Redis 7.2 reports.
+//! `tests/command_table.rs` compares every entry with what Redis or Valkey reports.
 
 mod arguments;
 mod data;
@@ -36,7 +35,7 @@ pub struct Spec {
     pub arity: i16,
     /// Where its documentation stands.
     pub group: Group,
-    /// The version of Redis that brought it.
+    /// The version of Redis that introduced it, or of Valkey if Redis lacks it.
     pub since: &'static str,
     /// What it does and where it may run.
     pub flags: Flags,
@@ -91,6 +90,11 @@ impl Spec {
     /// The arguments behind its name.
     pub fn arguments(&self) -> Vec<Argument> {
         arguments::parse(docs::DOCS[self.id as usize].2).expect("a syntax that a test has read")
+    }
+
+    /// The first cluster version whose nodes all know this command's name.
+    pub fn cluster_version(&self) -> u32 {
+        if self.since > "7.2.0" { 2 } else { 1 }
     }
 
     /// Whether some argument may be a key.

@@ -11,9 +11,10 @@ const TYPES: [(&str, &str); 6] = [
     (
         "integer",
         "bit bits client-id cluster-bus-port config-epoch count cursor db decrement destination-db end \
-         end-slot entries-added entries-read frequency increment index index1 index2 len limit \
-         milliseconds min-match-len ms num-matches numkeys numlocal numreplicas offset port protover \
-         rank seconds slot start start-slot stop ttl version weight",
+         end-slot entries-added entries-read frequency idle increment index index1 index2 len limit \
+         maxage milliseconds min-match-len ms num-matches num-vertices numfields numids numkeys \
+         numlocal numreplicas offset port protover rank seconds slot start start-slot stop ttl \
+         version weight",
     ),
     (
         "double",

@@ -1,9 +1,11 @@
 //! The command table's data, one line per command.
 //!
-//! The columns are: variant, name, arity, group, the Redis version that introduced it, flags, ACL
-//! categories beyond those that the flags imply, tips, and key specs.
+//! The columns are: variant, name, arity, group, the Redis version that introduced it (Valkey's for
+//! a command that Redis lacks), flags, ACL categories beyond those that the flags imply, tips, and
+//! key specs.
 //!
-//! Invariant: lines are sorted by name, and subcommands follow their container.
+//! Invariant: lines are sorted by name, and subcommands follow their container. A new line
+//! therefore renumbers `CommandId`, so commands are stored and sent to other nodes by name only.
 
 use super::key::*;
 use super::{Begin, Categories, Find, Flags, Group, KeySpec, Spec, derive};
@@ -29,13 +31,18 @@ const fn range(at: i16, last: i16, step: i16, flags: u16) -> KeySpec {
 
 /// A count at a fixed place, and that many keys behind it.
 const fn counted(at: i16, flags: u16) -> KeySpec {
+    counted_every(at, 1, flags)
+}
+
+/// A count at a fixed place, and that many keys behind it, `step` arguments apart.
+const fn counted_every(at: i16, step: i16, flags: u16) -> KeySpec {
     KeySpec {
         flags,
         begin: Begin::Index(at),
         find: Find::Counted {
             count_at: 0,
             first: 1,
-            step: 1,
+            step,
         },
         notes: "",
     }
@@ -157,6 +164,7 @@ table! {
     Bzpopmin: "bzpopmin" -3 SortedSet "5.0.0" [WRITE BLOCKING FAST] [SORTED_SET] [] [range(1, -2, 1, RW | ACCESS | DELETE)];
     Client: "client" -2 Connection "2.4.0" [] [] [] [];
     ClientCaching in Client: "client|caching" 3 Connection "6.0.0" [NOSCRIPT LOADING STALE] [CONNECTION] [] [];
+    ClientCapa in Client: "client|capa" -3 Connection "8.0.0" [NOSCRIPT LOADING STALE ALLOW_BUSY] [CONNECTION] [] [];
     ClientGetname in Client: "client|getname" 2 Connection "2.6.9" [NOSCRIPT LOADING STALE] [CONNECTION] [] [];
     ClientGetredir in Client: "client|getredir" 2 Connection "6.0.0" [NOSCRIPT LOADING STALE] [CONNECTION] [] [];
     ClientHelp in Client: "client|help" 2 Connection "5.0.0" [LOADING STALE] [CONNECTION] [] [];
@@ -211,6 +219,11 @@ table! {
     CommandHelp in Command: "command|help" 2 Server "5.0.0" [LOADING STALE] [CONNECTION] [] [];
     CommandInfo in Command: "command|info" -2 Server "2.8.13" [LOADING STALE] [CONNECTION] [NONDETERMINISTIC_OUTPUT_ORDER] [];
     CommandList in Command: "command|list" -2 Server "7.0.0" [LOADING STALE] [CONNECTION] [NONDETERMINISTIC_OUTPUT_ORDER] [];
+    Commandlog: "commandlog" -2 Server "8.1.0" [] [] [] [];
+    CommandlogGet in Commandlog: "commandlog|get" 4 Server "8.1.0" [ADMIN LOADING STALE] [] [ALL_NODES NONDETERMINISTIC_OUTPUT] [];
+    CommandlogHelp in Commandlog: "commandlog|help" 2 Server "8.1.0" [LOADING STALE] [] [] [];
+    CommandlogLen in Commandlog: "commandlog|len" 3 Server "8.1.0" [ADMIN LOADING STALE] [] [ALL_NODES AGG_SUM NONDETERMINISTIC_OUTPUT] [];
+    CommandlogReset in Commandlog: "commandlog|reset" 3 Server "8.1.0" [ADMIN LOADING STALE] [] [ALL_NODES ALL_SUCCEEDED] [];
     Config: "config" -2 Server "2.0.0" [] [] [] [];
     ConfigGet in Config: "config|get" -3 Server "2.0.0" [ADMIN NOSCRIPT LOADING STALE] [] [] [];
     ConfigHelp in Config: "config|help" 2 Server "5.0.0" [LOADING STALE] [] [] [];
@@ -223,6 +236,9 @@ table! {
     Decr: "decr" 2 String "1.0.0" [WRITE DENYOOM FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
     Decrby: "decrby" 3 String "1.0.0" [WRITE DENYOOM FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
     Del: "del" -2 Generic "1.0.0" [WRITE] [KEYSPACE] [MULTI_SHARD AGG_SUM] [range(1, -1, 1, RM | DELETE)];
+    Delex: "delex" -2 String "8.4.0" [WRITE FAST] [STRING] [] [one(1, RW | DELETE | VARIABLE_FLAGS)];
+    Delifeq: "delifeq" 3 String "9.0.0" [WRITE FAST] [STRING] [] [one(1, RM | DELETE)];
+    Digest: "digest" 2 String "8.4.0" [READONLY FAST] [STRING] [] [one(1, RO | ACCESS)];
     Discard: "discard" 1 Transactions "2.0.0" [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] [TRANSACTION] [] [];
     Dump: "dump" 2 Generic "2.6.0" [READONLY] [KEYSPACE] [NONDETERMINISTIC_OUTPUT] [one(1, RO | ACCESS)];
     Echo: "echo" 2 Connection "1.0.0" [LOADING STALE FAST] [CONNECTION] [] [];
@@ -269,23 +285,36 @@ table! {
     Hdel: "hdel" -3 Hash "2.0.0" [WRITE FAST] [HASH] [] [one(1, RW | DELETE)];
     Hello: "hello" -1 Connection "6.0.0" [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY] [CONNECTION] [] [];
     Hexists: "hexists" 3 Hash "2.0.0" [READONLY FAST] [HASH] [] [one(1, RO)];
+    Hexpire: "hexpire" -6 Hash "7.4.0" [WRITE FAST] [HASH] [] [one(1, RW | UPDATE)];
+    Hexpireat: "hexpireat" -6 Hash "7.4.0" [WRITE FAST] [HASH] [] [one(1, RW | UPDATE)];
+    Hexpiretime: "hexpiretime" -5 Hash "7.4.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
     Hget: "hget" 3 Hash "2.0.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
     Hgetall: "hgetall" 2 Hash "2.0.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT_ORDER] [one(1, RO | ACCESS)];
+    Hgetdel: "hgetdel" -5 Hash "8.0.0" [WRITE FAST] [HASH] [] [one(1, RW | ACCESS | DELETE)];
+    Hgetex: "hgetex" -5 Hash "8.0.0" [WRITE FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE).noted("RW and UPDATE because it may change when the fields expire")];
     Hincrby: "hincrby" 4 Hash "2.0.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE)];
     Hincrbyfloat: "hincrbyfloat" 4 Hash "2.6.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | ACCESS | UPDATE)];
     Hkeys: "hkeys" 2 Hash "2.0.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT_ORDER] [one(1, RO | ACCESS)];
     Hlen: "hlen" 2 Hash "2.0.0" [READONLY FAST] [HASH] [] [one(1, RO)];
     Hmget: "hmget" -3 Hash "2.0.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
     Hmset: "hmset" -4 Hash "2.0.0" [WRITE DENYOOM FAST DEPRECATED] [HASH] [] [one(1, RW | UPDATE)];
+    Hpersist: "hpersist" -5 Hash "7.4.0" [WRITE FAST] [HASH] [] [one(1, RW | UPDATE)];
+    Hpexpire: "hpexpire" -6 Hash "7.4.0" [WRITE FAST] [HASH] [] [one(1, RW | UPDATE)];
+    Hpexpireat: "hpexpireat" -6 Hash "7.4.0" [WRITE FAST] [HASH] [] [one(1, RW | UPDATE)];
+    Hpexpiretime: "hpexpiretime" -5 Hash "7.4.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
+    Hpttl: "hpttl" -5 Hash "7.4.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
     Hrandfield: "hrandfield" -2 Hash "6.2.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT] [one(1, RO | ACCESS)];
     Hscan: "hscan" -3 Hash "2.8.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT] [one(1, RO | ACCESS)];
     Hset: "hset" -4 Hash "2.0.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | UPDATE)];
+    Hsetex: "hsetex" -6 Hash "8.0.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | INSERT)];
     Hsetnx: "hsetnx" 4 Hash "2.0.0" [WRITE DENYOOM FAST] [HASH] [] [one(1, RW | INSERT)];
     Hstrlen: "hstrlen" 3 Hash "3.2.0" [READONLY FAST] [HASH] [] [one(1, RO)];
+    Httl: "httl" -5 Hash "7.4.0" [READONLY FAST] [HASH] [] [one(1, RO | ACCESS)];
     Hvals: "hvals" 2 Hash "2.0.0" [READONLY] [HASH] [NONDETERMINISTIC_OUTPUT_ORDER] [one(1, RO | ACCESS)];
     Incr: "incr" 2 String "1.0.0" [WRITE DENYOOM FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
     Incrby: "incrby" 3 String "1.0.0" [WRITE DENYOOM FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
     Incrbyfloat: "incrbyfloat" 3 String "2.6.0" [WRITE DENYOOM FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
+    Increx: "increx" -2 String "8.8.0" [WRITE DENYOOM FAST] [STRING] [] [one(1, RW | ACCESS | UPDATE)];
     Info: "info" -1 Server "1.0.0" [LOADING STALE] [DANGEROUS] [NONDETERMINISTIC_OUTPUT ALL_SHARDS RESPONSE_SPECIAL] [];
     Keys: "keys" 2 Generic "1.0.0" [READONLY] [DANGEROUS KEYSPACE] [ALL_SHARDS NONDETERMINISTIC_OUTPUT_ORDER] [];
     Lastsave: "lastsave" 1 Server "1.0.0" [LOADING STALE FAST] [ADMIN DANGEROUS] [NONDETERMINISTIC_OUTPUT] [];
@@ -330,6 +359,7 @@ table! {
     Monitor: "monitor" 1 Server "1.0.0" [ADMIN NOSCRIPT LOADING STALE] [] [] [];
     Move: "move" 3 Generic "1.0.0" [WRITE FAST] [KEYSPACE] [] [one(1, RW | ACCESS | UPDATE)];
     Mset: "mset" -3 String "1.0.1" [WRITE DENYOOM] [STRING] [MULTI_SHARD ALL_SUCCEEDED] [range(1, -1, 2, OW | UPDATE)];
+    Msetex: "msetex" -4 String "8.4.0" [WRITE DENYOOM] [STRING] [MULTI_SHARD ALL_SUCCEEDED] [counted_every(1, 2, OW | UPDATE)];
     Msetnx: "msetnx" -3 String "1.0.1" [WRITE DENYOOM] [STRING] [] [range(1, -1, 2, OW | INSERT)];
     Multi: "multi" 1 Transactions "1.2.0" [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] [TRANSACTION] [] [];
     Object: "object" -2 Generic "2.2.3" [] [] [] [];
@@ -388,6 +418,7 @@ table! {
     ScriptHelp in Script: "script|help" 2 Scripting "5.0.0" [LOADING STALE] [SCRIPTING] [] [];
     ScriptKill in Script: "script|kill" 2 Scripting "2.6.0" [NOSCRIPT ALLOW_BUSY] [SCRIPTING] [ALL_SHARDS ONE_SUCCEEDED] [];
     ScriptLoad in Script: "script|load" 3 Scripting "2.6.0" [NOSCRIPT STALE] [SCRIPTING] [ALL_NODES ALL_SUCCEEDED] [];
+    ScriptShow in Script: "script|show" 3 Scripting "8.0.0" [NOSCRIPT STALE] [SCRIPTING] [] [];
     Sdiff: "sdiff" -2 Set "1.0.0" [READONLY] [SET] [NONDETERMINISTIC_OUTPUT_ORDER] [range(1, -1, 1, RO | ACCESS)];
     Sdiffstore: "sdiffstore" -3 Set "1.0.0" [WRITE DENYOOM] [SET] [] [one(1, OW | UPDATE), range(2, -1, 1, RO | ACCESS)];
     Select: "select" 2 Connection "1.0.0" [LOADING STALE FAST] [CONNECTION] [] [];
@@ -437,10 +468,12 @@ table! {
     Waitaof: "waitaof" 4 Generic "7.2.0" [NOSCRIPT] [CONNECTION] [ALL_SHARDS AGG_MIN] [];
     Watch: "watch" -2 Transactions "2.2.0" [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] [TRANSACTION] [] [range(1, -1, 1, RO)];
     Xack: "xack" -4 Stream "5.0.0" [WRITE FAST] [STREAM] [] [one(1, RW | UPDATE)];
+    Xackdel: "xackdel" -6 Stream "8.2.0" [WRITE FAST] [STREAM] [] [one(1, RW | UPDATE | DELETE)];
     Xadd: "xadd" -5 Stream "5.0.0" [WRITE DENYOOM FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | UPDATE).noted("UPDATE rather than INSERT because it may also trim")];
     Xautoclaim: "xautoclaim" -6 Stream "6.2.0" [WRITE FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | DELETE)];
     Xclaim: "xclaim" -6 Stream "5.0.0" [WRITE FAST] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RW | UPDATE)];
     Xdel: "xdel" -3 Stream "5.0.0" [WRITE FAST] [STREAM] [] [one(1, RW | DELETE)];
+    Xdelex: "xdelex" -5 Stream "8.2.0" [WRITE FAST] [STREAM] [] [one(1, RW | DELETE)];
     Xgroup: "xgroup" -2 Stream "5.0.0" [] [] [] [];
     XgroupCreate in Xgroup: "xgroup|create" -5 Stream "5.0.0" [WRITE DENYOOM] [STREAM] [] [one(2, RW | INSERT)];
     XgroupCreateconsumer in Xgroup: "xgroup|createconsumer" 5 Stream "6.2.0" [WRITE DENYOOM] [STREAM] [] [one(2, RW | INSERT)];
@@ -454,6 +487,7 @@ table! {
     XinfoHelp in Xinfo: "xinfo|help" 2 Stream "5.0.0" [LOADING STALE] [STREAM] [] [];
     XinfoStream in Xinfo: "xinfo|stream" -3 Stream "5.0.0" [READONLY] [STREAM] [] [one(2, RO | ACCESS)];
     Xlen: "xlen" 2 Stream "5.0.0" [READONLY FAST] [STREAM] [] [one(1, RO)];
+    Xnack: "xnack" -7 Stream "8.8.0" [WRITE FAST] [STREAM] [] [one(1, RW | UPDATE)];
     Xpending: "xpending" -3 Stream "5.0.0" [READONLY] [STREAM] [NONDETERMINISTIC_OUTPUT] [one(1, RO | ACCESS)];
     Xrange: "xrange" -4 Stream "5.0.0" [READONLY] [STREAM] [] [one(1, RO | ACCESS)];
     Xread: "xread" -4 Stream "5.0.0" [READONLY BLOCKING] [STREAM] [] [after("STREAMS", 1, -1, 2, RO | ACCESS)];

@@ -103,7 +103,8 @@ fn by_specs(spec: &Spec, args: &[&[u8]], routed: bool, keys: &mut Keys) -> Optio
             } => {
                 let keys = parse_i64(args.get((begin + i64::from(count_at)) as usize)?)?;
                 let first = begin + i64::from(first);
-                (first, first.checked_add(keys)?.checked_sub(1)?, step)
+                let span = keys.checked_sub(1)?.checked_mul(i64::from(step))?;
+                (first, first.checked_add(span)?, step)
             }
         };
         if first >= count && !keys.is_empty() {
@@ -154,6 +155,11 @@ fn by_command(id: CommandId, args: &[&[u8]], keys: &mut Keys) {
                 key::OW | key::UPDATE
             };
             push(1, flags);
+        }
+        CommandId::Delex => {
+            let conditions = ["ifeq", "ifne", "ifdeq", "ifdne"];
+            let compares = (2..args.len()).any(|at| conditions.iter().any(|word| is(at, word)));
+            push(1, if compares { key::RW } else { key::RM } | key::DELETE);
         }
         CommandId::Bitfield => {
             let flags = if bitfield_writes(args) {
@@ -344,6 +350,11 @@ mod tests {
         check_names("blmpop 0 2 a b left", "a b");
         check_names("zinter 2 a b", "a b");
         check_names("fcall f 1 a b", "a");
+        check("msetex 2 a 1 b 2 nx", &["a OW update", "b OW update"]);
+        check_names("msetex 1 a 1 b 2", "a");
+        check_names("msetex 2 a 1", "");
+        check_names("msetex 0 a 1", "");
+        check_names("msetex 9223372036854775807 a 1", "");
     }
 
     #[test]
@@ -362,6 +373,9 @@ mod tests {
     fn grammar() {
         check("set k v", &["k OW update"]);
         check("set k v px 1 GET", &["k RW access update"]);
+        check("set k v ifeq w", &["k OW update"]);
+        check("delex k", &["k RM delete"]);
+        check("delex k ifdne 0", &["k RW delete"]);
         check("bitfield k get u8 0", &["k RO access"]);
         check("bitfield k overflow sat get u8 0", &["k RO access"]);
         check("bitfield k get u8 0 set u8 0 1", &["k RW access update"]);
