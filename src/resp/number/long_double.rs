@@ -21,6 +21,11 @@ impl LongDouble {
     /// Zero: what an absent key counts as.
     pub const ZERO: Self = Self(X87DoubleExtended::ZERO);
 
+    /// The largest finite number.
+    pub fn largest() -> Self {
+        Self(X87DoubleExtended::largest())
+    }
+
     /// As C's strtold takes it; None for NaN, for space around it, for what overflows or vanishes.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if let Some(value) = parse_i64(text) {
@@ -91,6 +96,14 @@ impl std::ops::Add for LongDouble {
 
     fn add(self, other: Self) -> Self {
         Self((self.0 + other.0).value)
+    }
+}
+
+impl std::ops::Sub for LongDouble {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self((self.0 - other.0).value)
     }
 }
 

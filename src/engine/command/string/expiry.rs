@@ -20,7 +20,7 @@ pub enum Unit {
 
 impl Unit {
     /// Takes the next argument if it names a unit.
-    fn take(cursor: &mut Cursor<'_>) -> Option<Unit> {
+    pub fn take(cursor: &mut Cursor<'_>) -> Option<Unit> {
         let units = [
             ("EX", Unit::Ex),
             ("PX", Unit::Px),

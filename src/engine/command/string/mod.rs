@@ -3,12 +3,16 @@
 //! Invariant: a value is replaced by one mutation with its final bytes and absolute expiry. A
 //! partial change is logged as a mutation of that part only.
 
-mod expiry;
+mod compare;
+pub(crate) mod expiry;
 mod get;
 mod incr;
+mod increx;
 mod lcs;
 mod range;
 mod set;
+#[cfg(test)]
+mod tests;
 
 use super::Handler;
 
@@ -19,6 +23,9 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("append", range::append),
     ("decr", incr::decr),
     ("decrby", incr::decrby),
+    ("delex", compare::delex),
+    ("delifeq", compare::delifeq),
+    ("digest", compare::digest),
     ("get", get::get),
     ("getdel", get::getdel),
     ("getex", get::getex),
@@ -27,9 +34,11 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("incr", incr::incr),
     ("incrby", incr::incrby),
     ("incrbyfloat", incr::incrbyfloat),
+    ("increx", increx::increx),
     ("lcs", lcs::lcs),
     ("mget", get::mget),
     ("mset", set::mset),
+    ("msetex", set::msetex),
     ("msetnx", set::msetnx),
     ("psetex", set::psetex),
     ("set", set::set),

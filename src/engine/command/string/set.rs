@@ -1,23 +1,45 @@
-//! Commands that write whole values: SET and its older forms, GETSET, MSET and MSETNX.
+//! Commands that write whole values: SET and its older forms, GETSET, MSET, MSETNX and MSETEX.
 //!
 //! As in Redis, an expiry in the past is stored as given, and the key is deleted at its next
 //! lookup.
 
 use pontoon_resp::ReplyBuffer;
 
+use super::super::args::int_between;
 use super::super::settings::notify;
 use super::super::{Args, CommandError, Ctx, Cursor};
+use super::compare::Comparison;
 use super::expiry::{Lifetime, Unit};
 use super::get::reply_value;
 
 /// On what condition a value is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum When {
+enum When<'a> {
     Always,
     /// NX: the key must be absent.
     Absent,
     /// XX: the key must be present.
     Present,
+    /// IFEQ and its relatives.
+    Compares(Comparison<'a>),
+}
+
+impl When<'_> {
+    /// Takes NX or XX if it is next; says whether it was. Either may be repeated.
+    fn take_presence(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, CommandError> {
+        let when = if cursor.keyword("NX") {
+            When::Absent
+        } else if cursor.keyword("XX") {
+            When::Present
+        } else {
+            return Ok(false);
+        };
+        if *self != When::Always && *self != when {
+            return Err(CommandError::SYNTAX);
+        }
+        *self = when;
+        Ok(true)
+    }
 }
 
 /// SET and its forms, with their arguments told apart.
@@ -26,7 +48,7 @@ struct Set<'a> {
     command: &'static str,
     key: &'a [u8],
     value: &'a [u8],
-    when: When,
+    when: When<'a>,
     lifetime: Lifetime<'a>,
     /// Reply the value that was there.
     get: bool,
@@ -48,25 +70,20 @@ impl<'a> Set<'a> {
         let mut set = Set::new("set", args[1], args[2]);
         let mut cursor = Cursor::from(args, 3);
         while !cursor.is_empty() {
-            if cursor.keyword("NX") {
-                set.require(When::Absent)?;
-            } else if cursor.keyword("XX") {
-                set.require(When::Present)?;
-            } else if cursor.keyword("GET") {
+            if set.when.take_presence(&mut cursor)? || set.lifetime.take_for_set(&mut cursor)? {
+                continue;
+            }
+            if cursor.keyword("GET") {
                 set.get = true;
-            } else if !set.lifetime.take_for_set(&mut cursor)? {
+            } else if set.when == When::Always
+                && let Some(comparison) = Comparison::take(&mut cursor)?
+            {
+                set.when = When::Compares(comparison);
+            } else {
                 return Err(CommandError::SYNTAX);
             }
         }
         Ok(set)
-    }
-
-    fn require(&mut self, when: When) -> Result<(), CommandError> {
-        if self.when != When::Always && self.when != when {
-            return Err(CommandError::SYNTAX);
-        }
-        self.when = when;
-        Ok(())
     }
 
     /// Sets the value where the condition holds; says whether it did. Replies only what GET asks for.
@@ -75,10 +92,18 @@ impl<'a> Set<'a> {
         if self.get {
             reply_value(ctx, self.key, out)?;
         }
-        let was = ctx.lookup_write(self.key).map(|entry| entry.expire_at);
+        let entry = ctx.lookup_write(self.key);
+        let was = entry.map(|entry| entry.expire_at);
         match self.when {
             When::Absent if was.is_some() => return Ok(false),
             When::Present if was.is_none() => return Ok(false),
+            When::Compares(comparison) => {
+                let value = entry.map(|e| e.value.as_str().ok_or(CommandError::WRONG_TYPE));
+                if !comparison.holds(value.transpose()?)? {
+                    return Ok(false);
+                }
+                ctx.propagate_changes();
+            }
             _ => {}
         }
         let expire_at = match self.lifetime {
@@ -94,7 +119,8 @@ impl<'a> Set<'a> {
     }
 }
 
-/// SET key value [NX | XX] [GET] [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+/// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]
 pub fn set(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let set = Set::parse(args)?;
     let done = set.run(ctx, out)?;
@@ -177,6 +203,41 @@ pub fn msetnx(
         }
     }
     set_all(ctx, pairs)?;
+    out.int(1);
+    Ok(())
+}
+
+/// MSETEX numkeys key value [key value ...] [NX | XX]
+/// [EX seconds | PX ms | EXAT time | PXAT time | KEEPTTL]: all of the keys, or none.
+pub fn msetex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let count = int_between(args[1], 1, i64::from(i32::MAX))
+        .map_err(|_| CommandError::new("ERR invalid numkeys value or out of range"))?;
+    let end = 2 + 2 * count as usize;
+    let pairs = args.get(2..end).ok_or(CommandError::SYNTAX)?;
+    let (mut when, mut lifetime) = (When::Always, Lifetime::Unsaid);
+    let mut cursor = Cursor::from(args, end);
+    while !cursor.is_empty() {
+        if !when.take_presence(&mut cursor)? && !lifetime.take_for_set(&mut cursor)? {
+            return Err(CommandError::SYNTAX);
+        }
+    }
+    // An invalid expiry is reported even if the condition fails.
+    lifetime.resolve(ctx.now, "msetex")?;
+    let fails = |pair: &[&[u8]]| ctx.lookup_write(pair[0]).is_some() != (when == When::Present);
+    if when != When::Always && pairs.chunks_exact(2).any(fails) {
+        out.int(0);
+        return Ok(());
+    }
+    ctx.propagate_changes();
+    for pair in pairs.chunks_exact(2) {
+        let mut set = Set::new("msetex", pair[0], pair[1]);
+        set.lifetime = lifetime;
+        set.run(ctx, out)?;
+    }
     out.int(1);
     Ok(())
 }

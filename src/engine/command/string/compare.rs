@@ -1,0 +1,127 @@
+//! Commands that depend on a string's current value: DELIFEQ, DELEX and DIGEST, and the comparisons
+//! that DELEX shares with SET.
+//!
+//! Invariant: Redis replicas are sent the outcome, never the comparison, which Redis 7.2 lacks.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::types::Str;
+use pontoon_resp::ReplyBuffer;
+
+use super::super::settings::notify;
+use super::super::{Args, CommandError, Ctx, Cursor};
+
+/// The length of a digest in hexadecimal digits.
+const DIGEST_LEN: usize = 16;
+
+/// IFEQ, IFNE, IFDEQ or IFDNE, with its argument.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Comparison<'a> {
+    operand: &'a [u8],
+    by_digest: bool,
+    wants_equal: bool,
+}
+
+impl<'a> Comparison<'a> {
+    /// Takes the next two arguments if they are a comparison.
+    pub fn take(cursor: &mut Cursor<'a>) -> Result<Option<Self>, CommandError> {
+        for (word, by_digest, wants_equal) in [
+            ("IFEQ", false, true),
+            ("IFNE", false, false),
+            ("IFDEQ", true, true),
+            ("IFDNE", true, false),
+        ] {
+            if cursor.keyword(word) {
+                return Ok(Some(Comparison {
+                    operand: cursor.next()?,
+                    by_digest,
+                    wants_equal,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the comparison holds. A missing key equals nothing. As in Redis, only a digest's
+    /// length is validated, and only if there is a value to compare.
+    pub fn holds(self, value: Option<&Str>) -> Result<bool, CommandError> {
+        let equal = match value {
+            None => false,
+            Some(value) if !self.by_digest => value.as_bytes()[..] == *self.operand,
+            Some(value) if self.operand.len() == DIGEST_LEN => digest_of(value)
+                .as_bytes()
+                .eq_ignore_ascii_case(self.operand),
+            Some(_) => {
+                return Err(CommandError::new(
+                    "ERR must be exactly 16 hexadecimal characters",
+                ));
+            }
+        };
+        Ok(equal == self.wants_equal)
+    }
+}
+
+fn digest_of(value: &Str) -> String {
+    format!("{:0DIGEST_LEN$x}", xxh3_64(&value.as_bytes()))
+}
+
+/// DIGEST key
+pub fn digest(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let digest = ctx.string(args[1])?.map(digest_of);
+    out.bulk_or_null(digest.as_deref().map(str::as_bytes));
+    Ok(())
+}
+
+/// DELIFEQ key value
+pub fn delifeq(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let value = ctx.string_write(args[1])?;
+    let equal = value.is_some_and(|value| value.as_bytes()[..] == *args[2]);
+    delete_if(ctx, args[1], equal, out)
+}
+
+/// DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]
+pub fn delex(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let key = args[1];
+    let deletes = match args.len() {
+        2 => ctx.lookup_write(key).is_some(),
+        // Redis reads the condition only after it has found a string.
+        4 => match ctx.lookup(key) {
+            None => false,
+            Some(entry) => {
+                let value = entry.value.as_str().ok_or(CommandError::new(
+                    "ERR Key should be of string type if conditions are specified",
+                ))?;
+                let comparison = Comparison::take(&mut Cursor::from(args, 2))?.ok_or(
+                    CommandError::new("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"),
+                )?;
+                comparison.holds(Some(value))?
+            }
+        },
+        _ => return Err(CommandError::arity("delex")),
+    };
+    delete_if(ctx, key, deletes, out)
+}
+
+fn delete_if(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    deletes: bool,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    if deletes {
+        ctx.propagate_changes();
+        ctx.apply(Mutation::Del { db: ctx.db, key })?;
+        ctx.notify(notify::GENERIC, "del", key);
+    }
+    out.int(i64::from(deletes));
+    Ok(())
+}
