@@ -33,6 +33,10 @@ pub struct Client {
     bounds: Arc<Bounds>,
     /// The memory of its subscriptions and watched keys.
     pub(crate) names: Arc<Names>,
+    /// What it announced with REPLCONF.
+    pub(crate) announced: Mutex<crate::replicas::Announced>,
+    /// It has sent CLIENT CAPA REDIRECT. Nothing takes that back, not even RESET.
+    pub(crate) capa_redirect: AtomicBool,
 }
 
 /// What a connection costs besides its buffers, bytes: its task, session and parser.
@@ -364,6 +368,8 @@ impl Clients {
             killed: Arc::default(),
             bounds: self.bounds.clone(),
             names: Names::new(self.names.clone()),
+            announced: Mutex::default(),
+            capa_redirect: AtomicBool::new(false),
         });
         all.insert(id, client.clone());
         Some(client)

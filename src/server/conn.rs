@@ -332,7 +332,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
             let gone = self.eof && self.blocked.is_some();
             let behind = (self.behind || self.unseen) && !self.input.is_empty();
-            let ends = self.session.closing || self.eof && self.long.is_none() && !behind;
+            // A client that asked for the copy alone is closed once that has been sent.
+            let copying = self.session.copy_alone && self.blocked.is_some();
+            let ends =
+                self.session.closing && !copying || self.eof && self.long.is_none() && !behind;
             if ends && self.held.is_empty() && !self.flushing || gone {
                 return Poll::Ready(Event::Closed);
             }

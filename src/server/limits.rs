@@ -49,14 +49,25 @@ pub const DEBUG_POPULATE_MAX: u64 = 10_000_000;
 pub const MIGRATIONS_MAX: usize = 16;
 /// Clients that MONITOR at once. Beyond: refused.
 pub const MONITORS_MAX: usize = 64;
-/// Clients that read the replication stream at once. Beyond: SYNC and PSYNC are refused.
+/// Clients that read the replication stream or a copy of the data at once. Beyond: SYNC and PSYNC
+/// are refused.
 pub const REPLICAS_MAX: usize = 16;
-/// Unread bytes of the replication stream per client. Beyond: it is disconnected and must sync
-/// again.
+/// Unread bytes of the replication stream in memory, per client. Beyond: it is disconnected and
+/// must sync again.
 pub const REPLICA_BACKLOG_MAX: usize = 256 * 1024 * 1024;
-/// Memory of a service's data, bytes, above which SYNC and PSYNC are refused: the copy is made
-/// under the engine's lock.
+/// Memory of the data, in bytes, that a server without a store copies under the engine's lock.
+/// Beyond: SYNC and PSYNC are refused. A node streams the copy from its store and has no limit.
 pub const REPLICA_DATA_MAX: u64 = 1024 * 1024 * 1024;
+/// Full copies that are sent at once. Beyond: a replica waits for its turn.
+pub const REPLICA_COPIES_MAX: usize = 4;
+/// Bytes of the replication stream that wait in memory for the end of a replica's full copy.
+/// Beyond: they are moved to disk.
+pub const REPLICA_HELD_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of the replication stream that wait on disk, per replica. Beyond, or when the disk is
+/// nearly full: the replica is disconnected and must sync again.
+pub const REPLICA_SPILL_MAX: u64 = 16 * 1024 * 1024 * 1024;
+/// Bytes of key names that a full copy sorts in memory. Beyond: they are sorted on disk.
+pub const REPLICA_SORT_MAX: usize = 4 * 1024 * 1024;
 /// Replication threads per node: the active one, and those still connecting to a former source.
 /// Beyond: the next REPLICAOF takes effect when one of them exits.
 pub const FOLLOWER_THREADS_MAX: usize = 4;
@@ -81,6 +92,9 @@ pub const CLIENT_NAME_LEN_MAX: usize = 16 * 1024;
 pub const USERS_MAX: usize = 10_000;
 /// Entries of ACL LOG, whatever acllog-max-len says. Beyond: the oldest is dropped.
 pub const ACL_LOG_ENTRIES_MAX: usize = 10_000;
+/// Entries of COMMANDLOG's logs of large requests and replies, each, whatever their settings say.
+/// Beyond: the oldest is dropped.
+pub const SIZE_LOG_ENTRIES_MAX: usize = 10_000;
 /// Bytes of a key, channel or name that an entry of ACL LOG keeps.
 pub const ACL_LOG_OBJECT_LEN_MAX: usize = 1024;
 /// Total bytes of one client's broadcast prefixes. Beyond: CLIENT TRACKING is refused.

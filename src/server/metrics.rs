@@ -183,6 +183,7 @@ struct DataSet {
     bytes: u64,
     maxmemory: u64,
     expired: u64,
+    expired_fields: u64,
     evicted: u64,
     hits: u64,
     misses: u64,
@@ -197,6 +198,7 @@ impl DataSet {
             bytes: core.ks.bytes(),
             maxmemory: core.settings.maxmemory,
             expired: core.stats.expired,
+            expired_fields: core.expired_fields(),
             evicted: core.stats.evicted,
             hits: core.stats.hits,
             misses: core.stats.misses,
@@ -228,6 +230,11 @@ impl Collector for DataSet {
             "pontoon_keys_expired_total",
             "Keys that expired.",
             self.expired,
+        )?;
+        out.counter(
+            "pontoon_hash_fields_expired_total",
+            "Hash fields that expired.",
+            self.expired_fields,
         )?;
         out.counter(
             "pontoon_keys_evicted_total",

@@ -41,8 +41,11 @@ impl Restricted {
     pub fn set(&self, names: BTreeSet<String>) {
         let top = |spec: &Spec| spec.container.map(|id| id.spec().full_name);
         for (spec, flag) in SPECS.iter().zip(&self.ids) {
-            let named = names.contains(spec.full_name)
-                || top(spec).is_some_and(|name| names.contains(name));
+            // COMMANDLOG shows the slow log too, so a list that closes SLOWLOG closes it as well.
+            let is_named = |name: &str| {
+                names.contains(name) || names.contains(&name.replace("commandlog", "slowlog"))
+            };
+            let named = is_named(spec.full_name) || top(spec).is_some_and(is_named);
             flag.store(named, Relaxed);
         }
         *self.names.lock() = names;
@@ -169,5 +172,7 @@ mod tests {
         restricted.set(["save".to_string()].into());
         assert!(!has("config") && !has("config|get") && has("save"));
         assert_eq!(restricted.names(), ["save"]);
+        restricted.set(["slowlog|get".to_string()].into());
+        assert!(has("commandlog|get") && !has("commandlog|len"));
     }
 }

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use pontoon_engine::command::table::{COUNT, CommandId};
 
+use crate::commands::commandlog::SizeLog;
 use crate::limits::{ERROR_KINDS_MAX, LATENCY_SAMPLES_MAX};
 
 /// Rates are taken over this many samples, `SAMPLE_EVERY` apart, as Redis does.
@@ -54,6 +55,8 @@ pub struct Stats {
     events: Mutex<BTreeMap<&'static str, Series>>,
     samples: Mutex<Samples>,
     peak: AtomicU64,
+    pub(crate) large_requests: SizeLog,
+    pub(crate) large_replies: SizeLog,
 }
 
 impl Default for Stats {
@@ -65,6 +68,8 @@ impl Default for Stats {
             events: Mutex::default(),
             samples: Mutex::default(),
             peak: AtomicU64::new(0),
+            large_requests: SizeLog::default(),
+            large_replies: SizeLog::default(),
         }
     }
 }

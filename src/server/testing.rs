@@ -16,6 +16,7 @@ use pontoon_engine::command::Settings;
 use pontoon_engine::command::testing::render;
 use pontoon_engine::{Engine, Outcome};
 use pontoon_keyspace::Keyspace;
+use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, parse_value};
@@ -58,7 +59,11 @@ pub fn server_knowing(
     change: impl FnOnce(&mut Options),
     facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
-    let keyspace = || Keyspace::new(16, Seed::new(1, 2));
+    let keyspace = || {
+        let mut keyspace = Keyspace::new(16, Seed::new(1, 2));
+        keyspace.set_cluster_version(version::known());
+        keyspace
+    };
     let engine = Engine::new(keyspace(), Settings::default());
     engine.set_lease(|| true);
     engine.lock().reset(keyspace(), Default::default(), (0, 0));

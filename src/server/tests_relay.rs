@@ -315,6 +315,23 @@ fn who_waits_when_the_primary_changes_is_served_by_the_next_in_its_turn() {
 }
 
 #[test]
+fn a_capability_follows_its_client_to_the_next_primary() {
+    run(async {
+        let (_ways, worlds) = three();
+        let mut clients = [&worlds[0], &worlds[2]].map(World::client);
+        for client in &mut clients {
+            assert_eq!(ask(client, "CLIENT CAPA REDIRECT").await, "+OK");
+            send(client, "BLPOP k 0\r\n").await;
+        }
+        waits(&worlds[0], 2).await;
+        hand_over(&worlds);
+        waits(&worlds[1], 2).await;
+        let list = ask(&mut worlds[1].client(), "CLIENT LIST CAPA r").await;
+        assert_eq!(list.matches("id=").count(), 2, "{list}");
+    });
+}
+
+#[test]
 fn who_left_while_the_primary_changed_is_served_nothing() {
     run(async {
         let (_ways, worlds) = three();

@@ -157,6 +157,11 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     }
     let last = args.last().copied().unwrap_or_default();
     let row = user.row().map_err(|why| modifier(last, why))?;
+    // An older node could not parse a rule that names a newer command, and would lock the user out.
+    for selector in &user.selectors {
+        let version = selector.cluster_version();
+        x.core.ctx(0).require_cluster_version(version)?;
+    }
     let table = Table::Users;
     if x.core
         .ks

@@ -3,17 +3,16 @@
 //! On a standby these commands concern the standby's own connections. A forwarded session is a
 //! client of the primary.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use pontoon_engine::command::acl::Users;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::help;
-use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
+use pontoon_engine::command::{Args, CommandError, quoted};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
-use crate::clients::Client;
+use super::client_filter::{Filter, Purpose};
+use crate::clients::{About, Client};
 use crate::dispatch::{Exec, Handler};
 use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::session::ReplyMode;
@@ -25,6 +24,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("client|getname", getname),
     ("client|setname", setname),
     ("client|setinfo", setinfo),
+    ("client|capa", capa),
     ("client|reply", reply),
     ("client|kill", kill),
     ("client|no-evict", no_evict),
@@ -49,52 +49,8 @@ pub fn check_name(name: &[u8], text: &str) -> Result<(), CommandError> {
     }
 }
 
-/// What CLIENT LIST and CLIENT KILL call a kind of client.
-#[derive(Clone, Copy, PartialEq)]
-enum Kind {
-    Normal,
-    Pubsub,
-    /// It reads the replication stream.
-    Replica,
-    /// The Redis that the service follows.
-    Master,
-}
-
-fn kind_by_name(name: &[u8]) -> Result<Kind, CommandError> {
-    for (word, kind) in [
-        ("normal", Kind::Normal),
-        ("pubsub", Kind::Pubsub),
-        ("slave", Kind::Replica),
-        ("replica", Kind::Replica),
-        ("master", Kind::Master),
-    ] {
-        if is(name, word) {
-            return Ok(kind);
-        }
-    }
-    Err(CommandError::text(format!(
-        "ERR Unknown client type '{}'",
-        quoted(name)
-    )))
-}
-
-fn kind_of(client: &Client) -> Kind {
-    let about = client.about.lock();
-    // A monitor is like any other client here, in Redis too.
-    if about.source {
-        Kind::Master
-    } else if about.replica {
-        Kind::Replica
-    } else if about.all_subscriptions() > 0 {
-        Kind::Pubsub
-    } else {
-        Kind::Normal
-    }
-}
-
-/// A client's line of CLIENT LIST.
-pub fn line(client: &Client) -> String {
-    let a = client.about.lock().clone();
+/// A client's `flags` in CLIENT LIST.
+pub(super) fn flags(client: &Client, a: &About) -> String {
     let mut flags = String::new();
     for (holds, flag) in [
         (a.monitor, 'O'),
@@ -120,13 +76,26 @@ pub fn line(client: &Client) -> String {
     if flags.is_empty() {
         flags.push('N');
     }
+    flags
+}
+
+/// A client's line of CLIENT LIST.
+pub fn line(client: &Client) -> String {
+    let a = client.about.lock().clone();
+    let flags = flags(client, &a);
+    // Valkey's field, shown only if set so that other lines remain those of Redis 7.2.
+    let capa = if client.capa_redirect.load(Relaxed) {
+        " capa=r"
+    } else {
+        ""
+    };
     let age_ms = client.since.elapsed().as_millis() as u64;
     let (unread, unread_bytes) = client.unread();
     let total = client.memory();
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} \
          multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={unread} omem={unread_bytes} tot-mem={total} \
-         events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}\n",
+         events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{capa}\n",
         client.id,
         client.addr,
         client.laddr,
@@ -168,23 +137,7 @@ fn info(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
 
 fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.show();
-    let all = x.server.clients.list();
-    let shown: Vec<Arc<Client>> = match *args {
-        [_, _] => all,
-        [_, _, option, kind] if is(option, "type") => {
-            let kind = kind_by_name(kind)?;
-            all.into_iter().filter(|c| kind_of(c) == kind).collect()
-        }
-        [_, _, option, ref ids @ ..] if is(option, "id") && !ids.is_empty() => {
-            let mut shown = Vec::new();
-            for id in ids {
-                let id = number::parse_i64(id).ok_or(CommandError::new("ERR Invalid client ID"))?;
-                shown.extend(x.server.clients.get(id as u64));
-            }
-            shown
-        }
-        _ => return Err(CommandError::SYNTAX),
-    };
+    let shown = Filter::parse(x, args, Purpose::List)?.select(x);
     let text: String = shown.iter().map(|c| line(c)).collect();
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())
@@ -233,6 +186,15 @@ fn setinfo(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     Ok(())
 }
 
+/// Unknown capabilities are ignored, so that a driver can declare those of later servers.
+fn capa(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    if args[2..].iter().any(|arg| is(arg, "redirect")) {
+        x.session.client.capa_redirect.store(true, Relaxed);
+    }
+    out.ok();
+    Ok(())
+}
+
 fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let mode = args[2];
     if is(mode, "on") {
@@ -250,98 +212,18 @@ fn reply(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
     Ok(())
 }
 
-/// Which clients CLIENT KILL ends.
-#[derive(Default)]
-struct Filter {
-    addr: Option<Vec<u8>>,
-    laddr: Option<Vec<u8>>,
-    kind: Option<Kind>,
-    id: Option<u64>,
-    user: Option<Vec<u8>>,
-    keep_self: bool,
-}
-
-impl Filter {
-    fn read(args: Args<'_>, users: &Users) -> Result<Filter, CommandError> {
-        let mut filter = Filter {
-            keep_self: true,
-            ..Filter::default()
-        };
-        let mut c = Cursor::from(args, 2);
-        while !c.is_empty() {
-            if c.left() < 2 {
-                return Err(CommandError::SYNTAX);
-            }
-            let (option, value) = (c.next()?, c.next()?);
-            if is(option, "id") {
-                let id = number::parse_i64(value)
-                    .filter(|&id| id > 0)
-                    .ok_or(CommandError::new("ERR client-id should be greater than 0"))?;
-                filter.id = Some(id as u64);
-            } else if is(option, "type") {
-                filter.kind = Some(kind_by_name(value)?);
-            } else if is(option, "addr") {
-                filter.addr = Some(value.to_vec());
-            } else if is(option, "laddr") {
-                filter.laddr = Some(value.to_vec());
-            } else if is(option, "user") {
-                if users.get(value).is_none() {
-                    return Err(CommandError::text(format!(
-                        "ERR No such user '{}'",
-                        quoted(value)
-                    )));
-                }
-                filter.user = Some(value.to_vec());
-            } else if is(option, "skipme") {
-                filter.keep_self = if is(value, "yes") {
-                    true
-                } else if is(value, "no") {
-                    false
-                } else {
-                    return Err(CommandError::SYNTAX);
-                };
-            } else {
-                return Err(CommandError::SYNTAX);
-            }
-        }
-        Ok(filter)
-    }
-
-    fn matches(&self, client: &Client) -> bool {
-        let same = |wanted: &Option<Vec<u8>>, have: &str| {
-            wanted.as_deref().is_none_or(|w| w == have.as_bytes())
-        };
-        same(&self.addr, &client.addr)
-            && same(&self.laddr, &client.laddr)
-            && self
-                .user
-                .as_deref()
-                .is_none_or(|user| client.about.lock().user == user)
-            && self.id.is_none_or(|id| id == client.id)
-            && self.kind.is_none_or(|kind| kind == kind_of(client))
-    }
-}
-
 fn kill(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.session.show();
     let old_form = args.len() == 3;
     let filter = if old_form {
-        Filter {
-            addr: Some(args[2].to_vec()),
-            ..Filter::default()
-        }
+        Filter::address(args[2])
     } else {
-        x.core.refresh_users();
-        Filter::read(args, &x.core.users)?
+        Filter::parse(x, args, Purpose::Kill)?
     };
     let mut killed = 0;
-    for client in x.server.clients.list() {
-        let is_self = client.id == x.session.client.id;
-        if !filter.matches(&client) || is_self && filter.keep_self {
-            continue;
-        }
+    for client in filter.select(x) {
         killed += 1;
-        if is_self {
+        if client.id == x.session.client.id {
             // Its reply is still to leave.
             x.session.closing = true;
         } else {
@@ -455,6 +337,10 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
                 "Choose whether the keys of the next command are tracked.",
             ),
             (
+                "CAPA <option> [options...]",
+                "Declare this client's capabilities. REDIRECT is recorded but changes nothing.",
+            ),
+            (
                 "GETREDIR",
                 "Show the ID of the client that receives this connection's invalidations.",
             ),
@@ -464,11 +350,13 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
             ("KILL <ip:port>", "Disconnect the client at that address."),
             (
                 "KILL <option> <value> [<option> <value> [...]]",
-                "Disconnect clients by ID, ADDR, LADDR, TYPE or USER. SKIPME YES excludes the caller.",
+                "Disconnect the clients that match all filters (see LIST). SKIPME NO includes the caller.",
             ),
             (
                 "LIST [options ...]",
-                "List the clients, one per line. Filter them with TYPE or ID.",
+                "List the clients, one per line. The filters are MAXAGE, IDLE, SKIPME and, each also \
+                 with the prefix NOT-, ID, TYPE, USER, ADDR, LADDR, IP, NAME, FLAGS, LIB-NAME, \
+                 LIB-VER, DB and CAPA.",
             ),
             ("UNPAUSE", "Resume paused clients."),
             (

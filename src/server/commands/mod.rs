@@ -2,8 +2,10 @@
 
 pub mod acl;
 pub mod client;
+mod client_filter;
 pub mod cluster;
 pub mod commandinfo;
+pub(crate) mod commandlog;
 pub mod config;
 pub mod connection;
 pub mod debug;
@@ -23,6 +25,8 @@ pub mod transaction;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_additions;
 
 use std::sync::LazyLock;
 
@@ -36,6 +40,7 @@ static HANDLERS: LazyLock<Vec<Option<Handler>>> = LazyLock::new(|| {
         client::COMMANDS,
         cluster::COMMANDS,
         commandinfo::COMMANDS,
+        commandlog::COMMANDS,
         config::COMMANDS,
         connection::COMMANDS,
         debug::COMMANDS,
@@ -92,6 +97,7 @@ pub fn is_local(name: &str) -> bool {
                 | "config"
                 | "debug"
                 | "slowlog"
+                | "commandlog"
                 | "latency"
                 | "role"
                 | "lolwut"

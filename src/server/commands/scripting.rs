@@ -29,6 +29,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("evalsha_ro", |x, args, out| evalsha(x, args, out, true)),
     ("script|load", load),
     ("script|exists", exists),
+    ("script|show", show),
     ("script|flush", flush),
     ("script|kill", kill),
     ("script|debug", debug),
@@ -175,6 +176,14 @@ fn exists(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     Ok(())
 }
 
+fn show(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    x.wait = x.wait.max(x.core.gate.system());
+    let sha = args[2].to_ascii_lowercase();
+    let body = x.core.ks.system.get(Table::Scripts, &sha);
+    out.bulk(body.ok_or(CommandError::new("NOSCRIPT No matching script."))?);
+    Ok(())
+}
+
 fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if args.len() > 3 || args.len() == 3 && !is(args[2], "sync") && !is(args[2], "async") {
         return Err(CommandError::new(
@@ -241,6 +250,7 @@ fn script_help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(
                 "LOAD <script>",
                 "Cache a script for EVALSHA without running it.",
             ),
+            ("SHOW <sha1>", "Show the source of a cached script."),
         ],
     );
     Ok(())

@@ -1,4 +1,5 @@
-//! SLOWLOG: the commands that took long, newest first, at most slowlog-max-len.
+//! SLOWLOG: the commands that took long, newest first, at most slowlog-max-len. The logs of
+//! COMMANDLOG have the same form.
 
 use std::collections::VecDeque;
 
@@ -32,6 +33,7 @@ pub struct Entry {
     pub id: u64,
     /// When it ran, seconds since 1970.
     pub at: u64,
+    /// How long it ran; in the logs of large requests and replies, their size in bytes.
     pub micros: u64,
     pub args: Vec<Vec<u8>>,
     pub addr: String,
@@ -56,6 +58,25 @@ impl Slowlog {
     /// Forgets all but the newest `max`.
     pub fn keep(&mut self, max: usize) {
         self.entries.truncate(max);
+    }
+
+    pub(super) fn entry_count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Replies with the newest `count` entries.
+    pub(super) fn reply(&self, count: usize, out: &mut ReplyBuffer) {
+        out.array(count.min(self.entries.len()));
+        for entry in self.entries.iter().take(count) {
+            out.array(6);
+            out.int(entry.id as i64);
+            out.int(entry.at as i64);
+            out.int(entry.micros as i64);
+            out.array(entry.args.len());
+            entry.args.iter().for_each(|a| out.bulk(a));
+            out.bulk(entry.addr.as_bytes());
+            out.bulk(entry.name.as_bytes());
+        }
     }
 }
 
@@ -87,32 +108,20 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
     if args.len() > 3 {
         return Err(CommandError::subcommand(args));
     }
-    let count = match args.get(2) {
-        None => 10,
-        Some(count) => match number::parse_i64(count) {
-            Some(-1) => usize::MAX,
-            Some(n) if n >= 0 => n as usize,
-            _ => {
-                return Err(CommandError::new(
-                    "ERR count should be greater than or equal to -1",
-                ));
-            }
-        },
-    };
-    let log = x.server.slowlog.lock();
-    let count = count.min(log.entries.len());
-    out.array(count);
-    for entry in log.entries.iter().take(count) {
-        out.array(6);
-        out.int(entry.id as i64);
-        out.int(entry.at as i64);
-        out.int(entry.micros as i64);
-        out.array(entry.args.len());
-        entry.args.iter().for_each(|a| out.bulk(a));
-        out.bulk(entry.addr.as_bytes());
-        out.bulk(entry.name.as_bytes());
-    }
+    let count = args.get(2).copied().map_or(Ok(10), count)?;
+    x.server.slowlog.lock().reply(count, out);
     Ok(())
+}
+
+/// How many entries are requested; -1 means all.
+pub(super) fn count(arg: &[u8]) -> Result<usize, CommandError> {
+    match number::parse_i64(arg) {
+        Some(-1) => Ok(usize::MAX),
+        Some(n) if n >= 0 => Ok(n as usize),
+        _ => Err(CommandError::new(
+            "ERR count should be greater than or equal to -1",
+        )),
+    }
 }
 
 fn len(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {

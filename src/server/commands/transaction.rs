@@ -169,11 +169,8 @@ fn touched(x: &mut Exec<'_>, watch: &Watch) -> Result<u64, CommandError> {
 
 /// A watched key that has expired since counts as changed; one that had expired when it was watched does not.
 fn watch_expired(x: &Exec<'_>, watch: &Watch) -> bool {
-    let now = x.core.now_ms();
-    watch.keys.iter().any(|(db, key)| {
-        let expired = x.core.ks.has_expired(*db, key, now);
-        expired && !x.core.watches.counts_expired(*db, key, &watch.dirty)
-    })
+    let mut keys = watch.keys.iter();
+    keys.any(|(db, key)| x.core.expired_since_watch(*db, key, &watch.dirty))
 }
 
 fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -181,7 +178,6 @@ fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         return Err(CommandError::new("ERR WATCH inside MULTI is not allowed"));
     }
     let db = x.session.db;
-    let now = x.core.now_ms();
     let watch = &mut x.session.watch;
     if watch.keys.is_empty() {
         watch.era = x.core.era();
@@ -200,12 +196,11 @@ fn watch(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         if x.core.watches.has(db, key, &watch.dirty) {
             continue;
         }
-        let expired = x.core.ks.has_expired(db, key, now);
         watch.wait = watch
             .wait
             .max(x.core.gate.key(db, x.core.ks.seed.hash(key)));
         watch.keys.push((db, account.charge(key)));
-        x.core.watches.add(db, key, expired, &watch.dirty);
+        x.core.watch(db, key, &watch.dirty);
     }
     out.ok();
     Ok(())

@@ -19,6 +19,7 @@ use pontoon_engine::command::{self, Args, CommandError};
 use pontoon_resp::ReplyBuffer;
 
 use super::{Blocked, DispatchResult, Exec, out_of_reach};
+use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
 
 /// How often a read is tried again while the store has the memory that its reply needs.
@@ -38,7 +39,8 @@ pub fn execute(
     if !session.in_exec || session.source {
         session.last_command = spec.full_name;
     }
-    session.memory.args = args.iter().map(|a| a.len()).sum();
+    let args_len = args.iter().map(|a| a.len()).sum();
+    session.memory.args = args_len;
     let db = session.db;
     let started = match session.asleep.take() {
         Some((began, _)) if spec.full_name == "debug" => began,
@@ -138,6 +140,8 @@ pub fn execute(
     if blocked.is_none() && counts {
         count(server, spec, took, failed || own_errors);
         note_slow(server, core, session, spec, args, took);
+        let reply_len = out.len().saturating_sub(from);
+        commandlog::note_large(server, session, spec, args, args_len, reply_len);
     }
     if counts && server.monitors.watched() {
         show(server, session, spec, args);
@@ -323,6 +327,8 @@ pub fn served(
     } else {
         count(server, spec, took, error.is_some());
         note_slow(server, core, session, spec, &args, took);
+        let args_len = args.iter().map(|a| a.len()).sum();
+        commandlog::note_large(server, session, spec, &args, args_len, delivery.reply.len());
     }
 }
 
@@ -358,18 +364,9 @@ fn note_slow(
         server.stats.event(event, ms, wall_us() / 1_000_000);
     }
     let slow = core.settings.slowlog_slower_than_us;
-    if slow >= 0 && micros as i64 >= slow && !spec.has(Flags::SKIP_SLOWLOG) {
-        let hidden = monitor::redacted(spec.full_name, args);
-        let shown = hidden.as_deref().unwrap_or(args);
-        // As in Redis, what a script calls comes from no address.
-        let (addr, name) = if session.in_script {
-            ("", String::new())
-        } else {
-            let name = session.client.about.lock().name.clone();
-            (session.client.addr.as_str(), name)
-        };
+    if slow >= 0 && micros as i64 >= slow {
         let max = core.settings.slowlog_len_max;
-        server.slowlog.lock().add(shown, micros, max, addr, &name);
+        commandlog::record(&server.slowlog, max, session, spec, args, micros);
     }
 }
 

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use pontoon_net::transport::Stream;
 use pontoon_resp::Proto;
 
-use super::Preamble;
+use super::{Capabilities, Preamble};
 use crate::Session;
 use crate::limits::{RELAY_FRAME_LEN_MAX, RELAY_NOTE_LEN_MAX, RELAY_TAIL_MAX};
 
@@ -40,6 +40,8 @@ pub struct SessionState {
     /// Another primary cannot go on with it: MONITOR, the replication stream, and the like.
     pub stays: bool,
     pub session: Preamble,
+    #[serde(default)]
+    pub(super) capabilities: Capabilities,
 }
 
 /// A frame, or a piece of one that carries data.
@@ -98,6 +100,7 @@ impl StateSender {
             self.names == session.names_changed
                 && last.stays == session.stays()
                 && last.session.shows(session, proto)
+                && last.capabilities == Capabilities::of(&session.client)
         });
         if let Some(last) = known {
             if !anew && (last.consumed, last.blocked) == (consumed, blocked) {
@@ -116,6 +119,7 @@ impl StateSender {
             blocked,
             stays: session.stays(),
             session: Preamble::of(session, proto),
+            capabilities: Capabilities::of(&session.client),
         };
         let mut json = serde_json::to_vec(&note).unwrap_or_default();
         if json.len() > RELAY_NOTE_LEN_MAX {

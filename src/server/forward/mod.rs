@@ -28,6 +28,7 @@ use pontoon_engine::command::tracking::Options;
 use pontoon_net::transport::Stream;
 use pontoon_resp::Proto;
 
+use super::clients::Client;
 use super::conn::Conn;
 use super::pubsub::Kind;
 use super::session::{Multi, ReplyMode};
@@ -170,6 +171,42 @@ pub struct Preamble {
     pub names: [Vec<Bytes>; 3],
 }
 
+/// Session state that is sent in the same JSON object as a [`Preamble`]. Older nodes ignore it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Capabilities {
+    /// CLIENT CAPA REDIRECT.
+    capa_redirect: bool,
+}
+
+impl Capabilities {
+    fn of(client: &Client) -> Capabilities {
+        Capabilities {
+            capa_redirect: client.capa_redirect.load(Relaxed),
+        }
+    }
+
+    /// Adds these to a client's. An older node sends none, which must not clear them.
+    fn grant(self, client: &Client) {
+        client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
+    }
+
+    /// The first message of a forwarded session.
+    fn encode_with(self, preamble: &Preamble) -> Vec<u8> {
+        #[derive(Serialize)]
+        struct Opening<'a> {
+            #[serde(flatten)]
+            preamble: &'a Preamble,
+            #[serde(flatten)]
+            capabilities: Capabilities,
+        }
+        length_prefixed(&Opening {
+            preamble,
+            capabilities: self,
+        })
+    }
+}
+
 /// A preamble longer than this is refused, bytes.
 const PREAMBLE_MAX: u32 = 512 * 1024;
 
@@ -246,7 +283,10 @@ fn length_prefixed(message: &impl Serialize) -> Vec<u8> {
 }
 
 /// Reads the first message. Returns `None` if it opens no session and has been carried out.
-async fn read_preamble(server: &Server, stream: &mut Stream) -> std::io::Result<Option<Preamble>> {
+async fn read_preamble(
+    server: &Server,
+    stream: &mut Stream,
+) -> std::io::Result<Option<(Preamble, Capabilities)>> {
     let len = stream.read_u32().await?;
     if len > PREAMBLE_MAX {
         return Err(std::io::Error::other(format!(
@@ -260,7 +300,8 @@ async fn read_preamble(server: &Server, stream: &mut Stream) -> std::io::Result<
         return Ok(None);
     }
     let preamble = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
-    Ok(Some(preamble))
+    let capabilities = serde_json::from_slice(&json).map_err(std::io::Error::other)?;
+    Ok(Some((preamble, capabilities)))
 }
 
 /// Turns a forwarded session away with `reply`, which may be empty.
@@ -291,8 +332,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         read_preamble(&server, &mut stream),
     )
     .await;
-    let preamble = match read {
-        Ok(Ok(Some(preamble))) => preamble,
+    let (preamble, capabilities) = match read {
+        Ok(Ok(Some(opening))) => opening,
         Ok(Ok(None)) => return,
         Ok(Err(e)) => return tracing::warn!(error = %e, "forwarded connection refused"),
         Err(_) => return tracing::warn!("forwarded connection timed out before its preamble"),
@@ -316,6 +357,7 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         );
         return refuse(stream, preamble.framed, b"").await;
     }
+    capabilities.grant(&client);
     let mut session = Session::new(client);
     let (framed, takes_back) = (preamble.framed, preamble.takes_back);
     session.become_that_of(&server, preamble).await;

@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, Wr
 
 use pontoon_net::transport::Stream;
 
-use super::Preamble;
 use super::frames::{Frame, Frames, SessionState};
 use super::retry::{self, BlockedRead};
+use super::{Capabilities, Preamble};
 use crate::Server;
 use crate::clients::Client;
 use crate::limits::RELAY_TAIL_MAX;
@@ -71,6 +71,7 @@ impl Pipe {
                 blocked: false,
                 stays: false,
                 session,
+                capabilities: Capabilities::default(),
             },
             taken: false,
             sent: 0,
@@ -190,7 +191,7 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     (preamble, input): (Preamble, BytesMut),
 ) -> (After, bool) {
     let (reading, writing) = tokio::io::split(&mut stream);
-    let mut first = preamble.encode();
+    let mut first = Capabilities::of(client).encode_with(&preamble);
     first.extend_from_slice(&input);
     let way = Mutex::new(Pipe::new(preamble));
     way.lock().send(&input);
@@ -207,6 +208,7 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
         () = overtaken(server, node, &way) => Ended::Lost,
     };
     let way = way.into_inner();
+    way.note.capabilities.grant(client);
     match ended {
         Ended::Session => (After::Over, false),
         Ended::Client => {

@@ -242,6 +242,16 @@ impl Selector {
         }
     }
 
+    /// The cluster version that a node needs to parse these rules.
+    pub fn cluster_version(&self) -> u32 {
+        let named = self.rules.iter().filter_map(|(_, rule)| {
+            // A rule may also be `command|first-argument`, or a category.
+            let command = rule.split(|&byte| byte == b'|').next()?;
+            table::by_full_name(rule).or_else(|| table::by_name(command))
+        });
+        named.map(Spec::cluster_version).max().unwrap_or(1)
+    }
+
     /// The rules about commands, beginning with `+@all` or `-@all`.
     pub fn commands(&self) -> Vec<u8> {
         let mut text = if self.from_all { b"+@all" } else { b"-@all" }.to_vec();

@@ -133,6 +133,36 @@ pub static ROWS: &[Row] = &[
         },
     ),
     row(
+        "commandlog-request-larger-than",
+        |x| x.server.stats.large_requests.threshold().to_string(),
+        |x, v| {
+            x.server
+                .stats
+                .large_requests
+                .set_threshold(v.parse().unwrap_or(-1))
+        },
+    ),
+    row(
+        "commandlog-large-request-max-len",
+        |x| x.server.stats.large_requests.len_max().to_string(),
+        |x, v| x.server.stats.large_requests.set_len_max(size(v)),
+    ),
+    row(
+        "commandlog-reply-larger-than",
+        |x| x.server.stats.large_replies.threshold().to_string(),
+        |x, v| {
+            x.server
+                .stats
+                .large_replies
+                .set_threshold(v.parse().unwrap_or(-1))
+        },
+    ),
+    row(
+        "commandlog-large-reply-max-len",
+        |x| x.server.stats.large_replies.len_max().to_string(),
+        |x, v| x.server.stats.large_replies.set_len_max(size(v)),
+    ),
+    row(
         "busy-reply-threshold",
         |x| x.server.live.busy_after_ms.load(Relaxed).to_string(),
         |x, v| x.server.live.busy_after_ms.store(n(v), Relaxed),

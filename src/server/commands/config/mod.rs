@@ -269,7 +269,7 @@ fn resetstat(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(),
     x.server.counters.reset();
     x.server.stats.reset();
     x.server.follow.refused.store(0, Relaxed);
-    x.core.stats = Default::default();
+    x.core.reset_stats();
     x.core.freed.reset();
     out.ok();
     Ok(())

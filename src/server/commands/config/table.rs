@@ -25,7 +25,8 @@ const ULLONG: i128 = u64::MAX as i128;
 /// One parameter.
 pub struct Parameter {
     pub name: &'static str,
-    /// A second name, from before Redis renamed it; may be empty.
+    /// A second name, from before Redis renamed it or from Valkey; may be empty. Settings are stored
+    /// under the first name.
     pub alias: &'static str,
     pub kind: Kind,
     pub default: &'static str,
@@ -105,6 +106,10 @@ pub static PARAMETERS: &[Parameter] = &[
     p("cluster-replica-no-failover", "cluster-slave-no-failover", Bool, "no", 0),
     p("cluster-replica-validity-factor", "cluster-slave-validity-factor", Number(0, INT, Plain), "10", 0),
     p("cluster-require-full-coverage", "", Bool, "yes", 0),
+    p("commandlog-large-reply-max-len", "", Number(0, LONG, Plain), "128", 0),
+    p("commandlog-large-request-max-len", "", Number(0, LONG, Plain), "128", 0),
+    p("commandlog-reply-larger-than", "", Number(-1, LONG, Plain), "1048576", 0),
+    p("commandlog-request-larger-than", "", Number(-1, LONG, Plain), "1048576", 0),
     p("crash-log-enabled", "", Bool, "yes", 0),
     p("crash-memcheck-enabled", "", Bool, "yes", 0),
     p("daemonize", "", Bool, "no", IMMUTABLE),
@@ -200,8 +205,8 @@ pub static PARAMETERS: &[Parameter] = &[
     p("shutdown-on-sigint", "", Words(&["default", "save", "nosave", "now", "force"]), "default", 0),
     p("shutdown-on-sigterm", "", Words(&["default", "save", "nosave", "now", "force"]), "default", 0),
     p("shutdown-timeout", "", Number(0, INT, Plain), "10", 0),
-    p("slowlog-log-slower-than", "", Number(-1, LONG, Plain), "10000", 0),
-    p("slowlog-max-len", "", Number(0, LONG, Plain), "128", 0),
+    p("slowlog-log-slower-than", "commandlog-execution-slower-than", Number(-1, LONG, Plain), "10000", 0),
+    p("slowlog-max-len", "commandlog-slow-execution-max-len", Number(0, LONG, Plain), "128", 0),
     p("socket-mark-id", "", Number(0, UINT, Plain), "0", IMMUTABLE),
     p("stop-writes-on-bgsave-error", "", Bool, "yes", 0),
     p("stream-node-max-bytes", "", Number(0, LONG, Memory), "4096", 0),
