@@ -31,6 +31,7 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 # Peer servers by the name that tests use: the conda-forge package, which is also the binary's name,
 # and its version.
 PEERS = {
+    "redis-6.2": ("redis-server", "6.2.6"),
     "redis-7.2": ("redis-server", "7.2.11"),
     "redis-7.4": ("redis-server", "7.4.7"),
     "redis-8.8": ("redis-server", "8.8.0"),
