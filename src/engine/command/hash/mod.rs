@@ -1,8 +1,8 @@
 //! The hash commands.
 //!
 //! Writing a field's existing value needs no mutation but still counts as a write: as in Redis,
-//! watchers and subscribers are notified. No command sees an expired field. Where Redis and Valkey disagree about field expiry,
-//! these commands follow Valkey.
+//! watchers and subscribers are notified. No command sees an expired field. Where Redis and Valkey
+//! disagree about field expiry, these commands follow Valkey.
 
 mod combined;
 mod expire;
@@ -19,8 +19,8 @@ pub use live::LiveHash;
 
 use super::Handler;
 
-/// The latest expiry time of a field that Redis accepts, in the year 4199. Valkey and Pontoon accept
-/// later ones.
+/// The latest expiry time of a field that Redis accepts, in the year 4199. Valkey and Pontoon
+/// accept later ones.
 pub const REDIS_EXPIRE_AT_MAX: u64 = (1 << 46) - 1;
 
 /// Names and handlers.
