@@ -17,6 +17,7 @@ mod large_rows;
 pub mod limits;
 mod load;
 mod position;
+mod reader;
 mod rocks;
 mod tasks;
 mod write_buffer;
@@ -39,6 +40,7 @@ pub use self::backend::Backend;
 pub use error::Error;
 pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
 pub use position::Position;
+pub use reader::{Cursor, Reader};
 pub use rocks::Rocks;
 pub use write_buffer::WriteBuffer;
 
@@ -215,6 +217,18 @@ impl Store {
     pub fn checkpoint_blocking(&self, to: &Path) -> Result<Position, Error> {
         let to = to.to_path_buf();
         self.ask_blocking(|reply| Request::Checkpoint(to, reply))
+    }
+
+    /// Starts a checkpoint of exactly what was submitted before the call, and returns at once.
+    /// Otherwise it is like [`Store::checkpoint`], which may also hold later entries. `done` is
+    /// called once with the result, usually on the store's thread.
+    pub fn begin_exact_checkpoint(
+        &self,
+        to: &Path,
+        done: impl FnOnce(Result<Position, Error>) + Send + 'static,
+    ) {
+        let request = Request::ExactCheckpoint(Box::default(), to.to_path_buf(), Box::new(done));
+        self.shared.request(request);
     }
 
     /// What opens this store's directories, and checks one that was received.

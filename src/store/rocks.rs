@@ -413,6 +413,15 @@ impl Directory for Db {
     }
 }
 
+/// Opens a checkpoint for reading, with a block cache of its own and few open files.
+pub(super) fn open_checkpoint(dir: &Path) -> Result<DB, Error> {
+    let mut options = options(Arc::default());
+    options.set_max_open_files(limits::READER_OPEN_FILES_MAX);
+    options.set_max_file_opening_threads(1);
+    check_present(dir)?;
+    DB::open_for_read_only(&options, dir, false).map_err(|e| Error::rocks(dir, &e))
+}
+
 /// RocksDB would take an empty directory for a new database.
 fn check_present(dir: &Path) -> Result<(), Error> {
     if dir.join("CURRENT").is_file() {

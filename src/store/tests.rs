@@ -1,5 +1,6 @@
 //! Tests of the whole store on real directories: crashes, checkpoints, replacement and corruption.
 
+mod exact;
 mod full;
 
 use std::collections::BTreeMap;

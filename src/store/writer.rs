@@ -41,12 +41,17 @@ const NICENESS: i32 = 5;
 /// Tells whoever asked.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
+/// Submitted changes, and the position after them.
+type Unwritten = (WriteBuffer, Option<Position>);
+
 /// What is asked of the writer, besides writing.
 pub enum Request {
     /// Write all that was submitted before.
     Flush(Reply<Option<Position>>),
     /// The same, then a checkpoint in that new directory.
     Checkpoint(PathBuf, Reply<Position>),
+    /// Write these changes and no later ones, then make a checkpoint in that new directory.
+    ExactCheckpoint(Box<Unwritten>, PathBuf, Reply<Position>),
     /// Drop what was submitted, and go on with that directory instead.
     Install(PathBuf, Reply<Position>),
     /// Open the same directory anew, unless somebody reads from it.
@@ -63,6 +68,13 @@ struct Queue {
     since: Option<Instant>,
     requests: Vec<Request>,
     stopped: Option<String>,
+}
+
+impl Queue {
+    fn take_unwritten(&mut self) -> Unwritten {
+        self.since = None;
+        (std::mem::take(&mut self.window), self.last.take())
+    }
 }
 
 /// What the store's handle and its thread share.
@@ -140,7 +152,7 @@ impl Shared {
     }
 
     /// Queues a request, or answers it with the reason why the store has stopped.
-    pub fn request(&self, request: Request) {
+    pub fn request(&self, mut request: Request) {
         let mut queue = self.queue.lock();
         match &queue.stopped {
             Some(why) => {
@@ -149,6 +161,9 @@ impl Shared {
                 request.refuse(&Error::Stopped(why));
             }
             None => {
+                if let Request::ExactCheckpoint(before, ..) = &mut request {
+                    **before = queue.take_unwritten();
+                }
                 queue.requests.push(request);
                 drop(queue);
                 self.wake.notify_one();
@@ -326,13 +341,13 @@ impl Shared {
             Some(at) => at,
             None => queue.requests.len(),
         };
-        queue.since = None;
-        let requests = queue.requests.drain(..count).collect();
-        (
-            std::mem::take(&mut queue.window),
-            queue.last.take(),
-            requests,
-        )
+        // What was submitted after an exact checkpoint was requested is written after it is made.
+        let before = queue.requests.iter_mut().find_map(|request| match request {
+            Request::ExactCheckpoint(before, ..) => Some(std::mem::take(&mut **before)),
+            _ => None,
+        });
+        let (window, last) = before.unwrap_or_else(|| queue.take_unwritten());
+        (window, last, queue.requests.drain(..count).collect())
     }
 
     /// Whether the run that is being written may take its time: nobody waits for it, and little came behind it. Not on a disk that is
@@ -392,7 +407,9 @@ impl Shared {
     fn answer(&self, request: Request) -> Result<(), Error> {
         match request {
             Request::Flush(reply) => reply(Ok(self.durable.borrow().clone())),
-            Request::Checkpoint(to, reply) => reply(self.checkpoint(&to)),
+            Request::Checkpoint(to, reply) | Request::ExactCheckpoint(_, to, reply) => {
+                reply(self.checkpoint(&to));
+            }
             Request::Install(from, reply) => match self.install(&from) {
                 Ok(position) => reply(Ok(position)),
                 Err(error) => {
@@ -467,7 +484,9 @@ impl Request {
         match self {
             Self::Flush(reply) => reply(Err(error.clone())),
             Self::Reopen(reply) => reply(Err(error.clone())),
-            Self::Checkpoint(_, reply) | Self::Install(_, reply) => reply(Err(error.clone())),
+            Self::Checkpoint(_, reply)
+            | Self::ExactCheckpoint(_, _, reply)
+            | Self::Install(_, reply) => reply(Err(error.clone())),
             Self::Close => {}
         }
     }
