@@ -1,6 +1,7 @@
 //! Assembles and runs one node. Startup opens the log and the store, loads the data, starts Raft
 //! and then serves peers and clients. The code follows that order.
 
+mod checkpoints;
 mod clock_anchor;
 pub mod corruption;
 pub mod env;
@@ -183,6 +184,13 @@ async fn serve_on(
             let stored = store.clone();
             let rules = background::blocking(move || rules::in_store(&stored)).await??;
             server.enforce_while_loading(&rules)?;
+            // The simulation has neither threads nor RocksDB.
+            if ground.pace().is_none() {
+                let source = Box::new(checkpoints::OfStore(Arc::downgrade(&store)));
+                let (server, dir) = (server.clone(), config.data_dir.join("full-syncs"));
+                background::blocking(move || replicas::Replicas::serve_from(&server, source, dir))
+                    .await?;
+            }
             Some(ground.clients(&config, &server).await?)
         };
         let for_sm = store.clone();
@@ -326,6 +334,7 @@ async fn serve_on(
     };
     let _ = stop.send(true);
     group.stop().await;
+    server.replicas.stop().await;
     serving.abort();
     ended
 }

@@ -1,46 +1,60 @@
 //! Serves SYNC and PSYNC. A Redis replica receives a point-in-time copy of the data, and then each
 //! executed command once it is committed.
 //!
-//! Invariants: a client receives, in order, exactly the units that started after its copy was made,
-//! or it is disconnected. The copy is the reply, which waits for its commit, and the stream follows
-//! it on the same path. The stream ends when its node stops being the primary. All readers get the
-//! same bytes, so one offset describes them all, and each new stream has a new replication ID.
+//! A node streams the copy from a checkpoint of its store: `full_sync` has the steps, `dump` turns
+//! rows into an RDB file, and `link` sends it. A copy without keys, and the copy of a server without
+//! a store, is made under the engine's lock instead ([`copy`]).
+//!
+//! Invariants: a client receives, in order, exactly the units that its copy does not hold, or it is
+//! disconnected. The stream ends when its node stops being the primary. All readers get the same
+//! bytes, so one offset describes them all, and each new stream has a new replication ID.
+
+mod dump;
+mod full_sync;
+mod link;
+mod owners;
+mod pace;
+mod replica;
+mod scratch;
+mod source;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use pontoon_engine::EngineState;
+use pontoon_engine::command::CommandError;
+use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::generic::view;
 use pontoon_engine::command::propagate::Unit;
-use pontoon_keyspace::rdb::{self, Writer};
+use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
 use pontoon_resp::put_request;
 
+use self::full_sync::{Copies, FullSync};
+use self::replica::{Additions, Replica};
+pub(crate) use self::replica::{Announced, Described};
+pub use self::source::{Checkpoint, Checkpoints, Cursor};
 use super::clients::Client;
-use super::{Server, commands};
-use crate::limits::{REPLICA_BACKLOG_MAX, REPLICAS_MAX};
+use super::{Server, Session, commands};
+use crate::limits::REPLICAS_MAX;
 
-/// One that reads.
-struct Replica {
-    client: Arc<Client>,
-    /// The last unit that is in its copy.
-    from: u64,
-    /// Where it listens, as it said.
-    port: u16,
-    /// Bytes of the stream that it says it has processed.
-    acknowledged: u64,
-}
+/// How long a node that stops waits for its full copies to close and remove their checkpoints.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// repl-timeout until it is set, in seconds.
+const TIMEOUT_DEFAULT: u64 = 60;
 
-impl Replica {
-    fn send(&self, bytes: &Bytes) {
-        self.client.send_within(bytes.clone(), REPLICA_BACKLOG_MAX);
-    }
-}
+pub(crate) const TOO_MANY: CommandError =
+    CommandError::new("ERR too many clients are reading the replication stream");
 
 /// What INFO says of one: its address, its port, and bytes of the stream that it has processed.
 pub type Shown = (String, u16, u64);
@@ -48,9 +62,22 @@ pub type Shown = (String, u16, u64);
 /// All that read at this node.
 #[derive(Default)]
 pub struct Replicas {
-    all: Mutex<BTreeMap<u64, Replica>>,
-    /// The replication id of the current stream.
-    id: Mutex<String>,
+    all: Mutex<BTreeMap<u64, Arc<Replica>>>,
+    stream: Mutex<Stream>,
+    /// Set on a node: the server, for the threads that send full copies, and their source.
+    copies: OnceLock<(Weak<Server>, Arc<Copies>)>,
+}
+
+/// The current stream, as far as it has been released. The engine's record is ahead of this by the
+/// units that are not committed.
+#[derive(Default)]
+struct Stream {
+    id: String,
+    /// The last unit before it.
+    from: u64,
+    offset: u64,
+    /// The database that it has selected.
+    db: Option<u32>,
 }
 
 /// The replication id and offset that INFO, ROLE and PSYNC report.
@@ -68,7 +95,7 @@ impl Position {
     pub fn of(server: &Server, core: &EngineState, applied: u64) -> Position {
         let link = server.follow.link();
         let stream = if core.record.on {
-            Some((server.replicas.id.lock().clone(), core.record.offset))
+            Some((server.replicas.stream.lock().id.clone(), core.record.offset))
         } else {
             link.offset.map(|offset| (link.replication_id, offset))
         };
@@ -98,48 +125,152 @@ impl Position {
 }
 
 impl Replicas {
-    /// Adds a client whose copy holds everything up to now, and has what follows recorded; says whether there was room.
+    /// Has the server stream its full copies from `checkpoints`. Their files go below `dir`, which
+    /// is emptied of what a crash left there. To be called once, before clients connect. Blocks.
+    pub fn serve_from(server: &Arc<Server>, checkpoints: Box<dyn Checkpoints>, dir: PathBuf) {
+        scratch::clear(&dir);
+        let copies = Copies {
+            checkpoints,
+            dir,
+            threads: AtomicUsize::new(0),
+            running: AtomicUsize::new(0),
+        };
+        let copies = (Arc::downgrade(server), Arc::new(copies));
+        let set = server.replicas.copies.set(copies);
+        debug_assert!(set.is_ok(), "full copies already have a source");
+    }
+
+    /// Disconnects all of them, and waits briefly until no thread reads a checkpoint any more.
+    pub async fn stop(&self) {
+        self.end();
+        let Some((_, copies)) = self.copies.get() else {
+            return;
+        };
+        let since = Instant::now();
+        while copies.threads.load(Acquire) > 0 && since.elapsed() < STOP_TIMEOUT {
+            tokio::time::sleep(link::POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds a client whose copy holds everything up to now, and has what follows recorded. Returns
+    /// whether there was room.
     pub fn add(&self, core: &mut EngineState, client: &Arc<Client>, port: u16) -> bool {
+        let Some(replica) = self.insert(core, client, port, true) else {
+            return false;
+        };
+        core.record.db = None;
+        replica.go_online();
+        true
+    }
+
+    fn insert(
+        &self,
+        core: &mut EngineState,
+        client: &Arc<Client>,
+        port: u16,
+        wants_stream: bool,
+    ) -> Option<Arc<Replica>> {
         let mut all = self.all.lock();
         if all.len() >= REPLICAS_MAX && !all.contains_key(&client.id) {
-            return false;
+            return None;
         }
-        if all.values().all(|replica| replica.client.killed()) {
-            *self.id.lock() = hex::encode(rand::random::<[u8; 20]>());
-            core.record.offset = core.applied.0;
+        let from = core.record.number();
+        if wants_stream && !all.values().any(|r| r.wants_stream && !r.is_gone()) {
+            *self.stream.lock() = Stream {
+                id: hex::encode(rand::random::<[u8; 20]>()),
+                from,
+                offset: core.applied.0,
+                db: None,
+            };
+            (core.record.offset, core.record.db) = (core.applied.0, None);
         }
-        core.record.db = None;
-        let replica = Replica {
-            client: client.clone(),
-            from: core.record.number(),
-            port,
-            acknowledged: 0,
+        core.record.on |= wants_stream;
+        let replica = Arc::new(Replica::new(client, port, wants_stream, from));
+        all.insert(client.id, replica.clone());
+        Some(replica)
+    }
+
+    /// Starts to stream a copy to the session's client. Returns where the end of the reply will be,
+    /// or `None` if this server has no store.
+    pub(crate) fn start_full_sync(
+        &self,
+        core: &mut EngineState,
+        session: &Session,
+        is_psync: bool,
+    ) -> Result<Option<Arc<ReplySlot>>, CommandError> {
+        let copies = self.copies.get();
+        let Some((server, copies)) = copies.and_then(|(s, c)| Some((s.upgrade()?, c.clone())))
+        else {
+            return Ok(None);
         };
-        all.insert(client.id, replica);
-        core.record.on = true;
-        true
+        let (client, port) = (&session.client, session.listening_port);
+        let replica = self.insert(core, client, port, !session.copy_alone);
+        let timeout = core.settings.shown.get("repl-timeout");
+        let timeout = timeout.and_then(|text| text.parse().ok());
+        let reply = Arc::<ReplySlot>::default();
+        let sync = FullSync {
+            server,
+            copies,
+            replica: replica.ok_or(TOO_MANY)?,
+            announced: *client.announced.lock(),
+            is_psync,
+            timeout: Duration::from_secs(timeout.unwrap_or(TIMEOUT_DEFAULT)),
+            batch: (core.era(), core.want_mark()),
+            reply: reply.clone(),
+        };
+        let thread = std::thread::Builder::new().name("full-sync".into());
+        if let Err(error) = thread.spawn(move || sync.run()) {
+            self.remove(core, client.id);
+            return Err(copy_failed(&error));
+        }
+        Ok(Some(reply))
+    }
+
+    /// The replica's copy holds exactly the units that have been released: it gets all others.
+    /// Returns the replication ID, and the offset at which its stream starts.
+    fn start_feed(&self, core: &mut EngineState, replica: &Replica) -> (String, u64) {
+        let stream = self.stream.lock();
+        let mut select = Vec::new();
+        if replica.wants_stream {
+            // The next unit to be executed selects its database. Those that wait for their commit
+            // may not, so this replica alone gets a SELECT first, and starts that much earlier.
+            core.record.db = None;
+            if let Some(db) = stream.db.filter(|_| core.record.offset != stream.offset) {
+                put_request(&mut select, &["SELECT", &db.to_string()]);
+            }
+        }
+        let offset = stream.offset - select.len() as u64;
+        if replica.wants_stream {
+            replica.hold(select);
+        }
+        (stream.id.clone(), offset)
     }
 
     /// A client left: without any, nothing is recorded.
     pub fn remove(&self, core: &mut EngineState, id: u64) {
         let mut all = self.all.lock();
-        all.remove(&id);
-        core.record.on = !all.is_empty();
+        if let Some(replica) = all.remove(&id) {
+            replica.left.store(true, Relaxed);
+        }
+        core.record.on = all.values().any(|replica| replica.wants_stream);
     }
 
     /// A client says how far it is.
     pub fn acknowledge(&self, id: u64, offset: u64) {
-        if let Some(replica) = self.all.lock().get_mut(&id) {
-            replica.acknowledged = offset;
+        if let Some(replica) = self.all.lock().get(&id) {
+            *replica.acknowledged.lock() = Some(offset);
         }
     }
 
-    /// All of them, for INFO.
+    /// All of them, for ROLE.
     pub fn list(&self) -> Vec<Shown> {
-        let all = self.all.lock();
-        all.values()
-            .map(|r| (r.client.addr.clone(), r.port, r.acknowledged))
-            .collect()
+        let all = self.described().into_iter();
+        all.map(|r| (r.addr, r.port, r.offset)).collect()
+    }
+
+    /// All of them, for INFO.
+    pub(crate) fn described(&self) -> Vec<Described> {
+        self.all.lock().values().map(|r| r.describe()).collect()
     }
 
     /// Tells of what is committed.
@@ -148,8 +279,13 @@ impl Replicas {
         unit.requests(|words| put_request(&mut out, words));
         let out = Bytes::from(out);
         let all = self.all.lock();
+        let mut stream = self.stream.lock();
+        if stream.from < unit.number {
+            stream.offset += out.len() as u64;
+            stream.db = unit.ops.last().map(|op| op.db);
+        }
         let readers = all.values().filter(|replica| replica.from < unit.number);
-        readers.for_each(|replica| replica.send(&out));
+        readers.for_each(|replica| replica.feed(&out));
     }
 
     /// This node leads no more: what they would be told next is not known.
@@ -160,8 +296,15 @@ impl Replicas {
     fn ping(&self, core: &mut EngineState) {
         let ping = Bytes::from_static(b"*1\r\n$4\r\nPING\r\n");
         core.record.offset += ping.len() as u64;
-        self.all.lock().values().for_each(|r| r.send(&ping));
+        self.stream.lock().offset += ping.len() as u64;
+        self.all.lock().values().for_each(|r| r.feed(&ping));
     }
+}
+
+/// The reply to a request whose copy failed before its first byte.
+pub(crate) fn copy_failed(error: &io::Error) -> CommandError {
+    let text = error.to_string().replace(['\r', '\n'], " ");
+    CommandError::text(format!("ERR the data could not be copied: {text}"))
 }
 
 /// Sends PINGs to those that read, so that they know of a silent line, as often as repl-ping-replica-period says.
@@ -193,15 +336,33 @@ pub async fn ping(server: Weak<Server>) {
 /// # Errors
 /// Never for lack of room: it is written to memory.
 pub fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
+    let announced = Announced {
+        pontoon: true,
+        ..Announced::default()
+    };
+    copy_for(core, only, announced)
+}
+
+/// The same in the format that a client can load.
+pub(crate) fn copy_for(
+    core: &EngineState,
+    only: Option<bool>,
+    announced: Announced,
+) -> io::Result<Vec<u8>> {
     let ks = &core.ks;
+    let databases = if only.is_some() { 0 } else { ks.databases() };
+    let mut additions = Additions::default();
+    for entry in (0..databases).flat_map(|db| ks.db(db).table.iter()) {
+        let value = view(&entry.value);
+        let is_new = Dialect::Redis72.loss(value).is_some();
+        match value {
+            ValueRef::Hash(_) => additions.field_expiry |= is_new,
+            _ => additions.released_entries |= is_new,
+        }
+    }
+    let dialect = announced.dialect(additions).map_err(io::Error::other)?;
     let seconds = (core.now_ms() / 1000).to_string();
-    let about = [
-        ("redis-ver", commands::info::REDIS_VERSION),
-        ("redis-bits", "64"),
-        ("ctime", seconds.as_str()),
-        ("aof-base", "0"),
-    ];
-    let mut writer = Writer::new(Vec::new(), &about)?;
+    let mut writer = Writer::with_dialect(Vec::new(), dialect, &dump::header_fields(&seconds))?;
     let mut functions = Vec::new();
     let libraries = ks.system.iter(Table::Libraries);
     for (_, code) in libraries.filter(|_| only != Some(false)) {
@@ -209,9 +370,9 @@ pub fn copy(core: &EngineState, only: Option<bool>) -> io::Result<Vec<u8>> {
         rdb::output::put_string(&mut functions, code);
     }
     writer.functions(&functions)?;
-    for number in 0..ks.databases() {
+    for number in 0..databases {
         let db = ks.db(number);
-        if db.is_empty() || only.is_some() {
+        if db.is_empty() {
             continue;
         }
         writer.database(number, db.len() as u64, db.expires.len() as u64)?;

@@ -21,8 +21,8 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("slaveof", replicaof),
 ];
 
-/// Answers the data, behind which the stream follows, unless the copy alone is wanted: then the connection ends. There is no
-/// going on from an earlier place: all of it is sent.
+/// Answers with a copy of the data, which the stream follows. If the copy alone is wanted, the
+/// connection ends instead. There is no partial resynchronization.
 fn attach(
     x: &mut Exec<'_>,
     args: Args<'_>,
@@ -49,27 +49,44 @@ fn attach(
     if partial {
         args::int(args[2])?;
     }
+    let replicas = &x.server.replicas;
+    if x.session.only.is_none() {
+        x.parcel = replicas.start_full_sync(x.core, x.session, partial)?;
+    }
+    if x.parcel.is_some() {
+        x.session.replica = true;
+    } else {
+        copy_from_memory(x, out, partial)?;
+    }
+    x.session.closing |= x.session.copy_alone;
+    let counters = &x.server.counters;
+    counters.full_syncs.fetch_add(1, Relaxed);
+    if partial && !args[1].starts_with(b"?") {
+        counters.refused_syncs.fetch_add(1, Relaxed);
+    }
+    Ok(())
+}
+
+/// Makes the copy under the engine's lock: one without keys, or that of a server without a store.
+fn copy_from_memory(
+    x: &mut Exec<'_>,
+    out: &mut ReplyBuffer,
+    partial: bool,
+) -> Result<(), CommandError> {
     if x.session.only.is_none() && x.core.memory() > REPLICA_DATA_MAX {
         return Err(CommandError::new(
             "ERR the data set is too large for a full sync, which blocks the service; use pontoon export",
         ));
     }
-    let failed = |e| CommandError::text(format!("ERR the data could not be copied: {e}"));
-    let data = replicas::copy(x.core, x.session.only).map_err(failed)?;
     let (client, port) = (&x.session.client, x.session.listening_port);
-    if x.session.copy_alone {
-        x.session.closing = true;
-    } else if x.server.replicas.add(x.core, client, port) {
+    let announced = *client.announced.lock();
+    let data = replicas::copy_for(x.core, x.session.only, announced);
+    let data = data.map_err(|error| replicas::copy_failed(&error))?;
+    if !x.session.copy_alone {
+        if !x.server.replicas.add(x.core, client, port) {
+            return Err(replicas::TOO_MANY);
+        }
         x.session.replica = true;
-    } else {
-        return Err(CommandError::new(
-            "ERR too many clients are reading the replication stream",
-        ));
-    }
-    let counters = &x.server.counters;
-    counters.full_syncs.fetch_add(1, Relaxed);
-    if partial && !args[1].starts_with(b"?") {
-        counters.refused_syncs.fetch_add(1, Relaxed);
     }
     // What is copied is not all committed yet.
     x.wait = x.wait.max(x.core.unsettled().unwrap_or(0));
@@ -80,6 +97,15 @@ fn attach(
     out.raw(format!("${}\r\n", data.len()).as_bytes());
     out.raw(&data);
     Ok(())
+}
+
+/// The major number of a version such as 9.1.0.
+fn major_version(text: &[u8]) -> Option<u8> {
+    let parts = std::str::from_utf8(text).ok()?.split('.');
+    match parts.map(str::parse).collect::<Result<Vec<u8>, _>>().ok()?[..] {
+        [major, _, _] => Some(major),
+        _ => None,
+    }
 }
 
 fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
@@ -121,7 +147,19 @@ fn replconf(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             word if args::is(word, "rdb-only") => {
                 x.session.copy_alone = args::int_between(pair[1], 0, 1)? == 1;
             }
-            word if args::is(word, "capa") || args::is(word, "ip-address") => {}
+            word if args::is(word, "capa") => {
+                let mut announced = x.session.client.announced.lock();
+                announced.eof |= args::is(pair[1], "eof");
+                announced.pontoon |= args::is(pair[1], "pontoon");
+            }
+            word if args::is(word, "version") => {
+                let major = major_version(pair[1]).ok_or_else(|| {
+                    let text = quoted(pair[1]);
+                    CommandError::text(format!("ERR Unrecognized version format: {text}"))
+                })?;
+                x.session.client.announced.lock().valkey = Some(major);
+            }
+            word if args::is(word, "ip-address") => {}
             word => {
                 let text = quoted(word);
                 return Err(CommandError::text(format!(

@@ -1,0 +1,538 @@
+//! Writes the rows of a checkpoint as an RDB file.
+//!
+//! No value is built in memory. A collection's length precedes its elements, so one cursor counts
+//! them and a second one follows and writes them. They are written in the plain encodings, which a
+//! server converts to compact ones as it loads them. Strings come first, and then the other keys in
+//! the order of their element rows (`owners`), so every cursor only moves forward.
+//!
+//! Invariants: the same checkpoint and format always give the same bytes. Memory does not grow with
+//! the data, except for one element and the consumer groups of one stream.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use pontoon_keyspace::rdb::hash::ExpiringForm;
+use pontoon_keyspace::rdb::output::{put_len, put_plain, put_string};
+use pontoon_keyspace::rdb::{Dialect, Writer, kind, stream};
+use pontoon_keyspace::rows::{self, Kind};
+use pontoon_keyspace::streams;
+use pontoon_keyspace::system::Table;
+use pontoon_keyspace::types::stream::Id;
+use pontoon_keyspace::types::{Limits, Stream};
+use pontoon_keyspace::value::STR_ROW_MAX;
+
+use super::owners::{Owner, Owners};
+use super::replica::Additions;
+use super::scratch::Scratch;
+use super::source::{Checkpoint, Cursor};
+use crate::commands::info::REDIS_VERSION;
+
+/// The bytes that end an RDB file: its last opcode and the checksum.
+pub(super) const RDB_END_LEN: usize = 9;
+/// Bytes that are encoded or checksummed in one step.
+const PIECE_LEN: usize = 16 * 1024;
+/// Rows that a cursor steps over before it seeks instead, which costs a read in every run.
+const STEPS_BEFORE_SEEK: usize = 16;
+
+/// Where a copy goes.
+pub(super) trait Output: Write {
+    /// Called for each row that is read. It may pause, and an error ends the copy.
+    fn step(&mut self) -> io::Result<()>;
+}
+
+/// How a copy is written.
+pub(super) struct Format {
+    pub dialect: Dialect,
+    /// Whether strings are compressed.
+    pub compress: bool,
+    pub now_ms: u64,
+    pub limits: Limits,
+}
+
+/// The header fields of a copy made at this time, for [`Writer::with_dialect`].
+pub(super) fn header_fields(seconds: &str) -> [(&str, &str); 4] {
+    [
+        ("redis-ver", REDIS_VERSION),
+        ("redis-bits", "64"),
+        ("ctime", seconds),
+        ("aof-base", "0"),
+    ]
+}
+
+/// A checkpoint, and what must be known of it before its first byte is written.
+pub(super) struct Dump<'a> {
+    checkpoint: &'a dyn Checkpoint,
+    /// The database of each slot that was swapped.
+    databases: BTreeMap<u32, u32>,
+    /// The keys of each database, and those among them that expire.
+    sizes: BTreeMap<u32, (u64, u64)>,
+    owners: Owners,
+    pub additions: Additions,
+}
+
+impl<'a> Dump<'a> {
+    /// Reads the keys. At most `sort_limit` bytes of them are sorted in memory.
+    pub fn survey(
+        checkpoint: &'a dyn Checkpoint,
+        scratch: &Scratch,
+        sort_limit: usize,
+        out: &mut dyn Output,
+    ) -> io::Result<Dump<'a>> {
+        let mut dump = Dump {
+            checkpoint,
+            databases: BTreeMap::new(),
+            sizes: BTreeMap::new(),
+            owners: Owners::new(sort_limit),
+            additions: Additions::default(),
+        };
+        let mut slots = Scan::of(checkpoint, &[rows::SLOT])?;
+        while let Some((db, slot)) = slots.row() {
+            let number = |bytes| fixed(bytes).map(u32::from_be_bytes);
+            dump.databases.insert(number(slot)?, number(db)?);
+            slots.advance()?;
+        }
+        drop(slots);
+        let mut keys = Scan::of(checkpoint, &[rows::KEY])?;
+        while let Some((name, value)) = keys.row() {
+            let key = dump.key(name, value)?;
+            let size = dump.sizes.entry(key.db).or_default();
+            *size = (size.0 + 1, size.1 + u64::from(key.expire_at != 0));
+            if let Some(generation) = generation_of(&key.kind) {
+                let owner = Owner {
+                    generation,
+                    row_key: name.to_vec(),
+                    row_value: value.to_vec(),
+                };
+                dump.owners.push(owner, scratch)?;
+            }
+            out.step()?;
+            keys.advance()?;
+        }
+        drop(keys);
+        dump.owners.finish();
+        dump.additions = dump.find_additions(out)?;
+        Ok(dump)
+    }
+
+    fn find_additions(&self, out: &mut dyn Output) -> io::Result<Additions> {
+        let (mut times, mut groups) = (Scan::new(self.checkpoint), Scan::new(self.checkpoint));
+        let (mut found, limits) = (Additions::default(), Limits::default());
+        self.owners.each(|owner| {
+            match self.key(&owner.row_key, &owner.row_value)?.kind {
+                Kind::Hash(generation) if !found.field_expiry => {
+                    times.enter_elements(rows::expiry_generation(generation))?;
+                    found.field_expiry = times.row().is_some();
+                }
+                Kind::Stream(generation) if !found.released_entries => {
+                    groups.enter_elements(generation)?;
+                    groups.skip_to(&[streams::GROUP])?;
+                    let mut stream = Stream::new();
+                    while let Some((name, value)) = groups.row() {
+                        streams::load_row(&mut stream, name, value, &limits).ok_or_else(corrupt)?;
+                        out.step()?;
+                        groups.advance()?;
+                    }
+                    found.released_entries = stream.has_released();
+                }
+                _ => {}
+            }
+            out.step()
+        })?;
+        Ok(found)
+    }
+
+    /// The number of keys.
+    pub fn keys(&self) -> u64 {
+        self.sizes.values().map(|size| size.0).sum()
+    }
+
+    /// Reads a key's row. `name` is the row's key after [`rows::KEY`].
+    fn key<'r>(&self, name: &'r [u8], value: &'r [u8]) -> io::Result<Key<'r>> {
+        let (slot, name) = name.split_first_chunk().ok_or_else(corrupt)?;
+        let slot = u32::from_be_bytes(*slot);
+        let (expire_at, kind) = rows::read_key(value).ok_or_else(corrupt)?;
+        Ok(Key {
+            db: self.databases.get(&slot).copied().unwrap_or(slot),
+            name,
+            expire_at,
+            kind,
+        })
+    }
+
+    /// Writes the file, and returns its length.
+    pub fn write(&self, format: &Format, out: &mut dyn Output) -> io::Result<u64> {
+        let seconds = (format.now_ms / 1000).to_string();
+        let mut file = Encoder {
+            writer: Writer::with_dialect(out, format.dialect, &header_fields(&seconds))?,
+            piece: Vec::new(),
+            format,
+        };
+        let mut libraries = Scan::of(self.checkpoint, &[rows::SYSTEM, Table::Libraries as u8])?;
+        while let Some((_, code)) = libraries.row() {
+            file.piece.push(kind::FUNCTION);
+            file.string(code)?;
+            file.flush()?;
+            libraries.advance()?;
+        }
+        drop(libraries);
+        self.write_strings(&mut file)?;
+        let mut elements = Elements {
+            ahead: Scan::new(self.checkpoint),
+            rows: Scan::new(self.checkpoint),
+            times_ahead: Scan::new(self.checkpoint),
+            times: Scan::new(self.checkpoint),
+        };
+        self.owners.each(|owner| {
+            let key = self.key(&owner.row_key, &owner.row_value)?;
+            elements.write(&key, owner.generation, &mut file)?;
+            file.flush()
+        })?;
+        let len = file.writer.written() + RDB_END_LEN as u64;
+        file.writer.finish()?;
+        Ok(len)
+    }
+
+    /// Writes the size of each database, and the keys whose value is in their own row.
+    fn write_strings(&self, file: &mut Encoder<'_, '_>) -> io::Result<()> {
+        let mut keys = Scan::of(self.checkpoint, &[rows::KEY])?;
+        let mut db = None;
+        while let Some((name, value)) = keys.row() {
+            let key = self.key(name, value)?;
+            if db.replace(key.db) != Some(key.db) {
+                let (len, expires) = self.sizes.get(&key.db).copied().unwrap_or_default();
+                file.writer.database(key.db, len, expires)?;
+            }
+            if let Kind::Str(value) = key.kind {
+                file.begin(&key, kind::STRING)?;
+                file.string(value)?;
+                file.flush()?;
+            }
+            file.step()?;
+            keys.advance()?;
+        }
+        Ok(())
+    }
+}
+
+/// What a key's row says.
+struct Key<'a> {
+    db: u32,
+    name: &'a [u8],
+    expire_at: u64,
+    kind: Kind<'a>,
+}
+
+fn generation_of(kind: &Kind<'_>) -> Option<u64> {
+    match *kind {
+        Kind::Str(_) => None,
+        Kind::Long { generation, .. }
+        | Kind::List(generation)
+        | Kind::Set(generation)
+        | Kind::Hash(generation)
+        | Kind::ZSet(generation)
+        | Kind::Stream(generation) => Some(generation),
+    }
+}
+
+fn corrupt() -> io::Error {
+    let text = "the store has a malformed row; replace the node or restore a backup";
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+fn fixed<const N: usize>(bytes: &[u8]) -> io::Result<[u8; N]> {
+    bytes.try_into().map_err(|_| corrupt())
+}
+
+/// A cursor that only moves forward, and sees the rows of one prefix at a time.
+struct Scan<'a> {
+    cursor: Box<dyn Cursor + 'a>,
+    /// Empty until it has entered one.
+    prefix: Vec<u8>,
+}
+
+impl<'a> Scan<'a> {
+    fn new(checkpoint: &'a dyn Checkpoint) -> Scan<'a> {
+        Scan {
+            cursor: checkpoint.cursor(),
+            prefix: Vec::new(),
+        }
+    }
+
+    fn of(checkpoint: &'a dyn Checkpoint, prefix: &[u8]) -> io::Result<Scan<'a>> {
+        let mut scan = Scan::new(checkpoint);
+        scan.enter(prefix.to_vec())?;
+        Ok(scan)
+    }
+
+    fn enter_elements(&mut self, generation: u64) -> io::Result<()> {
+        self.enter(rows::element_row(generation, &[]).into())
+    }
+
+    fn enter(&mut self, prefix: Vec<u8>) -> io::Result<()> {
+        if std::mem::replace(&mut self.prefix, prefix).is_empty() {
+            return self.cursor.seek(&self.prefix);
+        }
+        self.skip_to(&[])
+    }
+
+    /// Moves past the rows whose name after the prefix is below `name`.
+    fn skip_to(&mut self, name: &[u8]) -> io::Result<()> {
+        for _ in 0..STEPS_BEFORE_SEEK {
+            let is_below = |key: &[u8]| match key.strip_prefix(&self.prefix[..]) {
+                Some(rest) => rest < name,
+                None => key < &self.prefix[..],
+            };
+            if !self.cursor.row().is_some_and(|(key, _)| is_below(key)) {
+                return Ok(());
+            }
+            self.cursor.advance()?;
+        }
+        self.cursor.seek(&[&self.prefix[..], name].concat())
+    }
+
+    /// The current row's name after the prefix, and its value; `None` after the prefix's last row.
+    fn row(&self) -> Option<(&[u8], &[u8])> {
+        let (key, value) = self.cursor.row()?;
+        Some((key.strip_prefix(&self.prefix[..])?, value))
+    }
+
+    fn advance(&mut self) -> io::Result<()> {
+        self.cursor.advance()
+    }
+}
+
+/// The file that is being written.
+struct Encoder<'a, 'o> {
+    writer: Writer<&'a mut (dyn Output + 'o)>,
+    /// Bytes that the writer has yet to get.
+    piece: Vec<u8>,
+    format: &'a Format,
+}
+
+impl Encoder<'_, '_> {
+    fn begin(&mut self, key: &Key<'_>, kind: u8) -> io::Result<()> {
+        self.writer.begin_key(key.db, kind, key.name, key.expire_at)
+    }
+
+    fn step(&mut self) -> io::Result<()> {
+        if self.piece.len() >= PIECE_LEN {
+            self.flush()?;
+        }
+        self.writer.get_mut().step()
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let mut parts = self.piece.chunks(PIECE_LEN);
+        parts.try_for_each(|part| self.writer.raw(part))?;
+        self.piece.clear();
+        self.piece.shrink_to(4 * PIECE_LEN);
+        Ok(())
+    }
+
+    fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.flush()?;
+        let mut parts = bytes.chunks(PIECE_LEN);
+        parts.try_for_each(|part| self.writer.raw(part))
+    }
+
+    fn string(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > PIECE_LEN {
+            put_len(&mut self.piece, bytes.len() as u64);
+            return self.raw(bytes);
+        }
+        if self.format.compress {
+            put_string(&mut self.piece, bytes);
+        } else {
+            put_plain(&mut self.piece, bytes);
+        }
+        Ok(())
+    }
+
+    fn zeros(&mut self, len: u64) -> io::Result<()> {
+        static ZEROS: [u8; PIECE_LEN] = [0; PIECE_LEN];
+        let mut starts = (0..len).step_by(PIECE_LEN);
+        starts.try_for_each(|from| self.raw(&ZEROS[..(len - from).min(PIECE_LEN as u64) as usize]))
+    }
+}
+
+/// The cursors over the element rows, and over the rows of hash fields' expiry times.
+struct Elements<'a> {
+    ahead: Scan<'a>,
+    rows: Scan<'a>,
+    times_ahead: Scan<'a>,
+    times: Scan<'a>,
+}
+
+impl Elements<'_> {
+    fn write(
+        &mut self,
+        key: &Key<'_>,
+        generation: u64,
+        file: &mut Encoder<'_, '_>,
+    ) -> io::Result<()> {
+        self.rows.enter_elements(generation)?;
+        let kind = match key.kind {
+            Kind::Str(_) => return Err(corrupt()),
+            Kind::Long { len, .. } => return self.write_long_string(key, len, file),
+            Kind::Stream(_) => return self.write_stream(key, generation, file),
+            Kind::List(_) => kind::LIST,
+            Kind::Set(_) => kind::SET,
+            Kind::Hash(_) => kind::HASH,
+            Kind::ZSet(_) => kind::ZSET_2,
+        };
+        let len = self.count(generation, file)?;
+        if kind == kind::HASH
+            && let Some(earliest) = self.earliest_time(generation, file)?
+        {
+            let form = ExpiringForm::new(file.format.dialect, earliest);
+            file.begin(key, form.kind())?;
+            form.put_head(&mut file.piece, len);
+            return self.write_expiring_fields(form, generation, file);
+        }
+        file.begin(key, kind)?;
+        put_len(&mut file.piece, len);
+        while let Some((name, value)) = self.rows.row() {
+            match kind {
+                kind::LIST => file.string(value)?,
+                kind::SET => file.string(name)?,
+                kind::HASH => {
+                    file.string(name)?;
+                    file.string(value)?;
+                }
+                _ => {
+                    file.string(name)?;
+                    let score = u64::from_be_bytes(fixed(value)?);
+                    file.piece.extend_from_slice(&score.to_le_bytes());
+                }
+            }
+            file.step()?;
+            self.rows.advance()?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, generation: u64, file: &mut Encoder<'_, '_>) -> io::Result<u64> {
+        self.ahead.enter_elements(generation)?;
+        let mut len = 0;
+        while self.ahead.row().is_some() {
+            len += 1;
+            file.step()?;
+            self.ahead.advance()?;
+        }
+        // No key has an empty collection, and a server would skip one without an error.
+        if len == 0 { Err(corrupt()) } else { Ok(len) }
+    }
+
+    fn earliest_time(
+        &mut self,
+        generation: u64,
+        file: &mut Encoder<'_, '_>,
+    ) -> io::Result<Option<u64>> {
+        let times = &mut self.times_ahead;
+        times.enter_elements(rows::expiry_generation(generation))?;
+        let mut earliest = None;
+        while let Some((_, at)) = times.row() {
+            let at = u64::from_be_bytes(fixed(at)?);
+            earliest = Some(at.min(earliest.unwrap_or(at)));
+            file.step()?;
+            times.advance()?;
+        }
+        Ok(earliest)
+    }
+
+    fn write_expiring_fields(
+        &mut self,
+        form: ExpiringForm,
+        generation: u64,
+        file: &mut Encoder<'_, '_>,
+    ) -> io::Result<()> {
+        let times = &mut self.times;
+        times.enter_elements(rows::expiry_generation(generation))?;
+        while let Some((field, value)) = self.rows.row() {
+            times.skip_to(field)?;
+            let at = match times.row() {
+                Some((name, at)) if name == field => u64::from_be_bytes(fixed(at)?),
+                _ => 0,
+            };
+            form.put_field(&mut file.piece, field, value, at);
+            file.step()?;
+            self.rows.advance()?;
+        }
+        Ok(())
+    }
+
+    /// Its rows are chunks without their trailing zeros, and a chunk of zeros may have no row.
+    fn write_long_string(
+        &mut self,
+        key: &Key<'_>,
+        len: u64,
+        file: &mut Encoder<'_, '_>,
+    ) -> io::Result<()> {
+        file.begin(key, kind::STRING)?;
+        put_len(&mut file.piece, len);
+        let mut written = 0;
+        while let Some((number, chunk)) = self.rows.row() {
+            let from = u64::from(u32::from_be_bytes(fixed(number)?)) * STR_ROW_MAX as u64;
+            let to = from + chunk.len() as u64;
+            if from < written || to > len {
+                return Err(corrupt());
+            }
+            file.zeros(from - written)?;
+            file.raw(chunk)?;
+            written = to;
+            file.step()?;
+            self.rows.advance()?;
+        }
+        file.zeros(len - written)
+    }
+
+    /// The number of nodes precedes them, so they are encoded twice.
+    fn write_stream(
+        &mut self,
+        key: &Key<'_>,
+        generation: u64,
+        file: &mut Encoder<'_, '_>,
+    ) -> io::Result<()> {
+        let (dialect, limits) = (file.format.dialect, file.format.limits);
+        self.ahead.enter_elements(generation)?;
+        let mut nodes = 0;
+        read_stream(&mut self.ahead, file, |entries, _| {
+            nodes += stream::put_nodes(entries, dialect, &limits, &mut Vec::new());
+        })?;
+        file.begin(key, stream::kind_as(dialect))?;
+        put_len(&mut file.piece, nodes);
+        let (mut len, mut first) = (0, None::<Id>);
+        let rest = read_stream(&mut self.rows, file, |entries, piece| {
+            len += entries.len() as u64;
+            first = first.or(entries.first());
+            stream::put_nodes(entries, dialect, &limits, piece);
+        })?;
+        stream::put_tail(&rest, len, first.unwrap_or(0), dialect, &mut file.piece);
+        Ok(())
+    }
+}
+
+/// Reads a stream's rows, and passes its entries to `take` a few at a time, with the file's
+/// buffer. Returns a stream with its header and groups.
+fn read_stream(
+    rows: &mut Scan<'_>,
+    file: &mut Encoder<'_, '_>,
+    mut take: impl FnMut(&Stream, &mut Vec<u8>),
+) -> io::Result<Stream> {
+    let (mut stream, mut bytes) = (Stream::new(), 0);
+    while let Some((name, value)) = rows.row() {
+        // Groups follow the last entry, so none is dropped here.
+        if name.first() == Some(&streams::ENTRY) && bytes >= PIECE_LEN {
+            take(&stream, &mut file.piece);
+            let header = stream.header;
+            (stream, bytes) = (Stream::new(), 0);
+            stream.header = header;
+        }
+        streams::load_row(&mut stream, name, value, &file.format.limits).ok_or_else(corrupt)?;
+        bytes += name.len() + value.len();
+        file.step()?;
+        rows.advance()?;
+    }
+    take(&stream, &mut file.piece);
+    Ok(stream)
+}

@@ -1,0 +1,275 @@
+//! The thread that sends one replica its full copy, and then the writes that were made meanwhile.
+//!
+//! The state machine releases a batch's units of the stream and submits its rows to the store under
+//! one hold of the engine's lock. Under that lock, therefore, a checkpoint of exactly what was
+//! submitted holds exactly the units that were released, and the replica gets all later ones.
+//!
+//! Invariants: the engine's lock is held only to start the checkpoint, at normal priority. The
+//! client's request counts as blocked until the copy has been sent, so no other reply gets into the
+//! middle of it. After any failure the client is disconnected.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+
+use pontoon_common::background;
+use pontoon_engine::Outcome;
+use pontoon_engine::command::blocking::{BlockedReply, ReplySlot};
+use pontoon_keyspace::rdb::Dialect;
+
+use super::copy_failed;
+use super::dump::{Dump, Format, Output, RDB_END_LEN};
+use super::link::{Link, POLL_INTERVAL};
+use super::replica::{Announced, Replica, State};
+use super::scratch::Scratch;
+use super::source::Checkpoints;
+use crate::Server;
+use crate::limits::{REPLICA_COPIES_MAX, REPLICA_SORT_MAX, REPLICAS_MAX};
+
+/// How long a client has to read an error reply before it is disconnected.
+const ERROR_DELAY: Duration = Duration::from_secs(1);
+
+/// Where a node's full copies come from.
+pub(super) struct Copies {
+    pub checkpoints: Box<dyn Checkpoints>,
+    /// The parent of their directories.
+    pub dir: PathBuf,
+    /// The threads that exist, and those among them that have a checkpoint.
+    pub threads: AtomicUsize,
+    pub running: AtomicUsize,
+}
+
+/// One of a limited number of places, which is given up when this is dropped.
+struct Permit<'a>(&'a AtomicUsize);
+
+impl Permit<'_> {
+    fn take(count: &AtomicUsize, max: usize) -> Option<Permit<'_>> {
+        let more = |count: usize| (count < max).then_some(count + 1);
+        let taken = count.fetch_update(AcqRel, Acquire, more);
+        taken.ok().map(|_| Permit(count))
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, AcqRel);
+    }
+}
+
+/// One full sync.
+pub(super) struct FullSync {
+    pub server: Arc<Server>,
+    pub copies: Arc<Copies>,
+    pub replica: Arc<Replica>,
+    pub announced: Announced,
+    /// It asked with PSYNC, and is told the replication ID and offset.
+    pub is_psync: bool,
+    pub timeout: Duration,
+    /// The era and number of a batch that was proposed after the request. Its commit proves that
+    /// this node was the primary then, and that all writes that were not recorded are committed.
+    pub batch: (u64, u64),
+    pub reply: Arc<ReplySlot>,
+}
+
+impl FullSync {
+    /// Sends the copy and the stream that was held back. Blocks.
+    pub fn run(self) {
+        let mut has_begun = false;
+        // A thread outlives its client while the store is too busy to make its checkpoint.
+        let permit = Permit::take(&self.copies.threads, 2 * REPLICAS_MAX);
+        let sent = match &permit {
+            Some(_) => self.send_all(&mut has_begun),
+            None => Err(io::Error::other(
+                "earlier full syncs are still waiting for the store; try again later",
+            )),
+        };
+        drop(permit);
+        let Err(error) = sent else {
+            return;
+        };
+        let addr = &self.replica.client.addr;
+        tracing::warn!(addr, %error, "full sync failed");
+        if !has_begun {
+            self.deliver(format!("-{}\r\n", copy_failed(&error).as_str()).as_bytes());
+            let since = Instant::now();
+            while !self.replica.is_gone() && since.elapsed() < ERROR_DELAY {
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+        self.replica.client.kill();
+    }
+
+    fn send_all(&self, has_begun: &mut bool) -> io::Result<()> {
+        let scratch = Scratch::create(&self.copies.dir, self.server.disk.clone())?;
+        let mut link = Link::new(&self.server, &self.replica, &scratch, self.timeout);
+        let copied = self.send_copy(&mut link);
+        *has_begun = link.has_begun;
+        copied?;
+        if !self.replica.wants_stream {
+            return Ok(());
+        }
+        scratch.remove_checkpoint();
+        if self.announced.eof {
+            // A replica looks for the mark only at the end of what it has just read.
+            link.wait_for_replica(|_| self.replica.acknowledged.lock().is_some())?;
+        }
+        *self.replica.state.lock() = State::Online;
+        link.catch_up()
+    }
+
+    fn send_copy(&self, link: &mut Link<'_>) -> io::Result<()> {
+        self.wait_for_commit(link)?;
+        let _permit = loop {
+            if let Some(permit) = Permit::take(&self.copies.running, REPLICA_COPIES_MAX) {
+                break permit;
+            }
+            link.attend()?;
+            thread::sleep(POLL_INTERVAL);
+        };
+        let started = Instant::now();
+        let (resync, mut format) = self.checkpoint(link)?;
+        background::lower_priority(background::NICENESS);
+        let scratch = link.scratch;
+        let checkpoint = self.copies.checkpoints.open(&scratch.checkpoint())?;
+        let dump = Dump::survey(&*checkpoint, scratch, REPLICA_SORT_MAX, link)?;
+        let dialect = self.announced.dialect(dump.additions);
+        format.dialect = dialect.map_err(io::Error::other)?;
+        let (addr, name) = (&self.replica.client.addr, format.dialect.name());
+        tracing::info!(addr, keys = dump.keys(), format = name, "full sync started");
+        if format.dialect == Dialect::Redis74 && !self.announced.pontoon {
+            tracing::warn!(
+                addr,
+                "the copy has expiring hash fields and needs Redis 7.4 or later"
+            );
+        }
+        if dump.additions.released_entries && format.dialect != Dialect::Redis88 {
+            tracing::warn!(
+                addr,
+                "the copy assigns released stream entries to the consumer \"\""
+            );
+        }
+
+        let mut mark = String::new();
+        let form = if self.announced.eof {
+            mark = hex::encode(rand::random::<[u8; 20]>());
+            format!("EOF:{mark}")
+        } else {
+            dump.write(&format, &mut Counter(link))?.to_string()
+        };
+        *self.replica.state.lock() = State::SendBulk;
+        if self.is_psync {
+            link.write_all(resync.as_bytes())?;
+        }
+        write!(link, "${form}\r\n")?;
+        let bytes = dump.write(&format, link)?;
+        link.write_all(mark.as_bytes())?;
+        // The last bytes are the request's reply, so the client is unblocked before it has them.
+        // They start with an opcode, which the connection cannot mistake for an error.
+        self.deliver(&link.finish_copy(RDB_END_LEN + mark.len())?);
+        let ms = started.elapsed().as_millis() as u64;
+        tracing::info!(addr, bytes, ms, "full sync sent");
+        Ok(())
+    }
+
+    fn wait_for_commit(&self, link: &mut Link<'_>) -> io::Result<()> {
+        let (engine, (era, batch)) = (&self.server.engine, self.batch);
+        loop {
+            match engine.outcome(era, batch) {
+                Outcome::Committed => return Ok(()),
+                Outcome::Unknown => return Err(not_primary()),
+                Outcome::Pending => link.attend()?,
+            }
+            thread::sleep(POLL_INTERVAL / 10);
+        }
+    }
+
+    /// Makes the checkpoint. Returns the reply to PSYNC, and the format but for its dialect.
+    fn checkpoint(&self, link: &mut Link<'_>) -> io::Result<(String, Format)> {
+        let mut core = loop {
+            if let Some(core) = self.server.engine.try_lock() {
+                break core;
+            }
+            link.attend()?;
+            thread::sleep(POLL_INTERVAL);
+        };
+        if core.era() != self.batch.0 || self.replica.is_gone() {
+            return Err(not_primary());
+        }
+        let (done, result) = mpsc::channel();
+        let done = Box::new(move |made| drop(done.send(made)));
+        let dir = link.scratch.checkpoint();
+        self.copies.checkpoints.begin(&dir, done);
+        let (id, offset) = self.server.replicas.start_feed(&mut core, &self.replica);
+        let (_, committed) = core.committed_digest();
+        let format = Format {
+            dialect: Dialect::default(),
+            // A file is kept, whereas a replica would only undo the work.
+            compress: !self.replica.wants_stream,
+            now_ms: core.now_ms(),
+            limits: core.ks.limits,
+        };
+        drop(core);
+
+        let digest = loop {
+            match result.recv_timeout(POLL_INTERVAL) {
+                Ok(made) => break made?,
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(error) => return Err(io::Error::other(error)),
+            }
+            if let Err(error) = link.attend() {
+                self.replica.client.kill();
+                // The directory cannot be removed while the store may still write to it.
+                let _ = result.recv();
+                return Err(error);
+            }
+        };
+        if digest != committed {
+            return Err(io::Error::other(format!(
+                "the checkpoint has digest {digest:032x}, but the committed data had \
+                 {committed:032x}; try again"
+            )));
+        }
+        Ok((format!("+FULLRESYNC {id} {offset}\r\n"), format))
+    }
+
+    fn deliver(&self, reply: &[u8]) {
+        self.replica.copied.fetch_add(reply.len() as u64, Relaxed);
+        self.reply.deliver(BlockedReply {
+            reply: BytesMut::from(reply),
+            era: self.batch.0,
+            wait: 0,
+            ran: None,
+            unserved: None,
+        });
+    }
+}
+
+fn not_primary() -> io::Error {
+    io::Error::other("the connection was closed, or this node is no longer the primary")
+}
+
+/// Discards the copy, in the pass that finds its length for a client that must know it first.
+struct Counter<'a, 'b>(&'a mut Link<'b>);
+
+impl Write for Counter<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.step().map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Output for Counter<'_, '_> {
+    fn step(&mut self) -> io::Result<()> {
+        self.0.step()
+    }
+}

@@ -1,0 +1,242 @@
+//! The connection to a replica, as the thread that sends its full copy uses it: flow control,
+//! keep-alives, and the stream that waits on disk until the copy has been loaded.
+//!
+//! Invariants: the client's inbox holds little more than [`WINDOW`] bytes. Every wait notices a
+//! disconnect and keeps moving the stream from memory to disk. The stream is sent in the order in
+//! which it was committed: the files first, then what is in memory.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use pontoon_common::delete_scheduler;
+
+use super::dump::Output;
+use super::pace::Pace;
+use super::replica::Replica;
+use super::scratch::Scratch;
+use crate::Server;
+use crate::limits::{REPLICA_BACKLOG_MAX, REPLICA_HELD_MAX, REPLICA_SPILL_MAX};
+
+/// Bytes that are handed to the connection at once.
+const CHUNK: usize = 32 * 1024;
+/// Bytes that may wait for the connection to take them.
+const WINDOW: usize = 8 * CHUNK;
+/// Bytes of the copy that are held back. A newline cannot be sent inside the RDB data, so one of
+/// these is sent instead while a huge value is being counted.
+const RESERVE: usize = 4096;
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a wait looks at the replica.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What the connection has yet to take.
+struct Unsent {
+    bytes: AtomicUsize,
+    sender: Thread,
+}
+
+/// Bytes that wake the sender when the connection has taken them.
+struct Chunk(Vec<u8>, Arc<Unsent>);
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Chunk {
+    fn drop(&mut self) {
+        self.1.bytes.fetch_sub(self.0.len(), Release);
+        self.1.sender.unpark();
+    }
+}
+
+/// The connection. It belongs to the thread that made it.
+pub(super) struct Link<'a> {
+    replica: &'a Replica,
+    commands: &'a AtomicU64,
+    pub scratch: &'a Scratch,
+    /// How long the replica may neither read nor send anything: repl-timeout.
+    timeout: Duration,
+    pace: Pace,
+    unsent: Arc<Unsent>,
+    sent_at: Instant,
+    /// The part of the copy that has not been sent.
+    buffer: Vec<u8>,
+    /// A part of the reply has been sent, so it is too late for newlines or an error reply.
+    pub has_begun: bool,
+    /// The parts of the stream on disk, oldest first, with their lengths.
+    files: VecDeque<(PathBuf, u64)>,
+    files_made: u64,
+}
+
+impl<'a> Link<'a> {
+    pub fn new(
+        server: &'a Server,
+        replica: &'a Replica,
+        scratch: &'a Scratch,
+        timeout: Duration,
+    ) -> Link<'a> {
+        let (commands, now) = (&server.counters.commands, Instant::now());
+        Link {
+            replica,
+            commands,
+            scratch,
+            timeout,
+            pace: Pace::new(now, commands.load(Relaxed)),
+            unsent: Arc::new(Unsent {
+                bytes: AtomicUsize::new(0),
+                sender: thread::current(),
+            }),
+            sent_at: now,
+            buffer: Vec::new(),
+            has_begun: false,
+            files: VecDeque::new(),
+            files_made: 0,
+        }
+    }
+
+    fn send(&mut self, bytes: Vec<u8>) {
+        self.unsent.bytes.fetch_add(bytes.len(), Relaxed);
+        let chunk = Bytes::from_owner(Chunk(bytes, self.unsent.clone()));
+        self.replica.client.send_within(chunk, REPLICA_BACKLOG_MAX);
+        self.sent_at = Instant::now();
+    }
+
+    /// Sends all but the last `keep` bytes of the buffer.
+    fn send_buffer(&mut self, keep: usize) {
+        let mut rest = Vec::with_capacity(CHUNK + RESERVE);
+        rest.extend(self.buffer.drain(self.buffer.len().saturating_sub(keep)..));
+        let bytes = std::mem::replace(&mut self.buffer, rest);
+        self.replica.copied.fetch_add(bytes.len() as u64, Relaxed);
+        self.has_begun = true;
+        self.send(bytes);
+    }
+
+    /// The duties that cannot wait for the end of the copy. To be called many times a second.
+    pub fn attend(&mut self) -> io::Result<()> {
+        if self.replica.is_gone() {
+            return Err(io::Error::other("the connection was closed"));
+        }
+        self.scratch.check_space()?;
+        if let Some(held) = self.replica.take_held(REPLICA_HELD_MAX) {
+            self.spill(&held)?;
+        }
+        if self.sent_at.elapsed() >= KEEP_ALIVE_INTERVAL && self.unsent.bytes.load(Relaxed) == 0 {
+            match self.buffer.len() {
+                _ if !self.has_begun => self.send(b"\n".to_vec()),
+                len if len > RESERVE / 2 => self.send_buffer(len - 1),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn spill(&mut self, held: &[u8]) -> io::Result<()> {
+        let len = held.len() as u64;
+        if self.replica.spilled.fetch_add(len, Relaxed) + len > REPLICA_SPILL_MAX {
+            return Err(io::Error::other(format!(
+                "more than {REPLICA_SPILL_MAX} bytes of writes are waiting for the replica; \
+                 sync at a lower write rate, or over a faster network"
+            )));
+        }
+        self.files_made += 1;
+        let name = format!("stream-{}", self.files_made);
+        let path = self.scratch.append(&name, held)?;
+        self.files.push_back((path, len));
+        Ok(())
+    }
+
+    /// Waits until `is_done`, for as long as the replica reads or sends something.
+    pub fn wait_for_replica(&mut self, is_done: impl Fn(&Link<'_>) -> bool) -> io::Result<()> {
+        let (mut seen, mut since) = (None, Instant::now());
+        while !is_done(self) {
+            self.attend()?;
+            let heard_ms = self.replica.client.about.lock().last_ms;
+            let signs = Some((self.unsent.bytes.load(Relaxed), heard_ms));
+            if signs != seen {
+                (seen, since) = (signs, Instant::now());
+            } else if since.elapsed() > self.timeout {
+                return Err(io::Error::other(format!(
+                    "the replica made no progress for {} s; check it, or raise repl-timeout",
+                    self.timeout.as_secs()
+                )));
+            }
+            thread::park_timeout(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Waits until at most `len` bytes are left for the connection to take.
+    fn drain(&mut self, len: usize) -> io::Result<()> {
+        self.wait_for_replica(|link| link.unsent.bytes.load(Acquire) <= len)
+    }
+
+    /// Sends the rest of the copy but for its last `len` bytes, which it returns. Whatever is given
+    /// to the connection afterwards follows the bytes that were sent.
+    pub fn finish_copy(&mut self, len: usize) -> io::Result<Vec<u8>> {
+        self.send_buffer(len);
+        let last = std::mem::take(&mut self.buffer);
+        self.drain(0)?;
+        Ok(last)
+    }
+
+    /// Sends the stream that was held back, after which the replica gets each write directly. This
+    /// is not paced, because it must be faster than the writes.
+    pub fn catch_up(&mut self) -> io::Result<()> {
+        while let Some((path, len)) = self.files.pop_front() {
+            let mut file = File::open(&path)?;
+            for from in (0..len).step_by(CHUNK) {
+                let mut chunk = vec![0; (len - from).min(CHUNK as u64) as usize];
+                file.read_exact(&mut chunk)?;
+                self.replica.spilled.fetch_sub(chunk.len() as u64, Relaxed);
+                self.send(chunk);
+                self.drain(WINDOW)?;
+            }
+            delete_scheduler::remove_file(&path)?;
+            self.attend()?;
+        }
+        self.replica.go_online();
+        Ok(())
+    }
+
+    fn end_turn(&mut self) -> io::Result<()> {
+        self.attend()?;
+        self.pace.rest(self.commands.load(Relaxed));
+        Ok(())
+    }
+}
+
+impl io::Write for Link<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let len = bytes.len().min(CHUNK + RESERVE - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..len]);
+        if self.buffer.len() == CHUNK + RESERVE {
+            self.send_buffer(RESERVE);
+            self.drain(WINDOW)?;
+            self.end_turn()?;
+        }
+        Ok(len)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Output for Link<'_> {
+    fn step(&mut self) -> io::Result<()> {
+        if self.pace.is_turn_over() {
+            self.end_turn()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! Sorts the keys that have element rows by their generation.
+//!
+//! Element rows are ordered by generation, and key rows by name. Visiting the keys in the order of
+//! their generations reads the elements in one sequential pass; in the order of their names, each
+//! key would cost a read in every run of the store.
+//!
+//! Invariant: memory stays within a few times the limit, however many keys there are. The rest is
+//! in sorted runs in one temporary file, which are merged as they are read.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use pontoon_common::background;
+
+use super::scratch::Scratch;
+
+/// The memory that a key takes besides its row, in bytes.
+const OWNER_COST: usize = 96;
+/// The least and the most bytes that are read from a run at once.
+const READ_LEN_MIN: usize = 512;
+const READ_LEN_MAX: usize = 64 * 1024;
+
+/// A key's row.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Owner {
+    pub generation: u64,
+    pub row_key: Vec<u8>,
+    pub row_value: Vec<u8>,
+}
+
+impl Owner {
+    fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.generation.to_le_bytes());
+        for part in [&self.row_key, &self.row_value] {
+            out.extend_from_slice(&(part.len() as u64).to_le_bytes());
+            out.extend_from_slice(part);
+        }
+    }
+
+    fn read(run: &mut dyn BufRead) -> io::Result<Option<Owner>> {
+        fn number(run: &mut dyn BufRead) -> io::Result<u64> {
+            let mut bytes = [0; 8];
+            run.read_exact(&mut bytes)?;
+            Ok(u64::from_le_bytes(bytes))
+        }
+        fn part(run: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+            let mut bytes = vec![0; number(run)? as usize];
+            run.read_exact(&mut bytes)?;
+            Ok(bytes)
+        }
+        if run.fill_buf()?.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Owner {
+            generation: number(run)?,
+            row_key: part(run)?,
+            row_value: part(run)?,
+        }))
+    }
+}
+
+/// The keys, as they are collected and then read.
+pub(super) struct Owners {
+    /// Bytes that are sorted in memory.
+    limit: usize,
+    newest: BTreeMap<u64, Owner>,
+    newest_bytes: usize,
+    /// The runs on disk.
+    file: Option<File>,
+    runs: Vec<Range<u64>>,
+    /// The run that stays in memory.
+    last_run: Vec<u8>,
+}
+
+impl Owners {
+    pub fn new(limit: usize) -> Owners {
+        Owners {
+            limit,
+            newest: BTreeMap::new(),
+            newest_bytes: 0,
+            file: None,
+            runs: Vec::new(),
+            last_run: Vec::new(),
+        }
+    }
+
+    pub fn push(&mut self, owner: Owner, scratch: &Scratch) -> io::Result<()> {
+        self.newest_bytes += OWNER_COST + owner.row_key.len() + owner.row_value.len();
+        self.newest.insert(owner.generation, owner);
+        if self.newest_bytes < self.limit {
+            return Ok(());
+        }
+        let run = self.take_run();
+        let path = scratch.append("keys", &run)?;
+        if self.file.is_none() {
+            self.file = Some(File::open(path)?);
+        }
+        let start = self.runs.last().map_or(0, |run| run.end);
+        self.runs.push(start..start + run.len() as u64);
+        Ok(())
+    }
+
+    /// To be called after the last [`Owners::push`].
+    pub fn finish(&mut self) {
+        self.last_run = self.take_run();
+    }
+
+    fn take_run(&mut self) -> Vec<u8> {
+        let mut run = Vec::new();
+        for owner in std::mem::take(&mut self.newest).into_values() {
+            background::step();
+            owner.write(&mut run);
+        }
+        self.newest_bytes = 0;
+        run
+    }
+
+    /// Calls `visit` for each key, in the order of the generations.
+    pub fn each(&self, mut visit: impl FnMut(&Owner) -> io::Result<()>) -> io::Result<()> {
+        let mut runs: Vec<Box<dyn BufRead + '_>> = vec![Box::new(&self.last_run[..])];
+        if let Some(file) = &self.file {
+            let len = (self.limit / self.runs.len().max(1)).clamp(READ_LEN_MIN, READ_LEN_MAX);
+            for range in self.runs.iter().cloned() {
+                runs.push(Box::new(BufReader::with_capacity(len, Run { file, range })));
+            }
+        }
+        let mut heads = BinaryHeap::new();
+        for (number, run) in runs.iter_mut().enumerate() {
+            heads.extend(Owner::read(run)?.map(|owner| Reverse((owner, number))));
+        }
+        while let Some(Reverse((owner, number))) = heads.pop() {
+            visit(&owner)?;
+            heads.extend(Owner::read(&mut runs[number])?.map(|owner| Reverse((owner, number))));
+        }
+        Ok(())
+    }
+}
+
+/// The unread part of a run on disk.
+struct Run<'a> {
+    file: &'a File,
+    range: Range<u64>,
+}
+
+impl Read for Run<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = (self.range.end - self.range.start).min(buffer.len() as u64) as usize;
+        self.file
+            .read_exact_at(&mut buffer[..len], self.range.start)?;
+        self.range.start += len as u64;
+        Ok(len)
+    }
+}

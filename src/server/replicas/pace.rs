@@ -1,0 +1,88 @@
+//! Limits the rate of a full copy, so that clients hardly notice it.
+//!
+//! A low priority is not enough: a thread keeps its core for a whole time slice, and every byte
+//! that is sent also costs the threads that serve clients. So the copy works in short turns and
+//! sleeps after each.
+//!
+//! Invariants: while clients are active, a copy takes at most a fifth of a core and sends at most
+//! one chunk per pause, about 30 MiB/s. It completes under any load, and does not pause on an idle
+//! node.
+
+use std::time::{Duration, Instant};
+
+use pontoon_common::background;
+
+/// The longest turn, and the pause after it.
+const TURN: Duration = Duration::from_micros(250);
+const PAUSE: Duration = Duration::from_millis(1);
+/// Clients count as active if they ran this many commands in the last interval. Monitoring and the
+/// replicas' acknowledgements stay below that.
+const ACTIVE_COMMANDS: u64 = 10;
+const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The pace of one copy.
+pub(super) struct Pace {
+    turn_began: Instant,
+    clients_active: bool,
+    /// When the commands were last counted, and their count.
+    counted: (Instant, u64),
+}
+
+impl Pace {
+    /// `commands` is the number of commands that the node has run, here and below.
+    pub fn new(now: Instant, commands: u64) -> Pace {
+        Pace {
+            turn_began: now,
+            clients_active: true,
+            counted: (now, commands),
+        }
+    }
+
+    pub fn is_turn_over(&self) -> bool {
+        self.turn_began.elapsed() >= TURN
+    }
+
+    /// Leaves the core to others, and starts the next turn.
+    pub fn rest(&mut self, commands: u64) {
+        if self.are_clients_active(Instant::now(), commands) {
+            std::thread::sleep(PAUSE);
+        } else {
+            background::maybe_yield();
+        }
+        self.turn_began = Instant::now();
+    }
+
+    fn are_clients_active(&mut self, now: Instant, commands: u64) -> bool {
+        let (then, before) = self.counted;
+        // CONFIG RESETSTAT lowers the count.
+        self.clients_active |= commands.abs_diff(before) >= ACTIVE_COMMANDS;
+        if now.duration_since(then) >= ACTIVITY_INTERVAL {
+            self.clients_active = commands.abs_diff(before) >= ACTIVE_COMMANDS;
+            self.counted = (now, commands);
+        }
+        self.clients_active
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_slows_down_at_once_and_speeds_up_after_a_quiet_interval() {
+        let start = Instant::now();
+        let mut pace = Pace::new(start, 1000);
+        let steps = [
+            (50, 1000, true),
+            (100, 1002, false),
+            (110, 1020, true),
+            (200, 1020, true),
+            (299, 1020, true),
+            (300, 1021, false),
+        ];
+        for (ms, commands, active) in steps {
+            let now = start + Duration::from_millis(ms);
+            assert_eq!(pace.are_clients_active(now, commands), active, "at {ms} ms");
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! One client that reads a copy of the data or the replication stream: what it announced, and how
+//! far it is.
+//!
+//! Invariant: a unit of the stream is dropped before the replica's copy is fixed, held while the
+//! copy is under way, and sent directly afterwards. Nothing here waits for I/O, because units arrive
+//! under the engine's lock.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use pontoon_keyspace::rdb::Dialect;
+
+use crate::clients::Client;
+use crate::limits::REPLICA_BACKLOG_MAX;
+
+/// The first major version of Valkey with expiring hash fields.
+const VALKEY_FIELD_EXPIRY: u8 = 9;
+
+/// What a client announced with REPLCONF.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Announced {
+    /// `capa eof`: it takes a copy whose length is not known in advance.
+    pub eof: bool,
+    /// `capa pontoon`.
+    pub pontoon: bool,
+    /// The major number of `version`, which only Valkey sends.
+    pub valkey: Option<u8>,
+}
+
+/// What the data has that RDB version 11 cannot hold.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Additions {
+    pub field_expiry: bool,
+    /// Pending stream entries without a consumer.
+    pub released_entries: bool,
+}
+
+impl Announced {
+    /// The oldest format that brings the data to this client. Redis does not announce its version,
+    /// so it gets no format that only Redis 8.8 can load.
+    pub(super) fn dialect(self, additions: Additions) -> Result<Dialect, String> {
+        match self.valkey {
+            _ if self.pontoon && additions.released_entries => Ok(Dialect::Redis88),
+            _ if !additions.field_expiry => Ok(Dialect::Redis72),
+            None => Ok(Dialect::Redis74),
+            Some(VALKEY_FIELD_EXPIRY..) => Ok(Dialect::Valkey9),
+            Some(major) => Err(format!(
+                "the data has hash fields with expiry times, which Valkey {major} cannot load; \
+                 use Valkey {VALKEY_FIELD_EXPIRY} or later"
+            )),
+        }
+    }
+}
+
+/// Where the units of the stream go.
+enum Feed {
+    /// Nowhere: its copy will hold them, or it wants no stream.
+    Off,
+    Held(Vec<u8>),
+    Direct,
+}
+
+/// How far a replica is, by Redis's names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    /// It waits for its turn, or its copy is being prepared.
+    WaitBgsave,
+    SendBulk,
+    Online,
+}
+
+/// The client.
+pub(super) struct Replica {
+    pub client: Arc<Client>,
+    /// Where it listens, as it said.
+    pub port: u16,
+    /// False if it wants the copy alone.
+    pub wants_stream: bool,
+    /// The last unit that was executed before it asked, which it never gets.
+    pub from: u64,
+    feed: Mutex<Feed>,
+    pub state: Mutex<State>,
+    /// Bytes of the stream that it says it has processed; `None` until it does.
+    pub acknowledged: Mutex<Option<u64>>,
+    /// Bytes of its copy that were sent, and of its stream that wait on disk.
+    pub copied: AtomicU64,
+    pub spilled: AtomicU64,
+    /// Its connection has ended.
+    pub left: AtomicBool,
+}
+
+impl Replica {
+    pub fn new(client: &Arc<Client>, port: u16, wants_stream: bool, from: u64) -> Replica {
+        Replica {
+            client: client.clone(),
+            port,
+            wants_stream,
+            from,
+            feed: Mutex::new(Feed::Off),
+            state: Mutex::new(State::WaitBgsave),
+            acknowledged: Mutex::default(),
+            copied: AtomicU64::new(0),
+            spilled: AtomicU64::new(0),
+            left: AtomicBool::new(false),
+        }
+    }
+
+    pub fn is_gone(&self) -> bool {
+        self.left.load(Relaxed) || self.client.killed()
+    }
+
+    /// Takes the next bytes of the stream.
+    pub fn feed(&self, bytes: &Bytes) {
+        let mut feed = self.feed.lock();
+        match &mut *feed {
+            Feed::Off => {}
+            Feed::Held(held) if held.len() + bytes.len() > REPLICA_BACKLOG_MAX => {
+                let addr = &self.client.addr;
+                tracing::warn!(
+                    addr,
+                    "replica disconnected: too many writes are waiting for it"
+                );
+                self.client.kill();
+                *feed = Feed::Off;
+            }
+            Feed::Held(held) => held.extend_from_slice(bytes),
+            Feed::Direct => self.client.send_within(bytes.clone(), REPLICA_BACKLOG_MAX),
+        }
+    }
+
+    /// Its copy is fixed: the stream is kept for it from here on, after `first`.
+    pub fn hold(&self, first: Vec<u8>) {
+        *self.feed.lock() = Feed::Held(first);
+    }
+
+    /// Takes the stream that is held in memory, if that is at least `len` bytes.
+    pub fn take_held(&self, len: usize) -> Option<Vec<u8>> {
+        match &mut *self.feed.lock() {
+            Feed::Held(held) if held.len() >= len => Some(std::mem::take(held)),
+            _ => None,
+        }
+    }
+
+    /// Sends the stream that is held in memory, and everything after it directly.
+    pub fn go_online(&self) {
+        let mut feed = self.feed.lock();
+        if let Feed::Held(held) = std::mem::replace(&mut *feed, Feed::Direct)
+            && !held.is_empty()
+        {
+            self.client.send_within(held.into(), REPLICA_BACKLOG_MAX);
+        }
+        drop(feed);
+        *self.state.lock() = State::Online;
+    }
+
+    pub fn describe(&self) -> Described {
+        let held = match &*self.feed.lock() {
+            Feed::Off => Some(0),
+            Feed::Held(held) => Some(held.len() as u64),
+            Feed::Direct => None,
+        };
+        let backlog = held.map(|held| held + self.spilled.load(Relaxed));
+        Described {
+            addr: self.client.addr.clone(),
+            port: self.port,
+            state: *self.state.lock(),
+            offset: self.acknowledged.lock().unwrap_or(0),
+            syncing: backlog.map(|backlog| (self.copied.load(Relaxed), backlog)),
+        }
+    }
+}
+
+/// A replica as INFO shows it. It is displayed as the fields that follow `ip`.
+pub(crate) struct Described {
+    pub addr: String,
+    pub port: u16,
+    state: State,
+    pub offset: u64,
+    /// Until it has caught up: the bytes of its copy that were sent, and of the stream that wait.
+    syncing: Option<(u64, u64)>,
+}
+
+impl fmt::Display for Described {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = match self.state {
+            State::WaitBgsave => "wait_bgsave",
+            State::SendBulk => "send_bulk",
+            State::Online => "online",
+        };
+        let (port, offset) = (self.port, self.offset);
+        write!(f, "port={port},state={state},offset={offset},lag=0")?;
+        if let Some((copied, backlog)) = self.syncing {
+            write!(f, ",copied_bytes={copied},backlog_bytes={backlog}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! The directory of one full copy: its checkpoint and its temporary files.
+//!
+//! Invariants: the directory is removed when the copy ends, or else when the node starts again. A
+//! copy fails before it would take the disk space that clients' writes need.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pontoon_common::delete_scheduler;
+use pontoon_common::disk_space::{DiskSpace, Space};
+use pontoon_common::incremental_sync::IncrementalSyncWriter;
+
+/// Bytes of a temporary file between two syncs. If the system wrote them all at once later, the
+/// log's syncs would wait behind them.
+const SYNC_BYTES: u64 = 1024 * 1024;
+/// Free bytes above the disk's low mark that temporary files leave alone. The free space is
+/// measured only now and then.
+const MARGIN: u64 = 32 * 1024 * 1024;
+
+const CHECKPOINT: &str = "checkpoint";
+
+/// The directory.
+pub(super) struct Scratch {
+    dir: PathBuf,
+    disk: Arc<DiskSpace>,
+    /// A disk that is nearly full from the start does not prevent a copy, which may be the remedy.
+    space_at_start: Space,
+}
+
+impl Scratch {
+    /// Creates a new directory below `parent`.
+    pub fn create(parent: &Path, disk: Arc<DiskSpace>) -> io::Result<Scratch> {
+        let dir = parent.join(format!("{:016x}", rand::random::<u64>()));
+        fs::create_dir_all(&dir).map_err(|e| failed(&dir, &e))?;
+        Ok(Scratch {
+            dir,
+            space_at_start: disk.get(),
+            disk,
+        })
+    }
+
+    /// Where the checkpoint goes.
+    pub fn checkpoint(&self) -> PathBuf {
+        self.dir.join(CHECKPOINT)
+    }
+
+    /// Removes the checkpoint, which holds on to files that the store has replaced since.
+    pub fn remove_checkpoint(&self) {
+        remove(&self.checkpoint());
+    }
+
+    /// Fails if the disk has filled up since the copy started.
+    pub fn check_space(&self) -> io::Result<()> {
+        if self.disk.get() > self.space_at_start {
+            return Err(nearly_full());
+        }
+        Ok(())
+    }
+
+    /// Appends to the temporary file `name`, which is created if necessary, and returns its path.
+    pub fn append(&self, name: &str, bytes: &[u8]) -> io::Result<PathBuf> {
+        if self.space_at_start == Space::Ok && self.disk.room() < bytes.len() as u64 + MARGIN {
+            return Err(nearly_full());
+        }
+        let path = self.dir.join(name);
+        let write = || {
+            let file = File::options().create(true).append(true).open(&path)?;
+            let mut file = IncrementalSyncWriter::new(file, SYNC_BYTES);
+            let mut parts = bytes.chunks(SYNC_BYTES as usize);
+            parts.try_for_each(|part| file.write_all(part))
+        };
+        write().map_err(|e| failed(&path, &e))?;
+        Ok(path)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        self.remove_checkpoint();
+        remove(&self.dir);
+    }
+}
+
+/// Removes what copies left below `parent` when the node was killed.
+pub(super) fn clear(parent: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        remove(&entry.path().join(CHECKPOINT));
+        remove(&entry.path());
+    }
+}
+
+fn remove(dir: &Path) {
+    if let Err(error) = delete_scheduler::remove_dir_all(dir)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %dir.display(), %error, "cannot delete the files of a full sync");
+    }
+}
+
+fn nearly_full() -> io::Error {
+    io::Error::other("the primary's disk is nearly full; free disk space, or use pontoon export")
+}
+
+fn failed(path: &Path, error: &io::Error) -> io::Error {
+    let text = format!("cannot write {}: {error}", path.display());
+    io::Error::new(error.kind(), text)
+}
