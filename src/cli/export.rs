@@ -2,7 +2,7 @@
 //!
 //! **Invariants.** The file appears under its final name only when it is complete and has been read
 //! back. A key's value and expiry time are read atomically, but different keys are read at
-//! different times.
+//! different times. Whatever the file's format cannot hold is reported.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::json;
 
 use indicatif::HumanBytes;
-use pontoon_keyspace::rdb::{Reader, Record, Writer, payload};
+use pontoon_keyspace::rdb::{Dialect, Reader, Record, Writer, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::Value;
 use pontoon_term::progress::{Progress, grouped};
@@ -27,15 +27,22 @@ use super::redis::{Conn, Service};
 const KEYS_PER_SCAN: &[u8] = b"256";
 /// Bytes between file and disk.
 const BUFFER: usize = 1024 * 1024;
+/// Keys that a warning names. Beyond: they are only counted.
+const KEYS_NAMED_MAX: usize = 10;
 
 /// Export a service's data to an RDB file
 ///
-/// The file contains all keys and functions, and Redis 7.2 can load it. Each key appears once, with
-/// the value that it had when it was read. For a consistent snapshot, stop the writers first.
+/// The file contains all keys and functions. Each key appears once, with the value that it had when
+/// it was read. For a consistent snapshot, stop the writers first.
+///
+/// Redis 7.2 and every Valkey can load the file, unless the data has expiring hash fields or stream
+/// entries that XNACK released. If the format chosen with --dialect cannot hold these, they are
+/// converted and reported, and the exit code is 3.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   pontoon export dump.rdb --dir ./cluster
+  pontoon export dump.rdb --dir ./cluster --dialect valkey-9
   pontoon export dump.rdb --service rediss://default:PASSWORD@db:6379 \\
       --ca ca.pem --output json")]
 pub struct Args {
@@ -46,9 +53,40 @@ pub struct Args {
     /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
+    /// Oldest server that must load the file [default: the oldest Redis that holds all the data]
+    #[arg(long, value_enum, value_name = "SERVER")]
+    dialect: Option<Server>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
+}
+
+/// The values of `--dialect`.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Server {
+    /// Drops the expiry times of hash fields; released stream entries get the consumer ""
+    #[value(name = "redis-7.2")]
+    Redis72,
+    /// Released stream entries get the consumer ""
+    #[value(name = "redis-7.4")]
+    Redis74,
+    /// Holds everything
+    #[value(name = "redis-8.8")]
+    Redis88,
+    /// Released stream entries get the consumer ""
+    #[value(name = "valkey-9")]
+    Valkey9,
+}
+
+impl From<Server> for Dialect {
+    fn from(server: Server) -> Dialect {
+        match server {
+            Server::Redis72 => Dialect::Redis72,
+            Server::Redis74 => Dialect::Redis74,
+            Server::Redis88 => Dialect::Redis88,
+            Server::Valkey9 => Dialect::Valkey9,
+        }
+    }
 }
 
 /// Carries it out.
@@ -64,14 +102,27 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut service = args.service.open_until(told.clone())?;
     // Until here an end leaves nothing behind.
     raise_when_told(told.clone())?;
-    let counts = export(file, &mut service, &told)?;
+    let counts = export(file, &mut service, args.dialect.map(Dialect::from), &told)?;
     let keys: u64 = counts.databases.values().sum();
     let bytes = std::fs::metadata(file)?.len();
+    let format = counts.dialect.name();
+    for (what, loss) in &counts.losses {
+        eprintln!(
+            "warning: the {format} format has no {what}; keys converted: {}, including {}; \
+             omit --dialect for an exact file",
+            grouped(loss.keys),
+            loss.named.join(", ")
+        );
+    }
     print(
         args.output,
         || {
+            let needs = match counts.dialect {
+                Dialect::Redis72 => String::new(),
+                _ => format!("; needs {format} or later"),
+            };
             format!(
-                "{}: {} keys, {} functions, {} bytes",
+                "{}: {} keys, {} functions, {} bytes{needs}",
                 file.display(),
                 grouped(keys),
                 counts.functions,
@@ -79,13 +130,19 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             )
         },
         || {
+            let losses = counts.losses.iter();
+            let converted: BTreeMap<_, _> = losses.map(|(what, loss)| (what, loss.keys)).collect();
             json!({
                 "file": file, "keys": keys, "bytes": bytes, "functions": counts.functions,
-                "databases": counts.databases,
+                "databases": counts.databases, "format": format, "converted": converted,
             })
         },
     );
-    Ok(ExitStatus::Yes)
+    Ok(if counts.losses.is_empty() {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
 }
 
 /// Raises `told` where this process is told to stop, which does not end it by itself any more.
@@ -105,14 +162,19 @@ fn raise_when_told(told: Arc<AtomicBool>) -> anyhow::Result<()> {
 }
 
 /// Writes the file. Where this fails, or `told` is raised, nothing of it stays.
-fn export(file: &Path, service: &mut Conn, told: &AtomicBool) -> anyhow::Result<Counts> {
+fn export(
+    file: &Path,
+    service: &mut Conn,
+    dialect: Option<Dialect>,
+    told: &AtomicBool,
+) -> anyhow::Result<Counts> {
     let mut name = file
         .file_name()
         .context("the path has no file name")?
         .to_owned();
     name.push(".part");
     let part = file.with_file_name(name);
-    let written = write(&part, service).and_then(|counts| {
+    let written = write_in_dialect(&part, service, dialect).and_then(|counts| {
         check(&part, &counts, told).context("verification of the exported file failed")?;
         std::fs::rename(&part, file)?;
         Ok(counts)
@@ -134,9 +196,44 @@ struct Counts {
     databases: BTreeMap<u32, u64>,
     /// Libraries of functions.
     functions: u64,
+    dialect: Dialect,
+    /// The keys that the dialect could not hold exactly, by what it lacks.
+    losses: BTreeMap<&'static str, Loss>,
 }
 
-fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
+/// The keys that lost the same thing.
+#[derive(Default)]
+struct Loss {
+    keys: u64,
+    /// The first of them, for people.
+    named: Vec<String>,
+}
+
+/// Writes the file in the chosen dialect, or else in the oldest one of Redis that loses nothing.
+/// The version is in the file's first bytes, so a key that needs a newer one restarts the export.
+fn write_in_dialect(
+    path: &Path,
+    service: &mut Conn,
+    chosen: Option<Dialect>,
+) -> anyhow::Result<Counts> {
+    if chosen.is_none() {
+        for dialect in [Dialect::Redis72, Dialect::Redis74] {
+            let counts = write(path, service, dialect, true)?;
+            if counts.losses.is_empty() {
+                return Ok(counts);
+            }
+        }
+    }
+    write(path, service, chosen.unwrap_or(Dialect::Redis88), false)
+}
+
+/// With `stops_at_loss`, the file is incomplete if a loss is returned.
+fn write(
+    path: &Path,
+    service: &mut Conn,
+    dialect: Dialect,
+    stops_at_loss: bool,
+) -> anyhow::Result<Counts> {
     let file = File::create(path).with_context(|| path.display().to_string())?;
     let version = service.info("server", "redis_version")?.unwrap_or_default();
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
@@ -146,8 +243,11 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
         ("ctime", &now.as_secs().to_string()),
         ("aof-base", "0"),
     ];
-    let mut writer = Writer::new(BufWriter::with_capacity(BUFFER, file), &about)?;
-    let mut counts = Counts::default();
+    let mut writer = Writer::with_dialect(BufWriter::with_capacity(BUFFER, file), dialect, &about)?;
+    let mut counts = Counts {
+        dialect,
+        ..Counts::default()
+    };
     match service.ask(&[b"FUNCTION", b"DUMP"]) {
         Ok(dump) => {
             let dump = dump.as_bytes().unwrap_or_default();
@@ -177,10 +277,13 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
             service.send()?;
             for key in keys.as_slice().unwrap_or_default() {
                 let key = key.as_bytes().unwrap_or_default();
-                if put(&mut writer, service, db, key)? {
+                if put(&mut writer, service, (db, key), &mut counts.losses)? {
                     *written += 1;
                     progress.advance(1, || HumanBytes(writer.written()).to_string());
                 }
+            }
+            if stops_at_loss && !counts.losses.is_empty() {
+                return Ok(counts);
             }
             cursor = next.as_bytes().unwrap_or(b"0").to_vec();
             if cursor == b"0" {
@@ -199,8 +302,8 @@ fn write(path: &Path, service: &mut Conn) -> anyhow::Result<Counts> {
 fn put(
     writer: &mut Writer<BufWriter<File>>,
     service: &mut Conn,
-    db: u32,
-    key: &[u8],
+    (db, key): (u32, &[u8]),
+    losses: &mut BTreeMap<&'static str, Loss>,
 ) -> anyhow::Result<bool> {
     for _ in 0..3 {
         if let Value::Error(text) = service.reply()? {
@@ -217,9 +320,16 @@ fn put(
         }
         return Ok(false);
     };
-    let opened = payload::open(dump).context("wrong checksum in a DUMP payload")?;
     let expire_at = expire_at.as_int().unwrap_or(0).max(0) as u64;
-    writer.key_opened(db, key, opened, expire_at)?;
+    let name = || format!("\"{}\" in database {db}", key.escape_ascii());
+    let lost = writer.key_payload(db, key, dump, expire_at, &Limits::default());
+    if let Some(what) = lost.with_context(|| format!("cannot write the key {}", name()))? {
+        let loss = losses.entry(what).or_default();
+        loss.keys += 1;
+        if loss.named.len() < KEYS_NAMED_MAX {
+            loss.named.push(name());
+        }
+    }
     Ok(true)
 }
 
@@ -288,7 +398,7 @@ mod tests {
         });
         let (uri, tick) = (Uri::parse(&uri).unwrap(), Duration::from_millis(10));
         let mut service = Conn::open_until(&uri, None, tick, told.clone()).unwrap();
-        let done = export(&dir.path().join("dump.rdb"), &mut service, &told);
+        let done = export(&dir.path().join("dump.rdb"), &mut service, None, &told);
         let error = done.err().unwrap().to_string();
         assert!(error.contains("nothing was exported"), "{error}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
