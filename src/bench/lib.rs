@@ -9,8 +9,8 @@
 //!
 //! `load` generates the requests of a `workload`, using `tls_stream` and `replies`; `noop_server`
 //! measures the generator's own limit. `cluster` and `redis` run the two sides, which `compare`,
-//! `memory` and `restart` compare. `failover`, `join` and `backup` measure Pontoon alone, the last
-//! two through `impact`.
+//! `memory` and `restart` compare. `failover`, `join`, `backup` and `export` measure Pontoon alone,
+//! the last three through `impact`.
 
 /// Tells whoever waits what goes on, on standard error.
 macro_rules! progress {
@@ -21,7 +21,9 @@ mod backup;
 mod client;
 mod cluster;
 mod compare;
+mod export;
 mod failover;
+mod field_expiry;
 mod fill;
 mod impact;
 mod join;
@@ -65,7 +67,9 @@ Examples:
   pontoon bench restart               compare recovery time after kill -9
   pontoon bench failover --count 20   measure failover time
   pontoon bench join                  measure write latency while a node joins
-  pontoon bench backup                measure write latency during full backups"
+  pontoon bench backup                measure write latency during full backups
+  pontoon bench export                measure write latency while a replica syncs
+  pontoon bench field-expiry          compare expiring hash fields with Valkey"
 )]
 pub struct Args {
     #[command(flatten)]
@@ -82,6 +86,8 @@ enum What {
     Failover(failover::Args),
     Join(join::Args),
     Backup(backup::Args),
+    Export(export::Args),
+    FieldExpiry(field_expiry::Args),
 }
 
 /// Carries it out.
@@ -95,6 +101,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(What::Failover(args)) => failover::run(args).await,
                 Some(What::Join(args)) => join::run(args).await,
                 Some(What::Backup(args)) => backup::run(args).await,
+                Some(What::Export(args)) => export::run(args).await,
+                Some(What::FieldExpiry(args)) => field_expiry::run(args).await,
             }
         };
         tokio::select! {
