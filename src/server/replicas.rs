@@ -2,8 +2,8 @@
 //! executed command once it is committed.
 //!
 //! A node streams the copy from a checkpoint of its store: `full_sync` has the steps, `dump` turns
-//! rows into an RDB file, and `link` sends it. A copy without keys, and the copy of a server without
-//! a store, is made under the engine's lock instead ([`copy`]).
+//! rows into an RDB file, and `link` sends it. A copy without keys, and the copy of a server
+//! without a store, is made under the engine's lock instead ([`copy`]).
 //!
 //! Invariants: a client receives, in order, exactly the units that its copy does not hold, or it is
 //! disconnected. The stream ends when its node stops being the primary. All readers get the same
@@ -307,7 +307,7 @@ pub(crate) fn copy_failed(error: &io::Error) -> CommandError {
     CommandError::text(format!("ERR the data could not be copied: {text}"))
 }
 
-/// Sends PINGs to those that read, so that they know of a silent line, as often as repl-ping-replica-period says.
+/// Sends the replicas a PING every repl-ping-replica-period, so that they notice a dead connection.
 pub async fn ping(server: Weak<Server>) {
     let mut waited = 0;
     loop {

@@ -2,8 +2,8 @@
 //! far it is.
 //!
 //! Invariant: a unit of the stream is dropped before the replica's copy is fixed, held while the
-//! copy is under way, and sent directly afterwards. Nothing here waits for I/O, because units arrive
-//! under the engine's lock.
+//! copy is under way, and sent directly afterwards. Nothing here waits for I/O, because units
+//! arrive under the engine's lock.
 
 use std::fmt;
 use std::sync::Arc;
