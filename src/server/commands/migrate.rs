@@ -1,7 +1,8 @@
-//! MIGRATE: moves keys to a Redis server over plain TCP.
+//! MIGRATE: moves keys to a Redis or Valkey server over plain TCP.
 //!
 //! The engine lock is held to read the keys and again to delete them. In between, a task talks to
-//! the target while the client waits like a blocked client.
+//! the target while the client waits like a blocked client. A hash with expiring fields is sent in
+//! Valkey's format, and once more in Redis's if the target rejects that.
 //!
 //! Invariants: no uncommitted data is sent. A key is deleted only if the target acknowledged it and
 //! it has not changed since it was sent. The number of tasks is limited, and each is bounded by the
@@ -22,11 +23,13 @@ use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_engine::command::args as arg;
 use pontoon_engine::command::blocking::{self, BlockedReply, Ran, ReplySlot};
 use pontoon_engine::command::generic::view;
+use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};
 use pontoon_engine::{Engine, Outcome};
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::rdb::payload;
+use pontoon_keyspace::rdb::{Dialect, ValueRef, payload};
+use pontoon_keyspace::types::{Hash, Limits};
 use pontoon_resp::{ReplyBuffer, put_request};
 
 use super::super::dispatch::{Exec, Handler};
@@ -42,6 +45,8 @@ const CHUNK: usize = 64 * 1024;
 const LINE_MAX: u64 = 1024;
 /// The time that zero and negative ones stand for, milliseconds.
 const TIMEOUT_DEFAULT: u64 = 1000;
+/// The reply of a server to a payload in a format that it does not have.
+const WRONG_VERSION: &str = "ERR DUMP payload version or checksum are wrong";
 
 const KEYS_AND_KEY: CommandError = CommandError::new(
     "ERR When using MIGRATE KEYS option, the key argument must be set to the empty string",
@@ -122,6 +127,48 @@ struct Item {
     key: Bytes,
     fingerprint: [u8; 32],
     expire_at: u64,
+    /// Its remaining life in milliseconds, as RESTORE takes it.
+    ttl: String,
+    /// The value, if it is a hash with expiring fields.
+    expiring: Option<Hash>,
+}
+
+impl Item {
+    fn put_restore(&self, out: &mut Vec<u8>, payload: &[u8], replace: bool) {
+        let mut words = vec![b"RESTORE", &self.key[..], self.ttl.as_bytes(), payload];
+        if replace {
+            words.push(b"REPLACE");
+        }
+        put_request(out, &words);
+    }
+
+    /// Whether the key still has the value that was sent. Fields that expire up to `until` do not
+    /// count, because they expire at the target too.
+    fn is_unchanged(&self, value: ValueRef<'_>, until: u64, limits: &Limits) -> bool {
+        let ValueRef::Hash(hash) = value else {
+            return value.fingerprint() == self.fingerprint;
+        };
+        let live =
+            |hash: &Hash| ValueRef::Hash(&LiveHash::new(hash, until).to_hash(limits)).fingerprint();
+        live(hash) == self.expiring.as_ref().map_or(self.fingerprint, live)
+    }
+}
+
+/// What the target has replied so far.
+#[derive(Default)]
+struct Replies<'a> {
+    taken: Vec<&'a Item>,
+    /// The first error.
+    refused: Option<CommandError>,
+}
+
+impl Replies<'_> {
+    fn refuse(&mut self, error: &str) {
+        // A target that does not know AUTH quotes the password.
+        let error = pontoon_common::secret::without_arguments(error);
+        let text = format!("ERR Target instance replied with error: {error}");
+        self.refused.get_or_insert_with(|| CommandError::text(text));
+    }
 }
 
 /// Everything that the task needs.
@@ -134,6 +181,8 @@ struct Job {
     before: usize,
     items: Vec<Item>,
     copy: bool,
+    replace: bool,
+    limits: Limits,
     db: u32,
     /// What must commit before anything is sent.
     era: u64,
@@ -152,7 +201,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     let mut ctx = exec.core.ctx(db);
     let mut items = Vec::new();
     for &key in request.keys {
-        let now = ctx.now;
+        let (now, until) = (ctx.now, ctx.expired_until());
         let Some(entry) = ctx.lookup(key) else {
             continue;
         };
@@ -160,18 +209,24 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             0 => 0,
             at => at.saturating_sub(now).max(1),
         };
-        let (value, ttl) = (view(&entry.value), ttl.to_string());
-        items.push(Item {
+        let stored = view(&entry.value);
+        let live = match stored {
+            ValueRef::Hash(hash) if hash.expiring() > 0 => {
+                Some(LiveHash::new(hash, until).to_hash(&limits).into_owned())
+            }
+            _ => None,
+        };
+        let value = live.as_ref().map_or(stored, ValueRef::Hash);
+        let (fingerprint, payload) = (value.fingerprint(), payload::encode(value, &limits));
+        let item = Item {
             key: Bytes::copy_from_slice(key),
-            fingerprint: value.fingerprint(),
+            fingerprint,
             expire_at: entry.expire_at,
-        });
-        let payload = payload::encode(value, &limits);
-        let mut words = vec![b"RESTORE", key, ttl.as_bytes(), &payload];
-        if request.replace {
-            words.push(b"REPLACE");
-        }
-        put_request(&mut bytes, &words);
+            ttl: ttl.to_string(),
+            expiring: live.filter(|hash| hash.expiring() > 0),
+        };
+        item.put_restore(&mut bytes, &payload, request.replace);
+        items.push(item);
         if bytes.len() > BATCH_LEN_MAX {
             return Err(TOO_LARGE);
         }
@@ -195,6 +250,8 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         before: 1 + usize::from(!request.auth.is_empty()),
         items,
         copy: request.copy,
+        replace: request.replace,
+        limits,
         db,
         era: exec.core.era(),
         // A batch from now on: its commit also proves that this node led when the keys were read.
@@ -243,7 +300,9 @@ impl Job {
         if !self.committed().await {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
-        let (taken, result) = self.send().await;
+        let mut replies = Replies::default();
+        let sent = self.send(&mut replies).await;
+        let (taken, result) = (replies.taken, replies.refused.map_or(sent, Err));
         if self.copy || taken.is_empty() {
             return result.map(|()| (0, 0));
         }
@@ -271,42 +330,71 @@ impl Job {
         .await
     }
 
-    /// Sends all, reads all replies; which keys the target took, and whether all went well.
-    async fn send(&self) -> (Vec<&Item>, Result<(), CommandError>) {
+    /// Sends all requests and reads all replies. Fails only if the connection does.
+    async fn send<'a>(&'a self, replies: &mut Replies<'a>) -> Result<(), CommandError> {
         let connect = TcpStream::connect((self.address.0.as_str(), self.address.1));
-        let Ok(Ok(mut stream)) = timeout(self.timeout, connect).await else {
-            return (Vec::new(), Err(CONNECTING));
+        let Ok(Ok(stream)) = timeout(self.timeout, connect).await else {
+            return Err(CONNECTING);
         };
-        for chunk in self.bytes.chunks(CHUNK) {
+        let mut stream = BufReader::new(stream);
+        self.write(&mut stream, &self.bytes).await?;
+        for _ in 0..self.before {
+            if let Some(error) = self.read_error(&mut stream).await? {
+                replies.refuse(&error);
+            }
+        }
+        // Where AUTH or SELECT was refused, the keys went elsewhere if anywhere.
+        let is_entered = replies.refused.is_none();
+        let (mut again, mut bytes) = (Vec::new(), Vec::new());
+        for item in &self.items {
+            match (self.read_error(&mut stream).await?, &item.expiring) {
+                _ if !is_entered => {}
+                (None, _) => replies.taken.push(item),
+                (Some(error), Some(hash)) if error == WRONG_VERSION => {
+                    let value = ValueRef::Hash(hash);
+                    let payload = payload::encode_as(Dialect::Redis74, value, &self.limits);
+                    item.put_restore(&mut bytes, &payload, self.replace);
+                    again.push(item);
+                }
+                (Some(error), _) => replies.refuse(&error),
+            }
+        }
+        self.write(&mut stream, &bytes).await?;
+        for item in again {
+            match self.read_error(&mut stream).await? {
+                None => replies.taken.push(item),
+                Some(error) => replies.refuse(&error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn write(
+        &self,
+        stream: &mut BufReader<TcpStream>,
+        bytes: &[u8],
+    ) -> Result<(), CommandError> {
+        for chunk in bytes.chunks(CHUNK) {
             let written = timeout(self.timeout, stream.write_all(chunk)).await;
             if !matches!(written, Ok(Ok(()))) {
-                return (Vec::new(), Err(WRITING));
+                return Err(WRITING);
             }
         }
-        let mut stream = BufReader::new(stream);
-        let (mut taken, mut refused, mut is_entered) = (Vec::new(), None, true);
-        let before = std::iter::repeat_n(None, self.before);
-        for item in before.chain(self.items.iter().map(Some)) {
-            let mut line = String::new();
-            let mut limited = (&mut stream).take(LINE_MAX);
-            let read = timeout(self.timeout, limited.read_line(&mut line)).await;
-            if !matches!(read, Ok(Ok(_))) || !line.ends_with('\n') {
-                return (taken, Err(refused.unwrap_or(READING)));
-            }
-            match (line.strip_prefix('-'), item) {
-                (Some(error), _) => {
-                    // A target that does not know AUTH quotes the password.
-                    let error = pontoon_common::secret::without_arguments(error.trim_end());
-                    let text = format!("ERR Target instance replied with error: {error}");
-                    refused.get_or_insert_with(|| CommandError::text(text));
-                    is_entered &= item.is_some();
-                }
-                // Where AUTH or SELECT was refused, the keys went elsewhere if anywhere.
-                (None, Some(item)) if is_entered => taken.push(item),
-                (None, _) => {}
-            }
+        Ok(())
+    }
+
+    /// Reads one reply, and returns its text if it is an error.
+    async fn read_error(
+        &self,
+        stream: &mut BufReader<TcpStream>,
+    ) -> Result<Option<String>, CommandError> {
+        let mut line = String::new();
+        let mut limited = stream.take(LINE_MAX);
+        let read = timeout(self.timeout, limited.read_line(&mut line)).await;
+        if !matches!(read, Ok(Ok(_))) || !line.ends_with('\n') {
+            return Err(READING);
         }
-        (taken, refused.map_or(Ok(()), Err))
+        Ok(line.strip_prefix('-').map(|error| error.trim_end().into()))
     }
 
     /// Deletes what the target took.
@@ -322,13 +410,14 @@ impl Job {
         core.tick();
         let mut changed = false;
         let mut ctx = core.ctx(self.db);
+        let until = ctx.expired_until();
         for item in taken {
             ctx.prepare(self.db, &item.key);
             let Some(entry) = ctx.peek(self.db, &item.key) else {
                 continue;
             };
             let same = entry.expire_at == item.expire_at
-                && view(&entry.value).fingerprint() == item.fingerprint;
+                && item.is_unchanged(view(&entry.value), until, &self.limits);
             if !same {
                 changed = true;
                 continue;

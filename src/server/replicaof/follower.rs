@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use pontoon_common::backoff;
 use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
 use pontoon_engine::EngineState;
+use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
@@ -21,7 +22,7 @@ use pontoon_psync::{Change, Conn, ReplEvent, ReplOffset, Source, SyncReply, Uri}
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::guard::{Hold, TICK, failed};
-use super::{COPYING, PLACE, State, UNAPPLIED, Unapplied, rewrite};
+use super::{COPYING, PLACE, State, UNAPPLIED, Unapplied, dropped, has_no_effect, rewrite};
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
 
@@ -44,6 +45,8 @@ pub(super) struct Follower {
     patience: Duration,
     /// A copy was asked for since a connection held: that costs the source something.
     copied: bool,
+    /// The kinds of dropped state that were logged.
+    logged: Vec<&'static str>,
 }
 
 impl Follower {
@@ -54,6 +57,7 @@ impl Follower {
             folder,
             patience: TICK,
             copied: false,
+            logged: Vec::new(),
         }
     }
 
@@ -172,7 +176,7 @@ impl Follower {
                 let mut next = source.next_told()?;
                 let over = next.is_none();
                 if let Some(ReplEvent::Change(change)) = &mut next {
-                    rewrite(&mut change.words);
+                    self.translate(change);
                     len += change.words.iter().map(|w| w.len() + 32).sum::<usize>();
                 }
                 let behind = (source.place().offset, source.place().db);
@@ -200,6 +204,26 @@ impl Follower {
                     break;
                 }
             }
+        }
+    }
+
+    /// Rewrites a change for Pontoon. One without an effect loses its words, and keeps its place in
+    /// its transaction.
+    fn translate(&mut self, change: &mut Change) {
+        if let Some(what) = dropped(&change.words) {
+            self.log_dropped(what);
+        }
+        if has_no_effect(&change.words) {
+            change.words.clear();
+        }
+        rewrite(&mut change.words);
+    }
+
+    /// Warns, once for each kind, that the source has state that Pontoon does not keep.
+    pub fn log_dropped(&mut self, what: &'static str) {
+        if !self.logged.contains(&what) {
+            self.logged.push(what);
+            tracing::warn!("the source has {what}, which is not replicated");
         }
     }
 
@@ -254,13 +278,15 @@ impl Follower {
         // What stays, and where the transaction or single change behind it begins.
         let (mut count, mut unit) = (0, start);
         for (at, (one, _)) in told.iter().enumerate() {
-            let ends = match one {
-                ReplEvent::Change(change) => {
-                    self.change(&mut core, change);
-                    !change.within
-                }
-                ReplEvent::Exec => true,
+            let (applied, ends) = match one {
+                ReplEvent::Change(change) => (self.change(&mut core, change), !change.within),
+                ReplEvent::Exec => (Ok(()), true),
             };
+            if let Err(error) = applied {
+                core.rollback(unit);
+                ensure!(count > 0, error);
+                break;
+            }
             if !ends {
                 continue;
             }
@@ -290,8 +316,15 @@ impl Follower {
         Ok((core.batch(), count))
     }
 
-    /// Makes one change. One that cannot be made is counted and told, as a replica of Redis does.
-    pub fn change(&mut self, core: &mut EngineState, change: &Change) {
+    /// Applies one change. One that can never be applied is counted and reported.
+    ///
+    /// # Errors
+    /// When it needs a newer cluster version. It is not lost: replication stops before it, and
+    /// continues once that version is in force.
+    pub fn change(&mut self, core: &mut EngineState, change: &Change) -> anyhow::Result<()> {
+        if change.words.is_empty() {
+            return Ok(());
+        }
         let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
         let mut out = ReplyBuffer::new(Proto::Resp2);
         self.session.db = change.db;
@@ -308,13 +341,19 @@ impl Follower {
                 let error = out.as_slice().strip_prefix(b"-");
                 error.map(|error| String::from_utf8_lossy(error).trim().to_string())
             }
-            None => Some("not a command that Redis 7.2 replicates".into()),
+            None => Some("not a write command that Pontoon supports".into()),
         };
         self.session.show();
         if let Some(fault) = fault {
+            ensure!(
+                !CommandError::text(fault.clone()).is_vocabulary(),
+                "cannot apply {} from the source: {fault}",
+                args[0].escape_ascii()
+            );
             self.hold.server.follow.refused.fetch_add(1, Relaxed);
             record_unapplied(core, &args, &fault);
         }
+        Ok(())
     }
 }
 
@@ -324,8 +363,8 @@ impl Drop for Follower {
     }
 }
 
-/// Counts a change that could not be applied, in the batch that moves the position past it.
-fn record_unapplied(core: &mut EngineState, args: &[&[u8]], fault: &str) {
+/// Counts a change or key that could not be applied, in the batch that moves the position past it.
+pub(super) fn record_unapplied(core: &mut EngineState, args: &[&[u8]], fault: &str) {
     let shown = |bytes: &[u8]| -> String {
         let escaped = bytes.escape_ascii().take(SHOWN_LEN_MAX);
         escaped.map(char::from).collect()
@@ -373,6 +412,9 @@ fn put(core: &mut EngineState, name: &[u8], value: &[u8]) -> anyhow::Result<()> 
 /// The command of a change, where it is one that a Redis sends its replicas.
 fn spec_of(change: &Change) -> Option<&'static Spec> {
     let args: SmallVec<[&[u8]; 8]> = change.words.iter().map(Vec::as_slice).collect();
+    if args.is_empty() {
+        return None;
+    }
     let spec = table::resolve(&args).ok()?;
     let told =
         spec.has(Flags::WRITE.union(Flags::MAY_REPLICATE)) || spec.full_name == "script|load";

@@ -1,27 +1,28 @@
 //! The full sync of REPLICAOF: the source's data is received and validated completely, and only
 //! then replaces the service's data.
 //!
-//! Invariants: unsupported or corrupt data is detected before any existing data is deleted. During
-//! the load the data is marked as partial. The last batch clears that mark and records the
-//! replication offset. If this node fails before then, the next primary starts the sync again.
+//! Invariants: a copy that cannot be loaded is detected before any existing data is deleted. A key
+//! whose value Pontoon cannot hold is skipped, and counted as an unapplied change. During the load
+//! the data is marked as partial. The last batch clears that mark and records the replication
+//! offset. If this node fails before then, the next primary starts the sync again.
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 
 use pontoon_engine::command::batch::Savepoint;
 use pontoon_engine::command::generic;
 use pontoon_engine::{EngineState, Guard};
-use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::rdb::{Reader, Record};
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::rdb::{Item, Reader};
 use pontoon_keyspace::types::Limits;
 use pontoon_psync::{Change, Source};
 
 use super::State;
-use super::follower::{Follower, keep, keep_copying};
+use super::follower::{Follower, keep, keep_copying, record_unapplied};
 use super::guard::{Hold, failed};
 use crate::limits::FOLLOW_PIECE_LEN;
 
@@ -70,11 +71,11 @@ impl Follower {
         };
         let mut reader = Reader::new(BufReader::with_capacity(BUFFER, file), limits)?;
         let mut pen = Pen::new(&hold);
-        while let Some(record) = reader.next_record()? {
+        while let Some(item) = reader.next_item()? {
             source.alive()?;
-            match record {
+            match item {
                 // Also one whose time has come: the source says when it goes.
-                Record::Key(key) => {
+                Item::Key(key) => {
                     let at = (key.db, &key.key[..]);
                     generic::build(at, &key.value, key.expire_at, &mut |m| {
                         source.alive()?;
@@ -83,19 +84,24 @@ impl Follower {
                     let core = pen.core()?;
                     generic::used(at, key.idle, key.freq, &mut core.ctx(key.db));
                 }
-                Record::Function(code) => {
+                Item::Function(code) => {
                     let words: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", &code];
                     let change = Change {
                         db: 0,
                         words: words.map(<[u8]>::to_vec).into(),
                         within: false,
                     };
-                    self.change(pen.core()?, &change);
+                    self.change(pen.core()?, &change)?;
                 }
-                Record::About { .. }
-                | Record::Size { .. }
-                | Record::Skipped { .. }
-                | Record::ModuleAux(_) => {}
+                Item::Unsupported(value) => {
+                    let why = format!("{} in database {}", value.why, value.db);
+                    record_unapplied(pen.piece()?, &[b"key", &value.key], &why);
+                }
+                Item::Dropped { what, .. } => self.log_dropped(what),
+                Item::ModuleAux(name) => {
+                    tracing::warn!(module = %name, "skipped a module's auxiliary data");
+                }
+                Item::About { .. } | Item::Size { .. } | Item::Empty { .. } => {}
             }
         }
         let core = pen.core()?;
@@ -116,24 +122,23 @@ fn receive(hold: &Hold, source: &mut Source, file: &File) -> anyhow::Result<u32>
         looked: 0,
     };
     let mut reader = Reader::new(&mut tee, Limits::default())?;
-    while let Some(record) = reader.next_record()? {
-        match record {
-            Record::Key(key) => ensure!(
+    let mut needs_version_2 = false;
+    while let Some(item) = reader.next_item()? {
+        if let Item::Key(key) = item {
+            ensure!(
                 key.db < databases,
                 "the source uses database {}, but the service has only {databases}; raise that with CONFIG SET databases",
                 key.db
-            ),
-            Record::Skipped { db, key, why } => {
-                bail!(
-                    "cannot load key {} of database {db}: {why}",
-                    key.escape_ascii()
-                )
-            }
-            Record::ModuleAux(name) => {
-                tracing::warn!(module = %name, "skipped a module's auxiliary data");
-            }
-            Record::About { .. } | Record::Size { .. } | Record::Function(_) => {}
+            );
+            needs_version_2 |= key.value.view().needs_version_2();
         }
+    }
+    if needs_version_2 {
+        let needed = version::FIELD_EXPIRY.max(version::UNOWNED_PENDING);
+        let in_force = hold.engine()?.ctx(0).require_cluster_version(needed);
+        in_force
+            .map_err(failed)
+            .context("the source has expiring hash fields or pending entries without a consumer")?;
     }
     let db = reader.stream_db();
     tee.file.flush()?;
@@ -202,6 +207,11 @@ impl<'a> Pen<'a> {
     }
 
     fn write(&mut self, m: &Mutation<'_>) -> anyhow::Result<()> {
+        self.piece()?.ctx(0).apply(*m).map_err(failed)
+    }
+
+    /// The engine, in a new piece if the current one is full.
+    fn piece(&mut self) -> anyhow::Result<&mut EngineState> {
         if let Some((core, mark)) = &self.core
             && core.bytes_since(mark) >= FOLLOW_PIECE_LEN
         {
@@ -210,7 +220,7 @@ impl<'a> Pen<'a> {
             self.hold
                 .committed(std::mem::replace(&mut self.before, batch))?;
         }
-        self.core()?.ctx(0).apply(*m).map_err(failed)
+        self.core()
     }
 
     /// All is written: returns when it is committed.

@@ -36,7 +36,7 @@ use super::Server;
 use crate::limits::FOLLOWER_THREADS_MAX;
 use follower::Follower;
 use guard::Hold;
-pub use rewrite::rewrite;
+pub use rewrite::{dropped, has_no_effect, rewrite};
 
 /// The setting that says whom the service follows: host and port.
 pub const SETTING: &str = "replicaof";

@@ -1,17 +1,31 @@
-//! Translates what newer servers write to their replication stream for plain Redis 7.2 commands.
+//! Translates the replication streams and append-only files of servers newer than Redis 7.2 into
+//! commands that Pontoon accepts. REPLICAOF and `pontoon import` share it.
 //!
-//! **Invariant**: a change is rewritten only if Redis 7.2 can express all of its effect. Anything
-//! else is left as it is, so that it fails and is counted as unapplied.
+//! **Invariant**: a rewritten change has the same effect on the data, apart from what [`dropped`]
+//! names. Anything else is left as it is, so that it fails and is counted as unapplied.
+
+use std::ops::Range;
 
 use pontoon_engine::command::args::is;
-use pontoon_keyspace::rdb::{self, kind, payload};
+use pontoon_keyspace::rdb::{self, PRODUCER_STATE, kind, payload};
+use pontoon_keyspace::types::Limits;
+use pontoon_resp::number::parse_u64;
 
 /// Rewrites one change of a source's replication stream in place.
 pub fn rewrite(words: &mut Vec<Vec<u8>>) {
     match &mut words[..] {
-        // Redis 8 replicates HINCRBYFLOAT as `HSETEX key KEEPTTL FIELDS 1 field value`.
-        [name, ..] if is(name, "hsetex") => hsetex_to_hset(words),
-        [name, _, _, dump, ..] if is(name, "restore") || is(name, "restore-asking") => {
+        [name, ..] if is(name, "set") => remove_value_conditions(words),
+        [name, ..] if is(name, "hsetex") => {
+            move_options_before_fields(words, 2);
+            hsetex_to_hset(words);
+        }
+        [name, ..] if is(name, "hpexpireat") => move_options_before_fields(words, 1),
+        [name, ..] if is(name, "xadd") => {
+            if let Some((option, _)) = producer_option(words) {
+                words.drain(option);
+            }
+        }
+        [name, _, _, dump, ..] if is_restore(name) => {
             downgrade(dump, |kind| kind <= kind::STREAM_3);
         }
         [name, verb, dump, ..] if is(name, "function") && is(verb, "restore") => {
@@ -21,18 +35,96 @@ pub fn rewrite(words: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// Without an expiry time or a condition, HSETEX is HSET.
+/// Whether a change, not yet rewritten, leaves the data that Pontoon keeps as it is. Such a change
+/// must be left out.
+pub fn has_no_effect(words: &[Vec<u8>]) -> bool {
+    match words {
+        // Redis replaces `*` by the new entry's ID. It stays only if the message was a duplicate,
+        // which the source did not add.
+        [name, ..] if is(name, "xadd") => producer_option(words).is_some_and(|(_, id)| id == b"*"),
+        [name, ..] => is(name, "xcfgset") || is(name, "xidmprecord"),
+        [] => false,
+    }
+}
+
+/// What a change, not yet rewritten, carries that Pontoon does not keep.
+pub fn dropped(words: &[Vec<u8>]) -> Option<&'static str> {
+    match words {
+        [name, ..] if is(name, "xadd") => producer_option(words).map(|_| PRODUCER_STATE),
+        [name, _, _, dump, ..] if is_restore(name) => {
+            let first = *dump.first()?;
+            if ![kind::STREAM_4, kind::STREAM_5, kind::KEY_METADATA].contains(&first) {
+                return None;
+            }
+            payload::read(dump, &Limits::default()).ok()?.dropped
+        }
+        _ => has_no_effect(words).then_some(PRODUCER_STATE),
+    }
+}
+
+fn is_restore(name: &[u8]) -> bool {
+    is(name, "restore") || is(name, "restore-asking")
+}
+
+/// A SET is sent only if its condition held, and Redis accepts combinations that Pontoon does not.
+fn remove_value_conditions(words: &mut Vec<Vec<u8>>) {
+    const CONDITIONS: [&str; 4] = ["ifeq", "ifne", "ifdeq", "ifdne"];
+    let mut at = 3;
+    while at + 1 < words.len() {
+        if CONDITIONS.iter().any(|name| is(&words[at], name)) {
+            words.drain(at..at + 2);
+        } else {
+            at += 1;
+        }
+    }
+}
+
+/// The words of an XADD's IDMP or IDMPAUTO option, and the entry's ID.
+fn producer_option(words: &[Vec<u8>]) -> Option<(Range<usize>, &[u8])> {
+    let (mut at, mut option) = (2, None);
+    loop {
+        let word = words.get(at)?;
+        let is_any = |names: &[&str]| names.iter().any(|name| is(word, name));
+        at += if is_any(&["idmp", "idmpauto"]) {
+            let len = if is(word, "idmp") { 3 } else { 2 };
+            option = Some(at..at + len);
+            len
+        } else if is_any(&["maxlen", "minid"]) {
+            2 + usize::from(matches!(&words.get(at + 1)?[..], b"=" | b"~"))
+        } else if is(word, "limit") {
+            2
+        } else if is_any(&["nomkstream", "keepref", "delref", "acked"]) {
+            1
+        } else {
+            return option.map(|option| (option, &word[..]));
+        };
+    }
+}
+
+/// Redis 8.8 accepts options after the fields, each of `width` words, and sends them on in that
+/// order. Valkey and Pontoon accept them only before.
+fn move_options_before_fields(words: &mut [Vec<u8>], width: usize) {
+    let Some(at) = (2..words.len()).find(|&at| is(&words[at], "fields")) else {
+        return;
+    };
+    let rest = &mut words[at..];
+    let count = rest.get(1).and_then(|count| parse_u64(count));
+    let len = count.and_then(|count| usize::try_from(count).ok()?.checked_mul(width));
+    if let Some(len) = len.filter(|&len| len < rest.len() - 1) {
+        rest.rotate_left(2 + len);
+    }
+}
+
+/// Without options HSETEX is HSET, which an import can split if it has too many arguments.
 fn hsetex_to_hset(words: &mut Vec<Vec<u8>>) {
-    let keeps_ttl = words.get(2).is_some_and(|word| is(word, "keepttl"));
-    let at = 2 + usize::from(keeps_ttl);
-    if words.len() > at + 2 && is(&words[at], "fields") {
+    if words.len() > 4 && is(&words[2], "fields") {
         words[0] = b"HSET".to_vec();
-        words.drain(2..at + 2);
+        words.drain(2..4);
     }
 }
 
 /// Every server stamps DUMP payloads with its own RDB version, even if the encoding is an old one.
-/// Restamps an intact payload whose type byte is `known`.
+/// Restamps an intact payload whose type byte is `known`, so that future versions are accepted too.
 fn downgrade(dump: &mut Vec<u8>, known: impl Fn(u8) -> bool) {
     if let Some((version, body)) = payload::open_any(dump)
         && version > rdb::VERSION
@@ -46,20 +138,70 @@ fn downgrade(dump: &mut Vec<u8>, known: impl Fn(u8) -> bool) {
 mod tests {
     use super::*;
 
+    fn split(line: &str) -> Vec<Vec<u8>> {
+        line.split(' ').map(Vec::from).collect()
+    }
+
+    fn rewritten(line: &str) -> String {
+        let mut words = split(line);
+        rewrite(&mut words);
+        String::from_utf8(words.join(&b' ')).expect("text")
+    }
+
     #[test]
-    fn hsetex_becomes_hset_unless_it_sets_an_expiry_time() {
+    fn spellings_of_redis_8_are_translated() {
         for (sent, applied) in [
-            ("HSETEX h KEEPTTL FIELDS 1 f 2.5", "HSET h f 2.5"),
             ("hsetex h fields 2 a 1 b 2", "HSET h a 1 b 2"),
             (
-                "HSETEX h PXAT 9 FIELDS 1 f v",
-                "HSETEX h PXAT 9 FIELDS 1 f v",
+                "HSETEX h FNX FIELDS 1 f fields PXAT 9",
+                "HSETEX h FNX PXAT 9 FIELDS 1 f fields",
             ),
-            ("HSETEX h KEEPTTL", "HSETEX h KEEPTTL"),
+            (
+                "HPEXPIREAT fields 9 FIELDS 2 a NX GT",
+                "HPEXPIREAT fields 9 GT FIELDS 2 a NX",
+            ),
+            ("SET k ifeq IFEQ ifne IFEQ b XX", "SET k ifeq XX"),
+            ("XADD s IDMP p idmp 1-0 f v", "XADD s 1-0 f v"),
+            (
+                "XADD s DELREF MAXLEN = 6 IDMPAUTO p NOMKSTREAM 1-0 f v",
+                "XADD s DELREF MAXLEN = 6 NOMKSTREAM 1-0 f v",
+            ),
         ] {
-            let mut words = sent.split(' ').map(Vec::from).collect();
-            rewrite(&mut words);
-            assert_eq!(words.join(&b' '), applied.as_bytes());
+            assert_eq!(rewritten(sent), applied);
+        }
+    }
+
+    #[test]
+    fn other_changes_and_malformed_ones_stay_as_they_are() {
+        for sent in [
+            "HSETEX h KEEPTTL FIELDS 1 f 2.5",
+            "HSETEX h PXAT 9 FIELDS 1 f v",
+            "HSETEX h KEEPTTL",
+            "HPEXPIREAT h 9 FIELDS",
+            "HPEXPIREAT h 9 FIELDS 2 a",
+            "HPEXPIREAT h 9 FIELDS 18446744073709551615 a",
+            "XADD s 1-0 IDMP p i v",
+            "XADD s IDMP p",
+            "ARSET a 0 x",
+        ] {
+            assert_eq!(rewritten(sent), sent);
+        }
+    }
+
+    #[test]
+    fn producer_state_is_named_and_a_duplicate_is_not_added() {
+        for (sent, is_dropped, is_left_out) in [
+            ("XADD s IDMP p i 1-0 f v", true, false),
+            ("XADD s IDMP p i * f v", true, true),
+            ("XADD s IDMPAUTO p MAXLEN ~ 9 LIMIT 5 * f v", true, true),
+            ("XCFGSET s IDMP-DURATION 5", true, true),
+            ("XIDMPRECORD s p i 1-0", true, true),
+            ("XADD s * IDMP p", false, false),
+            ("SET k v", false, false),
+        ] {
+            let words = split(sent);
+            assert_eq!(dropped(&words).is_some(), is_dropped, "{sent}");
+            assert_eq!(has_no_effect(&words), is_left_out, "{sent}");
         }
     }
 
@@ -68,11 +210,11 @@ mod tests {
         let restored = |dump: &[u8]| {
             let mut words = vec!["RESTORE".into(), "k".into(), "0".into(), dump.to_vec()];
             rewrite(&mut words);
-            payload::open(&words[3]).map(<[u8]>::to_vec)
+            payload::open_any(&words[3]).map(|(version, body)| (version, body.to_vec()))
         };
         // The string "1" in RDB version 12.
         let mut dump = *b"\x00\xc0\x01\x0c\x00\xed\x0e\xd3v++\x8f\xb5";
-        assert_eq!(restored(&dump), Some(b"\x00\xc0\x01".to_vec()));
+        assert_eq!(restored(&dump), Some((11, b"\x00\xc0\x01".to_vec())));
         dump[2] = 2;
         assert_eq!(restored(&dump), None);
     }

@@ -302,3 +302,74 @@ fn who_follows_is_refused_as_by_a_replica() {
     shell.server.engine.lock().expire_due();
     assert_eq!(shell.run("dbsize"), "2");
 }
+
+/// Sends a full copy with these keys, in Redis 8.8's format.
+fn give_redis_8(stream: &mut TcpStream, keys: &[u8]) {
+    let data = [b"REDIS0014", keys, b"\xff\0\0\0\0\0\0\0\0"].concat();
+    let head = format!("+FULLRESYNC {} 100\r\n${}\r\n", "a".repeat(40), data.len());
+    stream.write_all(head.as_bytes()).expect("written");
+    stream.write_all(&data).expect("written");
+}
+
+#[test]
+fn a_value_of_an_unsupported_type_is_skipped_and_reported() {
+    let (mut shell, _runtime, _folder) = service();
+    let source = Script::new();
+    shell.run(&format!("replicaof 127.0.0.1 {}", source.port()));
+    let (_, mut stream) = source.greet();
+    // An array, an empty set and a string.
+    let keys = b"\x1c\x01a\x01\x00\x00\x03\x01x\x02\x01e\x00\x00\x01k\x01v";
+    give_redis_8(&mut stream, keys);
+    until(&mut shell, "get k", "\"v\"");
+    let changes = [
+        "XADD s IDMP p i 1-0 f v",
+        "MULTI",
+        "XADD s IDMP p i * f v",
+        "XCFGSET s IDMP-MAXSIZE 5",
+        "EXEC",
+        "SET k w",
+    ];
+    tell(&mut stream, &changes);
+    until(&mut shell, "get k", "\"w\"");
+    assert_eq!(shell.run("xlen s"), "1");
+    assert_eq!(shell.info("pontoon", "source_unapplied_changes"), "1");
+    assert_eq!(
+        shell.info("pontoon", "source_last_unapplied"),
+        "key a: unsupported value of the type array in database 0"
+    );
+}
+
+#[test]
+fn replication_waits_for_the_cluster_version_that_it_needs() {
+    let (mut shell, _runtime, _folder) = service();
+    shell.server.engine.lock().ks.set_cluster_version(1);
+    let source = Script::new();
+    shell.run("set own 1");
+    shell.run(&format!("replicaof 127.0.0.1 {}", source.port()));
+    let (_, mut stream) = source.greet();
+    let expiring = b"\x18\x01h\x00\x40\x94\x52\xa3\x03\x00\x00\x01\x01\x01f\x01v";
+    give_redis_8(&mut stream, expiring);
+    let (_, mut stream) = source.greet();
+    let error = shell.info("pontoon", "source_error");
+    assert!(error.contains("newer cluster version"), "{error}");
+    assert_eq!(shell.run("get own"), "\"1\"");
+
+    give(&mut stream, &["hset h f v"]);
+    until(&mut shell, "hget h f", "\"v\"");
+    let applied = tell(&mut stream, &["SET a 1"]);
+    until(&mut shell, "get a", "\"1\"");
+    let changes = ["HPEXPIREAT h 4000000000000 FIELDS 1 f", "INCR a"];
+    tell(&mut stream, &changes);
+    shell.commit();
+    let (asked, mut stream) = source.greet();
+    assert_eq!(asked, format!("{} {}", "a".repeat(40), 101 + applied));
+    let error = shell.info("pontoon", "source_error");
+    assert!(error.contains("cannot apply HPEXPIREAT"), "{error}");
+
+    shell.server.engine.lock().ks.set_cluster_version(2);
+    stream.write_all(b"+CONTINUE\r\n").expect("written");
+    tell(&mut stream, &changes);
+    until(&mut shell, "get a", "\"2\"");
+    assert_eq!(shell.run("hpexpiretime h fields 1 f"), "[4000000000000]");
+    assert_eq!(shell.info("pontoon", "source_unapplied_changes"), "0");
+}

@@ -1,14 +1,16 @@
-//! DUMP and RESTORE, with Redis's payload format.
+//! DUMP and RESTORE, with the payload formats of Redis and Valkey.
 //!
 //! A payload is decoded completely before anything is changed, so an invalid one changes nothing.
+//! As in both servers, RESTORE keeps hash fields whose time has passed, and they then expire.
 
-use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::rdb::{self, ValueRef, kind, payload};
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::rdb::{self, Dialect, ValueRef, kind, payload};
 use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::{Value, evict};
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::args as arg;
+use crate::command::hash::LiveHash;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
@@ -38,13 +40,19 @@ pub(super) fn dump(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let limits = ctx.ks.limits;
+    let (limits, until) = (ctx.ks.limits, ctx.expired_until());
     match ctx.lookup(args[1]) {
         // The payload, and its copy in the reply.
         Some(entry) if !pontoon_common::memory::fits_scratch(2 * entry.bytes() as usize) => {
             return Err(CommandError::NO_MEMORY_FOR_REPLY);
         }
-        Some(entry) => out.bulk(&payload::encode(view(&entry.value), &limits)),
+        Some(entry) => out.bulk(&match view(&entry.value) {
+            ValueRef::Hash(hash) => {
+                let live = LiveHash::new(hash, until).to_hash(&limits);
+                payload::encode(ValueRef::Hash(&live), &limits)
+            }
+            value => payload::encode(value, &limits),
+        }),
         None => out.null(),
     }
     Ok(())
@@ -111,7 +119,9 @@ pub(super) fn restore(
         return Err(BUSY_KEY);
     }
     let ttl = u64::try_from(arg::int(args[2])?).map_err(|_| TTL)?;
-    let opened = payload::open(args[3]).ok_or(WRONG_FOOTER)?;
+    let (rdb_version, opened) = payload::open_any(args[3])
+        .filter(|(rdb_version, _)| payload::is_known(*rdb_version))
+        .ok_or(WRONG_FOOTER)?;
     // All are checked, whatever the setting says: it says what is counted.
     let checked = ctx.settings.shown.get("sanitize-dump-payload");
     let packed = |k: &u8| *k == kind::SET_INTSET || *k >= kind::STREAM;
@@ -119,18 +129,27 @@ pub(super) fn restore(
         ctx.stats.sanitized += 1;
     }
     let limits = ctx.ks.limits;
-    let value = payload::decode(opened, &limits).map_err(|_| BAD_FORMAT)?;
+    let decoded = payload::read_opened(rdb_version, opened, &limits);
+    let value = decoded.map_err(|_| BAD_FORMAT)?.value;
     let expire_at = match ttl {
         0 => 0,
         ttl if options.absolute => ttl,
         ttl => ctx.now.saturating_add(ttl).min(i64::MAX as u64),
     };
+    let is_past = ctx.is_past(expire_at);
+    let is_newer = value.view().needs_version_2();
+    if is_newer && !is_past {
+        ctx.require_cluster_version(match value {
+            rdb::Value::Hash(_) => version::FIELD_EXPIRY,
+            _ => version::UNOWNED_PENDING,
+        })?;
+    }
     if exists {
         ctx.apply(Mutation::Del { db, key })?;
         // To Redis the key that takes its place is new.
         ctx.deleted = None;
     }
-    if ctx.is_past(expire_at) {
+    if is_past {
         if exists {
             ctx.notify(notify::GENERIC, "del", key);
         }
@@ -141,8 +160,24 @@ pub(super) fn restore(
     let (idle, freq) = (options.idle_seconds, options.freq);
     used((db, key), idle, freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
+    if ctx.record.on && (is_newer || rdb_version > rdb::VERSION) {
+        propagate_portably(ctx, key, value.view(), expire_at);
+    }
     out.ok();
     Ok(())
+}
+
+/// Sends Redis replicas a value whose payload some of them would refuse.
+fn propagate_portably(ctx: &mut Ctx<'_>, key: &[u8], value: ValueRef<'_>, expire_at: u64) {
+    if matches!(value, ValueRef::Hash(hash) if hash.expiring() > 0) {
+        // Redis and Valkey share the commands for field times, but no payload format.
+        ctx.propagate_changes();
+        return;
+    }
+    let payload = payload::encode_as(Dialect::Redis72, value, &ctx.ks.limits);
+    let at = expire_at.to_string();
+    let at = at.as_bytes();
+    ctx.propagate_as(&[b"RESTORE", key, at, &payload, b"REPLACE", b"ABSTTL"]);
 }
 
 /// What makes a key with its value where there is none, in order. `expire_at` 0: it never expires.
@@ -189,6 +224,9 @@ pub fn build<E>(
                     field,
                     value,
                 })?;
+            }
+            for (field, _, at) in hash.iter_with_expiry().filter(|(_, _, at)| *at != 0) {
+                apply(Mutation::HashExpire { db, key, field, at })?;
             }
         }
         rdb::Value::ZSet(zset) => {
@@ -250,6 +288,9 @@ fn build_stream<E>(
             })?;
         }
         for (&id, pending) in &group.pending {
+            if stream.is_released(name, id) {
+                continue;
+            }
             apply(Mutation::StreamPending {
                 db,
                 key,
@@ -258,6 +299,15 @@ fn build_stream<E>(
                 id,
                 time: pending.time,
                 count: pending.count,
+            })?;
+        }
+        for id in stream.released(name) {
+            apply(Mutation::StreamNack {
+                db,
+                key,
+                group: name,
+                id,
+                count: group.pending.get(&id).map_or(0, |pending| pending.count),
             })?;
         }
     }

@@ -71,7 +71,7 @@ fn options_and_errors() {
     let bad = payload::seal(vec![0x01, 0x00]);
     let newer = {
         let mut body = payload[..payload.len() - 10].to_vec();
-        body.extend_from_slice(&12u16.to_le_bytes());
+        body.extend_from_slice(&15u16.to_le_bytes());
         let sum = pontoon_keyspace::rdb::crc64::extend(0, &body);
         body.extend_from_slice(&sum.to_le_bytes());
         body
@@ -177,4 +177,62 @@ fn a_checked_payload_is_counted_where_that_is_asked_for() {
         shell.call(&[b"RESTORE", b"k", b"0", &payload, b"REPLACE"]);
         assert_eq!(shell.stats.sanitized, count);
     }
+}
+
+/// The hash a=1, b=x in Redis 7.4's form; b expires at `at`.
+fn redis_hash(at: u64) -> Vec<u8> {
+    let fields = b"\x02\x00\x01a\x011\x01\x01b\x01x";
+    payload::seal_as(12, [&b"\x18"[..], &at.to_le_bytes(), fields].concat())
+}
+
+#[test]
+fn field_times_are_restored_and_dumped_in_valkeys_form() {
+    let mut shell = Shell::new();
+    let at = shell.now + 5000;
+    assert_eq!(shell.call(&[b"RESTORE", b"h", b"0", &redis_hash(at)]), "OK");
+    let dumped = dump(&mut shell, b"h");
+    assert_eq!(payload::open_any(&dumped).expect("intact").0, 80);
+    assert_eq!(shell.call(&[b"RESTORE", b"copy", b"0", &dumped]), "OK");
+    assert_eq!(shell.run("HPTTL copy FIELDS 2 a b"), "[-1, 5000]");
+    shell.now = at + 1;
+    let dumped = dump(&mut shell, b"h");
+    assert_eq!(payload::open_any(&dumped).expect("intact").0, 11);
+    assert_eq!(
+        shell.call(&[b"RESTORE", b"due", b"0", &redis_hash(at)]),
+        "OK"
+    );
+    assert_eq!(shell.run("HKEYS due"), "[\"a\"]");
+}
+
+#[test]
+fn released_entries_are_restored_in_their_order() {
+    let mut shell = Shell::new();
+    for line in [
+        "XADD s 1-1 f v",
+        "XADD s 2-1 f v",
+        "XADD s 3-1 f v",
+        "XGROUP CREATE s g 0",
+        "XREADGROUP GROUP g c STREAMS s >",
+    ] {
+        shell.run(line);
+    }
+    assert_eq!(shell.run("XNACK s g FATAL IDS 1 3-1"), "1");
+    assert_eq!(shell.run("XNACK s g FAIL IDS 1 1-1"), "1");
+    let dumped = dump(&mut shell, b"s");
+    assert_eq!(shell.call(&[b"RESTORE", b"copy", b"0", &dumped]), "OK");
+    assert_eq!(dump(&mut shell, b"copy"), dumped);
+    let refused = Shell::at_version(1).call(&[b"RESTORE", b"s", b"0", &dumped]);
+    assert!(refused.contains("newer cluster version"), "{refused}");
+}
+
+#[test]
+fn a_payload_that_needs_cluster_version_2_changes_nothing_before_it() {
+    let mut shell = Shell::at_version(1);
+    shell.run("SET h kept");
+    let payload = redis_hash(shell.now + 5000);
+    let refused = shell.call(&[b"RESTORE", b"h", b"0", &payload, b"REPLACE"]);
+    assert!(refused.contains("newer cluster version"), "{refused}");
+    assert_eq!(shell.run("GET h"), "\"kept\"");
+    let plain = payload::seal_as(80, b"\x00\x01v".to_vec());
+    assert_eq!(shell.call(&[b"RESTORE", b"s", b"0", &plain]), "OK");
 }
