@@ -6,7 +6,8 @@
 //! - 1, ID → the count of entries ever added up to this one, then the fields
 //! - 2, group → its position
 //! - 3, length-prefixed group, consumer → its times
-//! - 4, length-prefixed group, ID → a pending entry
+//! - 4, length-prefixed group, ID → a pending entry; a released one ends with its rank in the
+//!   release order
 //!
 //! Adding an entry does not rewrite the header: an entry above the header's last ID carries the
 //! same information.
@@ -23,13 +24,18 @@ use crate::mutation::Mutation;
 use crate::mutation::codec::{get_bytes, get_id, get_option, get_u64};
 use crate::mutation::codec::{put_bytes, put_id, put_option, put_u64};
 use crate::types::Limits;
-use crate::types::stream::{Consumer, Group, Header, Id, Pending, Stream};
+use crate::types::stream::{Consumer, Header, Id, OrderedGroup, Pending, Place, Stream};
 
 const HEADER: u8 = 0;
-const ENTRY: u8 = 1;
-const GROUP: u8 = 2;
+/// The first byte of the name of an entry's row.
+pub const ENTRY: u8 = 1;
+/// The first byte of the name of a group's row.
+pub const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
+
+/// A pending entry and its place in the claim order.
+type Placed = (Pending, Place);
 
 /// What a step of a stream found, to be restored.
 pub enum Step {
@@ -46,7 +52,7 @@ pub enum Step {
     },
     GroupGone {
         group: Box<[u8]>,
-        was: Box<Group>,
+        was: Box<OrderedGroup>,
     },
     /// A consumer's times; `None`: the consumer was made.
     Times {
@@ -58,12 +64,12 @@ pub enum Step {
         group: Box<[u8]>,
         consumer: Box<[u8]>,
         was: Consumer,
-        pending: Vec<(Id, Pending)>,
+        pending: Vec<(Id, Placed)>,
     },
     Pending {
         group: Box<[u8]>,
         id: Id,
-        was: Option<Pending>,
+        was: Option<Placed>,
     },
 }
 
@@ -94,11 +100,14 @@ fn times_value(seen: u64, active: Option<u64>) -> Vec<u8> {
     value
 }
 
-fn pending_value(p: &Pending) -> Vec<u8> {
+fn pending_value(p: &Pending, release_rank: Option<u64>) -> Vec<u8> {
     let mut value = Vec::new();
     put_u64(&mut value, p.time);
     put_u64(&mut value, p.count);
     put_bytes(&mut value, &p.consumer);
+    if let Some(rank) = release_rank {
+        put_u64(&mut value, rank);
+    }
     value
 }
 
@@ -138,6 +147,10 @@ fn put_entry(generation: u64, id: Id, added: u64, fields: &[u8], rows: &mut Writ
     );
 }
 
+fn place(stream: &Stream, group: &[u8], id: Id) -> Option<Place> {
+    stream.order(group)?.place(id)
+}
+
 /// Calls for each row of groups, consumers and pending entries.
 fn each_in_groups(stream: &Stream, mut f: impl FnMut(&[u8], Vec<u8>)) {
     for (group, g) in stream.groups() {
@@ -148,7 +161,8 @@ fn each_in_groups(stream: &Stream, mut f: impl FnMut(&[u8], Vec<u8>)) {
         }
         for (id, p) in &g.pending {
             let row = name(PENDING, Some(group), &id.to_be_bytes());
-            f(&row, pending_value(p));
+            let rank = place(stream, group, *id).and_then(Place::release_rank);
+            f(&row, pending_value(p, rank));
         }
     }
 }
@@ -165,12 +179,7 @@ pub(super) fn put_all(c: &Coll<Stream>, rows: &mut WriteBatch) {
 }
 
 /// Takes one row, in the order of their names; `None` where it is malformed.
-pub(super) fn load_row(
-    stream: &mut Stream,
-    name: &[u8],
-    mut value: &[u8],
-    limits: &Limits,
-) -> Option<()> {
+pub fn load_row(stream: &mut Stream, name: &[u8], mut value: &[u8], limits: &Limits) -> Option<()> {
     let (&kind, mut rest) = name.split_first()?;
     let value = &mut value;
     let mut group = || {
@@ -208,7 +217,13 @@ pub(super) fn load_row(
             let group = group()?;
             let id = Id::from_be_bytes(rest.try_into().ok()?);
             let (time, count) = (get_u64(value).ok()?, get_u64(value).ok()?);
-            stream.set_pending(group, id, get_bytes(value).ok()?, time, count)?;
+            let consumer = get_bytes(value).ok()?;
+            let place = if value.is_empty() {
+                stream.next_delivery(group, time)?
+            } else {
+                Place::released(get_u64(value).ok()?)
+            };
+            stream.put_pending(group, id, (consumer, time, count), place)?;
         }
         _ => return None,
     }
@@ -230,18 +245,24 @@ fn times_digest(group: &[u8], consumer: &[u8], (seen, active): (u64, Option<u64>
     digest::element(&[&name, &times_value(seen, active)])
 }
 
-fn pending_digest(group: &[u8], id: Id, p: &Pending) -> u64 {
+/// The rank of a released entry is left out, because DUMP and RESTORE renumber the ranks.
+fn pending_digest(group: &[u8], id: Id, p: &Pending, place: Option<Place>) -> u64 {
     let name = name(PENDING, Some(group), &id.to_be_bytes());
-    digest::element(&[&name, &pending_value(p)])
+    let released = place.and_then(Place::release_rank).map(|_| 0);
+    digest::element(&[&name, &pending_value(p, released)])
 }
 
-fn group_digest(group: &[u8], g: &Group) -> u64 {
+/// The digests of a group's elements, added up; 0 if there is no such group.
+fn group_digest(stream: &Stream, group: &[u8]) -> u64 {
+    let Some(g) = stream.group(group) else {
+        return 0;
+    };
     let mut sum = position_digest(group, (g.last, g.read));
     for (consumer, c) in &g.consumers {
         sum = sum.wrapping_add(times_digest(group, consumer, (c.seen, c.active)));
     }
     for (&id, p) in &g.pending {
-        sum = sum.wrapping_add(pending_digest(group, id, p));
+        sum = sum.wrapping_add(pending_digest(group, id, p, place(stream, group, id)));
     }
     sum
 }
@@ -249,7 +270,7 @@ fn group_digest(group: &[u8], g: &Group) -> u64 {
 /// The digests of all elements, added up.
 pub(super) fn sum(stream: &Stream) -> u64 {
     let entries = stream.iter().map(|(id, fields)| entry_digest(id, fields));
-    let groups = stream.groups().map(|(name, g)| group_digest(name, g));
+    let groups = stream.groups().map(|(name, _)| group_digest(stream, name));
     entries.chain(groups).fold(0, u64::wrapping_add)
 }
 
@@ -287,39 +308,58 @@ fn set_pending(
     c: &mut Coll<Stream>,
     group: &[u8],
     id: Id,
-    to: &Pending,
-) -> Option<Option<Pending>> {
-    let was = c
-        .data
-        .set_pending(group, id, &to.consumer, to.time, to.count)?;
-    let digest_was = was.as_ref().map_or(0, |p| pending_digest(group, id, p));
-    shift(c, digest_was, pending_digest(group, id, to));
-    Some(was)
+    (to, at): &Placed,
+) -> Option<Option<Placed>> {
+    let was_at = place(&c.data, group, id);
+    let state = (&*to.consumer, to.time, to.count);
+    let was = c.data.put_pending(group, id, state, *at)?;
+    let digest_was = was.as_ref().map(|p| pending_digest(group, id, p, was_at));
+    let digest = pending_digest(group, id, to, Some(*at));
+    shift(c, digest_was.unwrap_or(0), digest);
+    Some(was.zip(was_at))
 }
 
-fn remove_pending(c: &mut Coll<Stream>, group: &[u8], id: Id) -> Option<Pending> {
+/// Sets a pending entry and writes its row.
+fn write_pending(
+    c: &mut Coll<Stream>,
+    group: &[u8],
+    id: Id,
+    to: &Placed,
+    rows: &mut WriteBatch,
+) -> Option<Step> {
+    let was = set_pending(c, group, id, to)?;
+    let name = name(PENDING, Some(group), &id.to_be_bytes());
+    let value = pending_value(&to.0, to.1.release_rank());
+    put_element(c.generation, &name, &value, rows);
+    let group = group.into();
+    Some(Step::Pending { group, id, was })
+}
+
+fn remove_pending(c: &mut Coll<Stream>, group: &[u8], id: Id) -> Option<Placed> {
+    let at = place(&c.data, group, id)?;
     let was = c.data.remove_pending(group, id)?;
-    shift(c, pending_digest(group, id, &was), 0);
-    Some(was)
+    shift(c, pending_digest(group, id, &was, Some(at)), 0);
+    Some((was, at))
 }
 
 fn remove_consumer(
     c: &mut Coll<Stream>,
     group: &[u8],
     consumer: &[u8],
-) -> Option<(Consumer, Vec<(Id, Pending)>)> {
-    let (was, pending) = c.data.remove_consumer(group, consumer)?;
-    for (id, p) in &pending {
-        shift(c, pending_digest(group, *id, p), 0);
-    }
+) -> Option<(Consumer, Vec<(Id, Placed)>)> {
+    let owned = &c.data.group(group)?.consumers.get(consumer)?.pending;
+    let ids: Vec<Id> = owned.iter().copied().collect();
+    let remove = |id| Some((id, remove_pending(c, group, id)?));
+    let pending = ids.into_iter().filter_map(remove).collect();
+    let (was, _) = c.data.remove_consumer(group, consumer)?;
     shift(c, times_digest(group, consumer, (was.seen, was.active)), 0);
     Some((was, pending))
 }
 
-fn remove_group(c: &mut Coll<Stream>, group: &[u8]) -> Option<Group> {
-    let was = c.data.remove_group(group)?;
-    shift(c, group_digest(group, &was), 0);
-    Some(was)
+fn remove_group(c: &mut Coll<Stream>, group: &[u8]) -> Option<Box<OrderedGroup>> {
+    let digest = group_digest(&c.data, group);
+    shift(c, digest, 0);
+    c.data.take_group(group)
 }
 
 fn remove(c: &mut Coll<Stream>, id: Id) -> Option<Box<[u8]>> {
@@ -351,8 +391,9 @@ impl Step {
                 None => drop(remove_group(c, &group)),
             },
             Step::GroupGone { group, was } => {
-                shift(c, 0, group_digest(&group, &was));
-                c.data.put_group(&group, *was);
+                c.data.restore_group(&group, was);
+                let digest = group_digest(&c.data, &group);
+                shift(c, 0, digest);
             }
             Step::Times {
                 group,
@@ -460,7 +501,7 @@ fn step(
             }
         }
         StreamGroupDel { group, .. } => {
-            let was = Box::new(remove_group(c, group)?);
+            let was = remove_group(c, group)?;
             delete(generation, &name(GROUP, None, group), rows);
             delete_in(generation, CONSUMER, group, rows);
             delete_in(generation, PENDING, group, rows);
@@ -514,14 +555,19 @@ fn step(
                 time,
                 count,
             };
-            let was = set_pending(c, group, id, &pending)?;
-            let name = name(PENDING, Some(group), &id.to_be_bytes());
-            put_element(generation, &name, &pending_value(&pending), rows);
-            Step::Pending {
-                group: group.into(),
-                id,
-                was,
-            }
+            let place = c.data.next_delivery(group, time)?;
+            write_pending(c, group, id, &(pending, place), rows)?
+        }
+        StreamNack {
+            group, id, count, ..
+        } => {
+            let pending = Pending {
+                consumer: Default::default(),
+                time: 0,
+                count,
+            };
+            let place = c.data.order(group)?.next_release();
+            write_pending(c, group, id, &(pending, place), rows)?
         }
         StreamAck { group, id, .. } => {
             let was = remove_pending(c, group, id)?;

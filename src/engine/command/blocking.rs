@@ -4,6 +4,7 @@
 //! its session is queued here. A change to such a key marks the key as ready. After the command or
 //! transaction that made the change, the queued clients rerun their commands in arrival order,
 //! under the same hold of the engine lock. As in Redis, no other client can run in between.
+//! XREADGROUP CLAIM also waits for time to pass: [`Blocking::touch_claimable`] marks its keys.
 //!
 //! Invariants: a waiter is in `waiters` exactly while it is queued on each of its keys. The code
 //! that dequeues it fills its reply slot, exactly once.
@@ -18,13 +19,14 @@ use bytes::{Bytes, BytesMut};
 use hashbrown::{HashMap, HashSet};
 use parking_lot::Mutex;
 
-use pontoon_keyspace::Value;
+use pontoon_keyspace::{Keyspace, Value};
 use pontoon_resp::number::{self, LongDouble};
 use pontoon_resp::{Proto, ReplyBuffer, put_request};
 
 use super::acl::Denied;
+use super::ctx::as_stream;
 use super::table::CommandId;
-use super::{Args, CommandError};
+use super::{Args, CommandError, stream};
 
 /// The type of value that a command waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -179,6 +181,33 @@ impl Waiter {
             in_ms: self.block.kind == Kind::Stream,
         })
     }
+
+    /// What the waiter could claim, for each of its keys; empty unless it is an XREADGROUP CLAIM.
+    fn claims(&self) -> Vec<Claim> {
+        if self.command != CommandId::Xreadgroup {
+            return Vec::new();
+        }
+        let args: Vec<&[u8]> = self.args.iter().map(|arg| &arg[..]).collect();
+        let Some((group, min_idle)) = stream::claim_of(&args) else {
+            return Vec::new();
+        };
+        let claims = self.block.keys.iter().map(|key| Claim {
+            db: self.db,
+            key: key.clone(),
+            group: group.into(),
+            min_idle,
+        });
+        claims.collect()
+    }
+}
+
+/// A group's pending entries that have been idle for `min_idle` milliseconds.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Claim {
+    db: u32,
+    key: Box<[u8]>,
+    group: Box<[u8]>,
+    min_idle: u64,
 }
 
 type Line = BTreeMap<u64, u64>;
@@ -192,6 +221,8 @@ pub struct Blocking {
     /// Keys that changed and that somebody waits for, each once: those of `marked`.
     ready: VecDeque<(u32, Box<[u8]>)>,
     marked: HashSet<(u32, Box<[u8]>)>,
+    /// The number of waiters for each claim. The consumers of a group usually share one.
+    claims: BTreeMap<Claim, usize>,
     places: u64,
 }
 
@@ -238,6 +269,9 @@ impl Blocking {
                 .or_default()
                 .insert(self.places, waiter.client);
         }
+        for claim in waiter.claims() {
+            *self.claims.entry(claim).or_default() += 1;
+        }
         self.waiters.insert(waiter.client, (self.places, waiter));
     }
 
@@ -253,12 +287,18 @@ impl Blocking {
                 }
             }
         }
+        for claim in waiter.claims() {
+            if let Some(count @ 2..) = self.claims.remove(&claim) {
+                self.claims.insert(claim, count - 1);
+            }
+        }
         Some(waiter)
     }
 
     /// Takes everybody out of line, in the order in which they came.
     pub fn drain(&mut self) -> Vec<Waiter> {
         self.lines.clear();
+        self.claims.clear();
         self.ready.clear();
         self.marked.clear();
         let mut all: Vec<_> = self.waiters.drain().map(|(_, w)| w).collect();
@@ -274,6 +314,23 @@ impl Blocking {
         let id = (db, Box::from(key));
         if self.lines.contains_key(&id) && self.marked.insert(id.clone()) {
             self.ready.push_back(id);
+        }
+    }
+
+    /// Marks the streams as ready in which a waiting XREADGROUP CLAIM finds an entry at `now`.
+    pub fn touch_claimable(&mut self, ks: &Keyspace, now: u64) {
+        let due = self.claims.keys().filter(|claim| {
+            let entry = ks.entry(claim.db, &claim.key);
+            entry
+                .and_then(|e| as_stream(&e.value))
+                .is_some_and(|stream| {
+                    let mut claimable = stream.claimable(&claim.group, now, claim.min_idle);
+                    claimable.next().is_some()
+                })
+        });
+        let due: Vec<_> = due.map(|claim| (claim.db, claim.key.clone())).collect();
+        for (db, key) in due {
+            self.touch(db, &key);
         }
     }
 
@@ -387,6 +444,33 @@ mod tests {
         assert!(b.remove(7).is_none());
         assert_eq!(b.drain().len(), 1);
         assert!(b.is_empty() && b.keys() == 0);
+    }
+
+    #[test]
+    fn a_stream_is_ready_while_a_waiter_can_claim_an_entry() {
+        let mut s = crate::command::testing::Shell::new();
+        s.run("xadd s 1 a b");
+        s.run("xgroup create s g 0");
+        s.run("xreadgroup group g c streams s >");
+        let mut b = Blocking::default();
+        for client in [1, 2] {
+            let line = "xreadgroup group g d block 0 claim 100 streams s >";
+            b.add(Waiter {
+                command: CommandId::Xreadgroup,
+                args: line.split(' ').map(Bytes::from).collect(),
+                ..waiter(client, &["s"])
+            });
+        }
+        let ready = |b: &mut Blocking, after| {
+            b.touch_claimable(&s.ks, s.now + after);
+            b.next_ready().map(|(_, _, clients)| clients)
+        };
+        assert_eq!(ready(&mut b, 99), None);
+        assert_eq!(ready(&mut b, 100), Some(vec![1, 2]));
+        b.remove(1);
+        assert_eq!(ready(&mut b, 100), Some(vec![2]));
+        b.remove(2);
+        assert!(b.claims.is_empty());
     }
 
     #[test]

@@ -1,12 +1,18 @@
 //! A stream: its entries in ID order, stored in chunks, and its consumer groups.
 //!
 //! Invariants: no entry has an ID above `last`. A chunk holds at least one entry, and [`Limits`]
-//! sets how many it receives. A pending entry's consumer exists and has the entry in its own set.
+//! sets how many it receives. A pending entry's consumer exists and has the entry in its own set,
+//! unless the entry was released (XNACK): then no consumer has it, its consumer's name is empty and
+//! its delivery time is 0.
+
+mod claim_order;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Limits;
+pub(crate) use claim_order::{ClaimOrder, OrderedGroup, Place};
 
 /// An entry's id: milliseconds in the upper half, a sequence number in the lower.
 pub type Id = u128;
@@ -21,7 +27,7 @@ const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 const ENTRY_COST: usize = 24;
 const CHUNK_COST: usize = 176;
 const NAMED_COST: usize = 192;
-const PENDING_COST: usize = 112;
+const PENDING_COST: usize = 224;
 
 /// Entries next to each other.
 #[derive(Debug, Clone, Default)]
@@ -150,7 +156,10 @@ pub struct Stream {
     pub header: Header,
     /// By an id not above the first entry's and above all before.
     chunks: BTreeMap<Id, Chunk>,
-    groups: BTreeMap<Box<[u8]>, Group>,
+    /// Boxed, because a map's node has room for eleven values and most streams have one group.
+    groups: BTreeMap<Box<[u8]>, Box<OrderedGroup>>,
+    /// No pending entry has a greater ID, so adding an entry need not visit the groups.
+    pending_max: Id,
     len: usize,
     heap: usize,
 }
@@ -182,6 +191,11 @@ impl Stream {
         self.chunks.len()
     }
 
+    /// The IDs of each chunk, in order.
+    pub fn chunk_ids(&self) -> impl Iterator<Item = &[Id]> {
+        self.chunks.values().map(|chunk| &chunk.ids[..])
+    }
+
     // ---- entries ---------------------------------------------------------------------------------
 
     /// Puts an entry in its place; its id is not there yet. The header stays as it is.
@@ -200,6 +214,7 @@ impl Stream {
 
     /// Puts an entry into the chunk it lies in, or the one before it where that has room.
     fn place(&mut self, id: Id, fields: &[u8], room: impl FnOnce(&mut Chunk) -> bool) {
+        self.set_in_stream(id..=id, true);
         self.len += 1;
         self.heap += ENTRY_COST + fields.len();
         if let Some((_, chunk)) = self.chunks.range_mut(..=id).next_back() {
@@ -237,6 +252,7 @@ impl Stream {
             self.chunks.remove(&name);
             self.heap -= CHUNK_COST;
         }
+        self.set_in_stream(id..=id, false);
         self.len -= 1;
         self.heap -= ENTRY_COST + fields.len();
         Some(fields)
@@ -258,6 +274,9 @@ impl Stream {
             self.len -= part;
             self.heap -= ENTRY_COST * part + bytes;
             n -= part;
+        }
+        if let Some((first, last)) = gone.first().zip(gone.last()) {
+            self.set_in_stream(first.0..=last.0, false);
         }
         gone
     }
@@ -330,7 +349,7 @@ impl Stream {
     // ---- groups ----------------------------------------------------------------------------------
 
     pub fn groups(&self) -> impl Iterator<Item = (&[u8], &Group)> {
-        self.groups.iter().map(|(name, group)| (&**name, group))
+        self.groups.iter().map(|(name, g)| (&**name, &g.group))
     }
 
     pub fn group_count(&self) -> usize {
@@ -338,7 +357,11 @@ impl Stream {
     }
 
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
-        self.groups.get(name)
+        self.groups.get(name).map(|g| &g.group)
+    }
+
+    fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
+        self.groups.get_mut(name).map(|g| &mut g.group)
     }
 
     /// Makes a group or moves it; where it stood before.
@@ -348,7 +371,7 @@ impl Stream {
         last: Id,
         read: Option<u64>,
     ) -> Option<(Id, Option<u64>)> {
-        if let Some(group) = self.groups.get_mut(name) {
+        if let Some(group) = self.group_mut(name) {
             let was = (group.last, group.read);
             (group.last, group.read) = (last, read);
             return Some(was);
@@ -362,15 +385,34 @@ impl Stream {
         None
     }
 
-    /// Puts a whole group where there is none of that name.
+    /// Puts a whole group where there is none of that name. Pending entries that no consumer has
+    /// are released in ID order.
     pub fn put_group(&mut self, name: &[u8], group: Group) {
-        self.heap += group.cost() + name.len();
+        let mut order = ClaimOrder::default();
+        for (&id, pending) in &group.pending {
+            let place = match group.consumers.get(&pending.consumer) {
+                Some(owner) if owner.pending.contains(&id) => order.next_delivery(pending.time),
+                _ => order.next_release(),
+            };
+            order.insert(id, place, self.get(id).is_some());
+            self.pending_max = self.pending_max.max(id);
+        }
+        self.restore_group(name, Box::new(OrderedGroup { group, order }));
+    }
+
+    /// Reverses [`Stream::take_group`]. The stream has the same entries as it had then.
+    pub(crate) fn restore_group(&mut self, name: &[u8], group: Box<OrderedGroup>) {
+        self.heap += group.group.cost() + name.len();
         self.groups.insert(name.into(), group);
     }
 
     pub fn remove_group(&mut self, name: &[u8]) -> Option<Group> {
+        self.take_group(name).map(|g| g.group)
+    }
+
+    pub(crate) fn take_group(&mut self, name: &[u8]) -> Option<Box<OrderedGroup>> {
         let group = self.groups.remove(name)?;
-        self.heap -= group.cost() + name.len();
+        self.heap -= group.group.cost() + name.len();
         Some(group)
     }
 
@@ -382,7 +424,7 @@ impl Stream {
         seen: u64,
         active: Option<u64>,
     ) -> Option<Option<(u64, Option<u64>)>> {
-        let group = self.groups.get_mut(group)?;
+        let group = self.group_mut(group)?;
         if let Some(consumer) = group.consumers.get_mut(name) {
             let was = (consumer.seen, consumer.active);
             (consumer.seen, consumer.active) = (seen, active);
@@ -404,13 +446,13 @@ impl Stream {
         group: &[u8],
         name: &[u8],
     ) -> Option<(Consumer, Vec<(Id, Pending)>)> {
-        let group = self.groups.get_mut(group)?;
+        let OrderedGroup { group, order } = &mut **self.groups.get_mut(group)?;
         let consumer = group.consumers.remove(name)?;
-        let pending: Vec<_> = consumer
-            .pending
-            .iter()
-            .filter_map(|id| group.pending.remove_entry(id))
-            .collect();
+        let mut pending = Vec::with_capacity(consumer.pending.len());
+        for id in &consumer.pending {
+            order.remove(*id);
+            pending.extend(group.pending.remove_entry(id));
+        }
         self.heap -= NAMED_COST + name.len() + PENDING_COST * pending.len();
         Some((consumer, pending))
     }
@@ -424,37 +466,110 @@ impl Stream {
         time: u64,
         count: u64,
     ) -> Option<Option<Pending>> {
-        let group = self.groups.get_mut(group)?;
-        let name = group.consumers.get_key_value(consumer)?.0.clone();
+        let place = self.next_delivery(group, time)?;
+        self.put_pending(group, id, (consumer, time, count), place)
+    }
+
+    /// Makes an entry pending without a consumer, last in the release order (XNACK). Returns its
+    /// previous state, or `None` if the group does not exist.
+    pub fn release(&mut self, group: &[u8], id: Id, count: u64) -> Option<Option<Pending>> {
+        let place = self.order(group)?.next_release();
+        self.put_pending(group, id, (b"", 0, count), place)
+    }
+
+    /// Sets a pending entry's consumer, delivery time and count, at a place that is free.
+    pub(crate) fn put_pending(
+        &mut self,
+        group: &[u8],
+        id: Id,
+        (consumer, time, count): (&[u8], u64, u64),
+        place: Place,
+    ) -> Option<Option<Pending>> {
+        let in_stream = self.get(id).is_some();
+        let OrderedGroup { group, order } = &mut **self.groups.get_mut(group)?;
+        let owner = match place.release_rank() {
+            Some(_) => None,
+            None => Some(group.consumers.get_key_value(consumer)?.0.clone()),
+        };
         let pending = Pending {
-            consumer: name.clone(),
+            consumer: owner.clone().unwrap_or_default(),
             time,
             count,
         };
         let was = group.pending.insert(id, pending);
         match &was {
             Some(was) => {
+                order.remove(id);
                 if let Some(before) = group.consumers.get_mut(&was.consumer) {
                     before.pending.remove(&id);
                 }
             }
             None => self.heap += PENDING_COST,
         }
-        if let Some(consumer) = group.consumers.get_mut(&name) {
+        if let Some(consumer) = owner.and_then(|name| group.consumers.get_mut(&name)) {
             consumer.pending.insert(id);
         }
+        order.insert(id, place, in_stream);
+        self.pending_max = self.pending_max.max(id);
         Some(was)
     }
 
     /// An entry is not pending any more.
     pub fn remove_pending(&mut self, group: &[u8], id: Id) -> Option<Pending> {
-        let group = self.groups.get_mut(group)?;
+        let OrderedGroup { group, order } = &mut **self.groups.get_mut(group)?;
         let was = group.pending.remove(&id)?;
+        order.remove(id);
         if let Some(consumer) = group.consumers.get_mut(&was.consumer) {
             consumer.pending.remove(&id);
         }
         self.heap -= PENDING_COST;
         Some(was)
+    }
+
+    // ---- the claim order -------------------------------------------------------------------------
+
+    pub(crate) fn order(&self, group: &[u8]) -> Option<&ClaimOrder> {
+        self.groups.get(group).map(|g| &g.order)
+    }
+
+    pub(crate) fn next_delivery(&mut self, group: &[u8], time: u64) -> Option<Place> {
+        Some(self.groups.get_mut(group)?.order.next_delivery(time))
+    }
+
+    fn set_in_stream(&mut self, ids: RangeInclusive<Id>, in_stream: bool) {
+        if *ids.start() <= self.pending_max {
+            for group in self.groups.values_mut() {
+                group.order.set_in_stream(ids.clone(), in_stream);
+            }
+        }
+    }
+
+    /// A group's released entries, in the order of their release.
+    pub fn released(&self, group: &[u8]) -> impl Iterator<Item = Id> + use<'_> {
+        self.order(group).into_iter().flat_map(ClaimOrder::released)
+    }
+
+    /// Whether an entry is pending in a group without a consumer.
+    pub fn is_released(&self, group: &[u8], id: Id) -> bool {
+        let place = self.order(group).and_then(|order| order.place(id));
+        place.and_then(Place::release_rank).is_some()
+    }
+
+    /// Whether any group has a released entry.
+    pub fn has_released(&self) -> bool {
+        let mut groups = self.groups.values();
+        groups.any(|g| g.order.released().next().is_some())
+    }
+
+    /// The pending entries that XREADGROUP CLAIM may take, in order. Deleted entries are left out.
+    pub fn claimable(
+        &self,
+        group: &[u8],
+        now: u64,
+        min_idle: u64,
+    ) -> impl Iterator<Item = Id> + use<'_> {
+        let order = self.order(group).into_iter();
+        order.flat_map(move |order| order.claimable(now, min_idle))
     }
 }
 
@@ -579,5 +694,38 @@ mod tests {
         assert!(s.remove_pending(b"g", 1).is_none());
         s.remove_group(b"g");
         assert_eq!(s.heap_bytes(), 0);
+    }
+
+    #[test]
+    fn released_entries_are_claimed_first_and_deleted_ones_never() {
+        let limits = &Limits::default();
+        let mut s = Stream::new();
+        s.set_group(b"g", 0, None);
+        s.set_consumer(b"g", b"", 5, None);
+        for id in [6, 5, 4, 3, 2, 1] {
+            s.insert(id, b"f", limits);
+            s.set_pending(b"g", id, b"", if id == 6 { 20 } else { 10 }, 1);
+        }
+        for id in [2, 1, 3, 2] {
+            s.release(b"g", id, 0);
+        }
+        let claimable = |s: &Stream, min_idle| s.claimable(b"g", 20, min_idle).collect::<Vec<_>>();
+        assert_eq!(claimable(&s, 0), [1, 3, 2, 5, 4, 6]);
+        assert_eq!(claimable(&s, 10), [1, 3, 2, 5, 4]);
+        assert_eq!(claimable(&s, 20), [1, 3, 2]);
+        assert!(claimable(&s, 21).is_empty());
+        s.remove(5);
+        s.pop_front(1);
+        assert_eq!(claimable(&s, 0), [3, 2, 4, 6]);
+        s.put_back(5, b"f", limits);
+        assert_eq!(claimable(&s, 0), [3, 2, 5, 4, 6]);
+        // A consumer with an empty name does not own the released entries.
+        let (_, pending) = s.remove_consumer(b"g", b"").expect("made");
+        assert_eq!(pending.len(), 3);
+        assert!(s.released(b"g").eq([1, 3, 2]));
+        let group = s.remove_group(b"g").expect("made");
+        assert!(!s.has_released());
+        s.put_group(b"g", group);
+        assert!(s.has_released() && s.is_released(b"g", 1));
     }
 }

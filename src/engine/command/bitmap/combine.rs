@@ -15,9 +15,20 @@ enum Op {
     Or,
     Xor,
     Not,
+    /// Bits of the first key that are in none of the others.
+    Diff,
+    /// Bits of any other key that are not in the first.
+    Diff1,
+    /// Bits of the first key that are in any of the others.
+    AndOr,
+    /// Bits that are in exactly one key.
+    One,
 }
 
-/// BITOP AND | OR | XOR | NOT destination key [key ...]: replies the result's length in bytes.
+/// Bytes that ONE combines at a time, so that it needs no second buffer of the result's size.
+const BLOCK_LEN: usize = 4096;
+
+/// BITOP operation destination key [key ...]: replies the result's length in bytes.
 pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let (target, keys) = (args[2], &args[3..]);
     let ops = [
@@ -25,13 +36,26 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         ("OR", Op::Or),
         ("XOR", Op::Xor),
         ("NOT", Op::Not),
+        ("DIFF", Op::Diff),
+        ("DIFF1", Op::Diff1),
+        ("ANDOR", Op::AndOr),
+        ("ONE", Op::One),
     ];
-    let (_, op) = ops
+    let (name, op) = ops
         .into_iter()
         .find(|(word, _)| is(args[1], word))
         .ok_or(CommandError::SYNTAX)?;
     if op == Op::Not && keys.len() != 1 {
         return Err(CommandError::BITOP_NOT_ONE_KEY);
+    }
+    if matches!(op, Op::Diff | Op::Diff1 | Op::AndOr) && keys.len() < 2 {
+        return Err(CommandError::text(format!(
+            "ERR BITOP {name} must be called with at least two source keys."
+        )));
+    }
+    if matches!(op, Op::Diff | Op::Diff1 | Op::AndOr | Op::One) {
+        // Older replicas do not know these operations.
+        ctx.propagate_changes();
     }
     for key in keys {
         if !pontoon_common::memory::fits_scratch(ctx.string(key)?.map_or(0, Str::len)) {
@@ -56,37 +80,111 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
 /// Keys that were looked at, combined; shorter ones count as filled with zeros, absent ones as empty.
 fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
-    let string = |key: &[u8]| {
+    let string = |key: &&[u8]| {
         ctx.peek(ctx.db, key)
             .and_then(|e| Value::as_str(&e.value))
             .map(Str::as_bytes)
     };
-    let len = keys
+    let strings: Vec<_> = keys.iter().map(string).collect();
+    let sources: Vec<&[u8]> = strings
         .iter()
-        .filter_map(|key| string(key))
-        .map(|s| s.len())
-        .max()
-        .unwrap_or(0);
-    let mut result = Vec::with_capacity(len);
-    result.extend_from_slice(string(keys[0]).as_deref().unwrap_or(b""));
-    result.resize(len, 0);
-    if op == Op::Not {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
-    }
-    for key in &keys[1..] {
-        let other = string(key);
-        let other = other.as_deref().unwrap_or(b"");
-        let (shared, beyond) = result.split_at_mut(other.len());
-        let pairs = shared.iter_mut().zip(other);
-        match op {
-            Op::And => {
-                pairs.for_each(|(a, b)| *a &= b);
-                beyond.fill(0);
-            }
-            Op::Or => pairs.for_each(|(a, b)| *a |= b),
-            Op::Xor => pairs.for_each(|(a, b)| *a ^= b),
-            Op::Not => {}
+        .map(|s| s.as_deref().unwrap_or(b""))
+        .collect();
+    let len = sources.iter().map(|s| s.len()).max().unwrap_or(0);
+    let (first, others) = (sources[0], &sources[1..]);
+    let mut result = vec![0; len];
+    match op {
+        Op::And => {
+            merge(&mut result, &[first], |_, b| b);
+            merge(&mut result, others, |a, b| a & b);
+            let shortest = sources.iter().map(|s| s.len()).min().unwrap_or(0);
+            result[shortest..].fill(0);
         }
+        Op::Or => merge(&mut result, &sources, |a, b| a | b),
+        Op::Xor => merge(&mut result, &sources, |a, b| a ^ b),
+        Op::Not => merge(&mut result, &[first], |_, b| !b),
+        Op::Diff => {
+            merge(&mut result, &[first], |_, b| b);
+            merge(&mut result, others, |a, b| a & !b);
+        }
+        Op::Diff1 => {
+            merge(&mut result, others, |a, b| a | b);
+            merge(&mut result, &[first], |a, b| a & !b);
+        }
+        Op::AndOr => {
+            merge(&mut result, others, |a, b| a | b);
+            merge(&mut result, &[first], |a, b| a & b);
+            result[first.len()..].fill(0);
+        }
+        Op::One => exactly_one(&mut result, sources),
     }
     result
+}
+
+/// Combines each source into the result, as far as the source reaches.
+fn merge(result: &mut [u8], sources: &[&[u8]], op: impl Fn(u8, u8) -> u8) {
+    for source in sources {
+        for (a, b) in result.iter_mut().zip(*source) {
+            *a = op(*a, *b);
+        }
+    }
+}
+
+/// Sets the bits of a zeroed result that are set in exactly one source.
+fn exactly_one(result: &mut [u8], mut sources: Vec<&[u8]>) {
+    for block in result.chunks_mut(BLOCK_LEN) {
+        let mut seen = [0u8; BLOCK_LEN];
+        sources.retain_mut(|source| {
+            for ((once, seen), byte) in block.iter_mut().zip(&mut seen).zip(*source) {
+                *once = (*once & !byte) | (byte & !*seen);
+                *seen |= byte;
+            }
+            *source = source.get(BLOCK_LEN..).unwrap_or_default();
+            !source.is_empty()
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::testing::Shell;
+
+    #[test]
+    fn each_operation_pads_shorter_keys_with_zeros() {
+        let mut s = Shell::new();
+        s.run(r#"mset a "\xd8\xff" b "\x19" c "\x6c\x0f\x81""#);
+        for (request, result) in [
+            ("and d a b c", r"\x08\x00\x00"),
+            ("or d a b c", r"\xfd\xff\x81"),
+            ("xor d a b c", r"\xad\xf0\x81"),
+            ("not d b", r"\xe6"),
+            ("diff d a b c", r"\x80\xf0\x00"),
+            ("diff1 d a b c", r"%\x00\x81"),
+            ("andor d a b c", r"X\x0f\x00"),
+            ("one d a b c", r"\xa5\xf0\x81"),
+            ("one d b b b", r"\x00"),
+            ("diff d none b", r"\x00"),
+        ] {
+            s.run(&format!("bitop {request}"));
+            assert_eq!(s.run("get d"), format!("\"{result}\""), "{request}");
+        }
+        assert_eq!(
+            s.run("bitop diff1 d a"),
+            "-ERR BITOP DIFF1 must be called with at least two source keys."
+        );
+        assert_eq!(s.run("bitop one d none"), "0");
+        assert_eq!(s.run("exists d"), "0");
+    }
+
+    #[test]
+    fn one_works_across_blocks() {
+        let mut s = Shell::new();
+        for bit in ["a 7", "a 40000", "a 40001", "b 40000", "b 99999", "c 7"] {
+            s.run(&format!("setbit {bit} 1"));
+        }
+        assert_eq!(s.run("bitop one d a b c"), "12500");
+        assert_eq!(s.run("bitcount d"), "2");
+        assert_eq!(s.run("bitpos d 1"), "40001");
+        assert_eq!(s.run("getbit d 99999"), "1");
+    }
 }

@@ -1,9 +1,10 @@
 //! The geospatial commands, which store positions as sorted set scores.
 //!
-//! Reading order: `cell` (positions and scores), `shape` (distances and areas), `search`, and this
-//! file for the commands on individual members.
+//! Reading order: `cell` (positions and scores), `shape` (distances and areas), `polygon`,
+//! `search`, and this file for the commands on individual members.
 
 mod cell;
+mod polygon;
 mod search;
 mod shape;
 #[cfg(test)]

@@ -7,7 +7,8 @@ use pontoon_keyspace::types::ZSet;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
-use super::cell::Position;
+use super::cell::{Cell, Position};
+use super::polygon::Polygon;
 use super::shape::{Shape, Size};
 use super::{LOST_MEMBER, bulk_distance, coordinates, position, unit};
 use crate::command::zset::{Member, replace};
@@ -53,6 +54,8 @@ struct Query<'a> {
     /// `None` where the source is absent and the shape cannot or need not be known.
     center: Option<Position>,
     size: Option<(Size, f64)>,
+    /// Excludes `center` and `size`.
+    polygon: Option<Polygon>,
     with_dist: bool,
     with_hash: bool,
     with_coord: bool,
@@ -82,10 +85,13 @@ pub fn search(
     let source = if form == Form::SearchStore { 2 } else { 1 };
     let zset = ctx.zset(args[source])?;
     let query = Query::parse(zset, args, form)?;
-    let found = match (zset, query.center, query.size) {
-        (Some(zset), Some(center), Some((size, unit))) => {
+    let found = match (zset, &query.polygon, query.center, query.size) {
+        (Some(zset), Some(polygon), ..) => {
+            query.run(zset, polygon.cells(), |to| polygon.distance(to))
+        }
+        (Some(zset), None, Some(center), Some((size, unit))) => {
             let shape = Shape { center, size, unit };
-            query.run(zset, &shape)
+            query.run(zset, shape.cells(), |to| shape.distance(to))
         }
         _ => Vec::new(),
     };
@@ -119,6 +125,7 @@ impl<'a> Query<'a> {
         let mut query = Query {
             center: None,
             size: None,
+            polygon: None,
             with_dist: false,
             with_hash: false,
             with_coord: false,
@@ -162,6 +169,9 @@ impl<'a> Query<'a> {
         while !cursor.is_empty() {
             let left = cursor.left();
             let boxed = matches!(self.size, Some((Size::Box { .. }, _)));
+            // A polygon has its own center and size.
+            let centered = form.is_search() && self.polygon.is_none();
+            let shapeless = form.is_search() && !by_member && !by_position && self.size.is_none();
             if cursor.keyword("withdist") {
                 self.with_dist = true;
             } else if cursor.keyword("withhash") {
@@ -185,23 +195,25 @@ impl<'a> Query<'a> {
                 (self.store, self.store_dist) = (Some(cursor.next()?), true);
             } else if form == Form::SearchStore && cursor.keyword("storedist") {
                 self.store_dist = true;
-            } else if form.is_search() && left > 1 && !by_position && cursor.keyword("frommember") {
+            } else if centered && left > 1 && !by_position && cursor.keyword("frommember") {
                 let member = cursor.next()?;
                 by_member = true;
                 if let Some(zset) = zset {
                     self.center = Some(position(zset, member).ok_or(LOST_MEMBER)?);
                 }
-            } else if form.is_search() && left > 2 && !by_member && cursor.keyword("fromlonlat") {
+            } else if centered && left > 2 && !by_member && cursor.keyword("fromlonlat") {
                 self.center = Some(coordinates(cursor.next()?, cursor.next()?)?);
                 by_position = true;
-            } else if form.is_search() && left > 2 && !boxed && cursor.keyword("byradius") {
+            } else if centered && left > 2 && !boxed && cursor.keyword("byradius") {
                 self.size = Some(radius(cursor.next()?, cursor.next()?)?);
-            } else if form.is_search()
+            } else if centered
                 && left > 3
                 && (boxed || self.size.is_none())
                 && cursor.keyword("bybox")
             {
                 self.size = Some(rectangle(cursor.next()?, cursor.next()?, cursor.next()?)?);
+            } else if shapeless && left > 2 && cursor.keyword("bypolygon") {
+                self.polygon = Some(polygon(&mut cursor)?);
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -222,10 +234,11 @@ impl<'a> Query<'a> {
                 "ERR exactly one of {what} can be specified for {name}"
             ))
         };
-        if form.is_search() && !by_member && !by_position {
+        let centered = form.is_search() && self.polygon.is_none();
+        if centered && !by_member && !by_position {
             return Err(missing("FROMMEMBER or FROMLONLAT"));
         }
-        if form.is_search() && self.size.is_none() {
+        if centered && self.size.is_none() {
             return Err(missing("BYRADIUS and BYBOX"));
         }
         if self.any && self.count == 0 {
@@ -240,16 +253,22 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    fn run<'z>(&self, zset: &'z ZSet, shape: &Shape) -> Vec<Found<'z>> {
+    /// Searches the cells; `distance` is `None` for a position outside the search area.
+    fn run<'z>(
+        &self,
+        zset: &'z ZSet,
+        cells: Vec<Cell>,
+        distance: impl Fn(Position) -> Option<f64>,
+    ) -> Vec<Found<'z>> {
         let limit = if self.any { self.count } else { usize::MAX };
         let mut found = Vec::new();
-        for cell in shape.cells() {
+        for cell in cells {
             let start = zset.lower_bound_score(cell.first_score(), false);
             let end = zset.lower_bound_score(cell.end_score(), false);
             let members = zset.range_by_rank(start, end.saturating_sub(start), false);
             let within = members.filter_map(|(member, score)| {
                 let position = Position::of_score(score);
-                let metres = shape.distance(position)?;
+                let metres = distance(position)?;
                 Some(Found {
                     member,
                     score,
@@ -304,6 +323,19 @@ fn radius(arg: &[u8], of: &[u8]) -> Result<(Size, f64), CommandError> {
         return Err(CommandError::new("ERR radius cannot be negative"));
     }
     Ok((Size::Radius(radius), unit(of)?))
+}
+
+/// Reads the number of vertices and their coordinates.
+fn polygon(cursor: &mut Cursor<'_>) -> Result<Polygon, CommandError> {
+    let count = number::parse_i64(cursor.next()?).and_then(|n| i32::try_from(n).ok());
+    let count = count.ok_or(CommandError::new("ERR invalid number of vertices"))?;
+    if count < 3 || count as usize > cursor.left() / 2 {
+        return Err(CommandError::new(
+            "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices",
+        ));
+    }
+    let vertices = (0..count).map(|_| coordinates(cursor.next()?, cursor.next()?));
+    Ok(Polygon::new(vertices.collect::<Result<_, _>>()?))
 }
 
 fn rectangle(width: &[u8], height: &[u8], of: &[u8]) -> Result<(Size, f64), CommandError> {

@@ -4,13 +4,14 @@
 //! the same order as in Redis 7.2. [`Shape::cells`] covers the shape; only [`Shape::distance`]
 //! decides what is inside it.
 
-use super::cell::{Cell, Position, STEP_MAX};
+use super::cell::{Cell, Position, STEP_MAX, Span};
 
 /// Metres.
 const EARTH_RADIUS: f64 = 6372797.560856;
 /// Half the width of the web map, in metres.
 const MERCATOR_MAX: f64 = 20037726.37;
-const DEGREE: f64 = std::f64::consts::PI / 180.0;
+/// Radians in a degree.
+pub const DEGREE: f64 = std::f64::consts::PI / 180.0;
 
 /// Metres between two positions, by the haversine formula.
 pub fn distance(a: Position, b: Position) -> f64 {
@@ -92,50 +93,59 @@ impl Shape {
             latitude + up
         };
         let aside = (angle / (edge * DEGREE).cos()) / DEGREE;
-        let (west, east) = (longitude - aside, longitude + aside);
-        let (south, north) = (latitude - up, latitude + up);
-
-        let mut step = step_for(reach * self.unit, latitude);
-        let mut center = Cell::around(self.center, step);
-        let beside = |east, north| center.neighbor(east, north).area();
-        let too_small = beside(0, 1).1.max < north
-            || beside(0, -1).1.min > south
-            || beside(1, 0).0.max < east
-            || beside(-1, 0).0.min > west;
-        if step > 1 && too_small {
-            step -= 1;
-            center = Cell::around(self.center, step);
-        }
-
-        let (longitudes, latitudes) = center.area();
-        let useless = |x: i32, y: i32| {
-            step >= 2
-                && ((y < 0 && latitudes.min < south)
-                    || (y > 0 && latitudes.max > north)
-                    || (x < 0 && longitudes.min < west)
-                    || (x > 0 && longitudes.max > east))
+        let around = |middle: f64, by: f64| Span {
+            min: middle - by,
+            max: middle + by,
         };
-        const ORDER: [(i32, i32); 8] = [
-            (0, 1),
-            (0, -1),
-            (1, 0),
-            (-1, 0),
-            (1, 1),
-            (-1, 1),
-            (1, -1),
-            (-1, -1),
-        ];
-        let mut cells = vec![center];
-        for (x, y) in ORDER {
-            let cell = center.neighbor(x, y);
-            // Redis compares with the last one only, and never with the center.
-            let repeated = cells.len() > 1 && cells.last() == Some(&cell);
-            if !useless(x, y) && !repeated {
-                cells.push(cell);
-            }
-        }
-        cells
+        let (across, along) = (around(longitude, aside), around(latitude, up));
+        cover(self.center, across, along, reach * self.unit)
     }
+}
+
+/// The cell of `middle` and those of its neighbors that a bounding box needs. No part of the box is
+/// more than `reach` metres from `middle`.
+pub fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cell> {
+    let (west, east, south, north) = (across.min, across.max, along.min, along.max);
+    let mut step = step_for(reach, middle.latitude);
+    let mut center = Cell::around(middle, step);
+    let beside = |east, north| center.neighbor(east, north).area();
+    let too_small = beside(0, 1).1.max < north
+        || beside(0, -1).1.min > south
+        || beside(1, 0).0.max < east
+        || beside(-1, 0).0.min > west;
+    if step > 1 && too_small {
+        step -= 1;
+        center = Cell::around(middle, step);
+    }
+
+    let (longitudes, latitudes) = center.area();
+    let useless = |x: i32, y: i32| {
+        step >= 2
+            && ((y < 0 && latitudes.min < south)
+                || (y > 0 && latitudes.max > north)
+                || (x < 0 && longitudes.min < west)
+                || (x > 0 && longitudes.max > east))
+    };
+    const ORDER: [(i32, i32); 8] = [
+        (0, 1),
+        (0, -1),
+        (1, 0),
+        (-1, 0),
+        (1, 1),
+        (-1, 1),
+        (1, -1),
+        (-1, -1),
+    ];
+    let mut cells = vec![center];
+    for (x, y) in ORDER {
+        let cell = center.neighbor(x, y);
+        // Redis compares with the last one only, and never with the center.
+        let repeated = cells.len() > 1 && cells.last() == Some(&cell);
+        if !useless(x, y) && !repeated {
+            cells.push(cell);
+        }
+    }
+    cells
 }
 
 /// The size of cells of which nine cover so many metres around a latitude.

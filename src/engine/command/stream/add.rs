@@ -1,10 +1,12 @@
-//! Adding and removing entries: XADD, XTRIM, XDEL, XSETID.
+//! Adding and trimming entries: XADD, XTRIM, XSETID.
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::put_bytes;
+use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Bound, Header, Id};
 use pontoon_resp::ReplyBuffer;
 
+use super::delete::{Policy, is_referenced, remove_references};
 use super::id;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor};
@@ -42,8 +44,9 @@ const AT_ONCE_MAX: usize = 1_000_000;
 #[derive(Clone, Copy)]
 struct Trim {
     bound: Bound,
-    /// Only whole chunks, and no more entries than this.
+    /// `~`: no more entries than this and, with KEEPREF, only whole chunks.
     whole: Option<usize>,
+    policy: Policy,
 }
 
 /// The options of XADD and XTRIM.
@@ -57,10 +60,10 @@ struct Options {
 }
 
 impl Options {
-    fn read(ctx: &Ctx<'_>, args: Args<'_>, add: bool) -> Result<Options, CommandError> {
+    fn read(ctx: &mut Ctx<'_>, args: Args<'_>, add: bool) -> Result<Options, CommandError> {
         let mut cur = Cursor::from(args, 2);
         let (mut bound, mut approx, mut limit) = (None, false, None);
-        let (mut no_mkstream, mut id) = (false, None);
+        let (mut no_mkstream, mut id, mut policy) = (false, None, None);
         while let Some(arg) = cur.peek() {
             let more = cur.left() > 1;
             if add && arg == b"*" {
@@ -82,6 +85,8 @@ impl Options {
                 limit = Some(usize::try_from(cur.int()?).map_err(|_| NEGATIVE_LIMIT)?);
             } else if add && cur.keyword("nomkstream") {
                 no_mkstream = true;
+            } else if Policy::take(&mut policy, &mut cur) {
+                // Read into `policy`.
             } else if add {
                 id = Some(id::to_add(arg)?);
                 break;
@@ -95,7 +100,8 @@ impl Options {
         if bound.is_none() && !add {
             return Err(NO_BOUND);
         }
-        if limit.is_some() && !approx {
+        // Redis makes `~` exact for its replicas but leaves LIMIT in, which they ignore.
+        if limit.is_some() && !approx && !ctx.source {
             return Err(LIMIT_WITHOUT_APPROX);
         }
         let at_once = || match ctx.ks.limits.stream_node_max_entries {
@@ -108,8 +114,17 @@ impl Options {
             Some(0) => Some(usize::MAX),
             some => some,
         };
+        if policy.is_some() {
+            // Older replicas do not know the policies.
+            ctx.propagate_changes();
+        }
+        let policy = policy.unwrap_or_default();
         Ok(Options {
-            trim: bound.map(|bound| Trim { bound, whole }),
+            trim: bound.map(|bound| Trim {
+                bound,
+                whole,
+                policy,
+            }),
             no_mkstream,
             id,
             fields: cur.position() + 1,
@@ -117,19 +132,65 @@ impl Options {
     }
 }
 
-/// Takes the first entries of a stream off; how many.
+impl Trim {
+    /// The entries that DELREF or ACKED deletes, in order. As in Redis, `~` does not round down to
+    /// whole chunks with these policies: it only stops before a chunk that could exceed the limit.
+    fn select(&self, stream: &Stream) -> Vec<Id> {
+        let acked = self.policy == Policy::Acked;
+        let delivered = stream.groups().map(|(_, group)| group.last).min();
+        let mut ids = Vec::new();
+        for chunk in stream.chunk_ids() {
+            if self.whole.is_some_and(|max| ids.len() + chunk.len() > max) {
+                break;
+            }
+            for &id in chunk {
+                let beyond = match self.bound {
+                    Bound::Len(max) => (stream.len() - ids.len()) as u64 > max,
+                    Bound::Id(min) => id < min,
+                };
+                // Every entry after the slowest group's position is referenced.
+                if !beyond || (acked && delivered.is_some_and(|last| id > last)) {
+                    return ids;
+                }
+                if !acked || !is_referenced(stream, id) {
+                    ids.push(id);
+                }
+            }
+        }
+        ids
+    }
+}
+
+/// Trims a stream and returns the number of entries deleted.
 fn trim(ctx: &mut Ctx<'_>, key: &[u8], trim: Trim) -> Result<usize, CommandError> {
-    let stream = ctx.peek_stream(key)?;
-    let count = stream.map_or(0, |s| s.beyond(trim.bound, trim.whole));
-    if count > 0 {
-        ctx.apply(Mutation::StreamTrim {
-            db: ctx.db,
-            key,
-            count: count as u64,
-        })?;
+    let db = ctx.db;
+    let Some(stream) = ctx.peek_stream(key)? else {
+        return Ok(0);
+    };
+    let (first, deleted) = if trim.policy == Policy::KeepRef {
+        let count = stream.beyond(trim.bound, trim.whole);
+        (count, count)
+    } else {
+        let ids = trim.select(stream);
+        let leading = stream.iter().zip(&ids).take_while(|((a, _), b)| a == *b);
+        let first = leading.count();
+        if trim.policy == Policy::DelRef {
+            remove_references(ctx, key, &ids)?;
+        }
+        // These go first, because replicas are sent the trim as the stream's final length.
+        for &id in &ids[first..] {
+            ctx.apply(Mutation::StreamDel { db, key, id })?;
+        }
+        (first, ids.len())
+    };
+    if first > 0 {
+        let count = first as u64;
+        ctx.apply(Mutation::StreamTrim { db, key, count })?;
+    }
+    if deleted > 0 {
         ctx.notify(notify::STREAM, "xtrim", key);
     }
-    Ok(count)
+    Ok(deleted)
 }
 
 /// The id of a new entry behind `last`.
@@ -203,7 +264,7 @@ pub fn xtrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 }
 
 /// Sets what a stream knows beside its entries.
-fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), CommandError> {
+pub fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), CommandError> {
     ctx.apply(Mutation::StreamSet {
         db: ctx.db,
         key,
@@ -211,34 +272,6 @@ fn set_header(ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Result<(), Comma
         max_deleted: header.max_deleted,
         added: header.added,
     })
-}
-
-pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let key = args[1];
-    let Some(stream) = ctx.stream_write(key)? else {
-        out.int(0);
-        return Ok(());
-    };
-    let mut header = stream.header;
-    let ids = args[2..].iter().map(|arg| id::exact(arg, 0));
-    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
-    let (db, before) = (ctx.db, header.max_deleted);
-    let mut gone = 0;
-    for id in ids {
-        if ctx.peek_stream(key)?.is_some_and(|s| s.get(id).is_some()) {
-            ctx.apply(Mutation::StreamDel { db, key, id })?;
-            header.max_deleted = header.max_deleted.max(id);
-            gone += 1;
-        }
-    }
-    if header.max_deleted != before {
-        set_header(ctx, key, header)?;
-    }
-    if gone > 0 {
-        ctx.notify(notify::STREAM, "xdel", key);
-    }
-    out.int(gone);
-    Ok(())
 }
 
 const NEGATIVE_ADDED: CommandError = CommandError::new("ERR entries_added must be positive");

@@ -5,7 +5,7 @@ use pontoon_keyspace::types::stream::Id;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::{parse_i64, parse_u64};
 
-use crate::command::CommandError;
+use crate::command::{Args, CommandError, Cursor, args as arguments};
 
 const INVALID: CommandError =
     CommandError::new("ERR Invalid stream ID specified as stream command argument");
@@ -28,6 +28,11 @@ pub fn ms(id: Id) -> u64 {
 /// Writes an id as a bulk string.
 pub fn write(out: &mut ReplyBuffer, id: Id) {
     out.bulk_display(format_args!("{}-{}", ms(id), id as u64));
+}
+
+/// An ID as `ms-seq`.
+pub fn text(id: Id) -> String {
+    format!("{}-{}", ms(id), id as u64)
 }
 
 /// Reads one of the two numbers of an id as Redis does, by strtoull: space, a sign and zeros may stand before it, and
@@ -59,6 +64,23 @@ fn parts(arg: &[u8], seq: impl Fn(Option<&[u8]>) -> Option<u64>) -> Option<Id> {
 pub fn exact(arg: &[u8], missing: u64) -> Result<Id, CommandError> {
     let seq = |text: Option<&[u8]>| text.map_or(Some(missing), number);
     parts(arg, seq).ok_or(INVALID)
+}
+
+/// Reads several IDs; a missing sequence number is 0.
+pub fn list(args: Args<'_>) -> Result<Vec<Id>, CommandError> {
+    args.iter().map(|arg| exact(arg, 0)).collect()
+}
+
+/// Takes the count that follows IDS and that many arguments, without parsing them as IDs yet.
+pub fn counted<'a>(
+    cursor: &mut Cursor<'a>,
+    invalid_count: CommandError,
+    too_few: CommandError,
+) -> Result<Args<'a>, CommandError> {
+    let count = arguments::int_from(cursor.next()?, 1, invalid_count)? as usize;
+    let (ids, rest) = cursor.rest().split_at_checked(count).ok_or(too_few)?;
+    *cursor = Cursor::from(rest, 0);
+    Ok(ids)
 }
 
 /// Reads an id, or `-` or `+` for the least and the greatest there can be.

@@ -1,14 +1,15 @@
 //! The stream commands.
 //!
-//! Reading order: `id` (parsing and formatting IDs), `add` (adding and removing entries), `range`,
+//! Reading order: `id` (parsing and formatting IDs), `add` (adding and trimming), `delete`, `range`,
 //! `read` (XREAD and XREADGROUP), `group`, `pending` (delivered but unacknowledged entries),
-//! `position` (how many entries a group has read), `info`.
+//! `release` (XNACK), `position` (how many entries a group has read), `info`.
 //!
 //! Invariants: an entry's fields are alternating length-prefixed names and values, as in the
 //! mutation. All group state changes through mutations, including times. Redis does not replicate
 //! when a consumer was last seen; here that survives a failover.
 
 mod add;
+mod delete;
 mod group;
 mod id;
 mod info;
@@ -16,8 +17,11 @@ mod pending;
 mod position;
 mod range;
 mod read;
+mod release;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod tests_additions;
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::mutation::codec::get_bytes;
@@ -27,14 +31,17 @@ use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
 use super::{CommandError, Ctx, Handler, quoted};
+pub(super) use read::claim_of;
 
 /// Names and handlers.
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("xack", pending::xack),
+    ("xackdel", delete::xackdel),
     ("xadd", add::xadd),
     ("xautoclaim", pending::xautoclaim),
     ("xclaim", pending::xclaim),
-    ("xdel", add::xdel),
+    ("xdel", delete::xdel),
+    ("xdelex", delete::xdelex),
     ("xgroup|create", group::create),
     ("xgroup|createconsumer", group::createconsumer),
     ("xgroup|delconsumer", group::delconsumer),
@@ -46,6 +53,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("xinfo|help", info::help),
     ("xinfo|stream", info::stream),
     ("xlen", range::xlen),
+    ("xnack", release::xnack),
     ("xpending", pending::xpending),
     ("xrange", |c, a, o| range::range(c, a, o, false)),
     ("xread", |c, a, o| read::read(c, a, o, false)),
@@ -64,6 +72,10 @@ fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 fn write_entry(out: &mut ReplyBuffer, id: Id, fields: &[u8]) {
     out.array(2);
     id::write(out, id);
+    write_fields(out, fields);
+}
+
+fn write_fields(out: &mut ReplyBuffer, fields: &[u8]) {
     out.array(items(fields).count());
     for item in items(fields) {
         out.bulk(item);

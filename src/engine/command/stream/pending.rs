@@ -1,12 +1,21 @@
 //! Delivered but unacknowledged entries: XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::types::Stream;
 use pontoon_keyspace::types::stream::{Id, Pending};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
 use super::{id, no_key_or_group, peek_group, see_consumer, write_entry};
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arguments};
+
+/// The greatest delivery count. XNACK FATAL sets it, and later deliveries leave it there.
+pub const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
+/// The delivery count after one more delivery.
+pub fn redelivered(count: u64) -> u64 {
+    count.saturating_add(1).min(DELIVERIES_MAX)
+}
 
 /// Looks at the key and the group, both of which must be there.
 fn look(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError> {
@@ -17,7 +26,12 @@ fn look(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8]) -> Result<(), CommandError>
 }
 
 /// An entry is not pending any more.
-fn acknowledge(ctx: &mut Ctx<'_>, key: &[u8], group: &[u8], id: Id) -> Result<(), CommandError> {
+pub fn acknowledge(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    group: &[u8],
+    id: Id,
+) -> Result<(), CommandError> {
     let db = ctx.db;
     ctx.apply(Mutation::StreamAck { db, key, group, id })
 }
@@ -29,10 +43,8 @@ pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
         out.int(0);
         return Ok(());
     }
-    let ids = args[3..].iter().map(|arg| id::exact(arg, 0));
-    let ids = ids.collect::<Result<Vec<Id>, CommandError>>()?;
     let mut done = 0;
-    for id in ids {
+    for id in id::list(&args[3..])? {
         if peek_group(ctx, key, group)?.1.pending.contains_key(&id) {
             acknowledge(ctx, key, group, id)?;
             done += 1;
@@ -74,13 +86,18 @@ impl<'a> Asked<'a> {
 }
 
 /// Milliseconds since an entry was delivered, never fewer than none.
-fn idle(now: u64, pending: &Pending) -> i64 {
+pub fn idle(now: u64, pending: &Pending) -> i64 {
     now.saturating_sub(pending.time) as i64
 }
 
 /// Whether an entry has been pending for so long; 0 is any time, a negative one too.
 fn idle_for(now: u64, pending: &Pending, min: i64) -> bool {
     min <= 0 || now as i64 - pending.time as i64 >= min
+}
+
+/// Whether a pending entry has no consumer. Such an entry satisfies any minimum idle time.
+fn is_released(stream: &Stream, group: &[u8], id: Id, pending: &Pending) -> bool {
+    pending.time == 0 && stream.is_released(group, id)
 }
 
 pub fn xpending(
@@ -95,7 +112,7 @@ pub fn xpending(
         _ => return Err(CommandError::SYNTAX),
     };
     look(ctx, key, group)?;
-    let g = peek_group(ctx, key, group)?.1;
+    let (stream, g) = peek_group(ctx, key, group)?;
     let Some(asked) = asked else {
         out.array(4);
         out.len_int(g.pending.len());
@@ -121,12 +138,13 @@ pub fn xpending(
     let array = out.deferred();
     let mut n = 0;
     let mut write = |id: Id, pending: &Pending| {
-        if n < asked.count && idle_for(now, pending, asked.min_idle) {
+        let released = is_released(stream, group, id, pending);
+        if n < asked.count && (released || idle_for(now, pending, asked.min_idle)) {
             n += 1;
             out.array(4);
             id::write(out, id);
             out.bulk(&pending.consumer);
-            out.int(idle(now, pending));
+            out.int(if released { -1 } else { idle(now, pending) });
             out.int(pending.count as i64);
         }
         n < asked.count
@@ -192,6 +210,7 @@ impl Claim<'_> {
             None if !self.force => return Ok(Claimed::No),
             // Redis makes it as delivered once, and counts this delivery too.
             None => 1,
+            Some(p) if is_released(stream, self.group, id, p) => p.count,
             Some(p) if !idle_for(ctx.now, p, self.min_idle) => return Ok(Claimed::No),
             Some(p) => p.count,
         };
@@ -200,7 +219,11 @@ impl Claim<'_> {
         } else {
             write_entry(out, id, fields);
         }
-        let again = delivered.saturating_add(u64::from(!self.just_id));
+        let again = if self.just_id {
+            delivered
+        } else {
+            redelivered(delivered)
+        };
         let (key, group, consumer) = (self.key, self.group, self.consumer);
         ctx.apply(Mutation::StreamPending {
             db: ctx.db,

@@ -1,13 +1,18 @@
 //! XREAD and XREADGROUP: read the entries after an ID from several streams, optionally blocking.
+//! XREADGROUP CLAIM first delivers the pending entries that have been idle long enough.
 
 use bytes::Bytes;
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::stream::Id;
 use pontoon_resp::ReplyBuffer;
+use pontoon_resp::number::parse_i64;
 
+use super::pending::{idle, redelivered};
 use super::position::advance;
-use super::{id, no_key_or_group, peek_group, see_consumer, write_entries, write_entry};
+use super::{
+    id, no_key_or_group, peek_group, see_consumer, write_entries, write_entry, write_fields,
+};
 use crate::command::blocking::{Block, Kind, own, timeout_ms};
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
@@ -17,6 +22,13 @@ const NO_GROUP_OPTION: CommandError = CommandError::new(
 const NO_NOACK_OPTION: CommandError = CommandError::new(
     "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
 );
+const NO_CLAIM_OPTION: CommandError = CommandError::new(
+    "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+);
+const INVALID_IDLE: CommandError =
+    CommandError::new("ERR min-idle-time is not an integer or out of range");
+const NEGATIVE_IDLE: CommandError =
+    CommandError::new("ERR min-idle-time must be a positive integer");
 const GROUP_MISSING: CommandError = CommandError::new("ERR Missing GROUP option for XREADGROUP");
 const LAST_IN_GROUP: CommandError = CommandError::new(
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
@@ -37,6 +49,8 @@ struct Request<'a> {
     /// The group and the consumer.
     group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
+    /// CLAIM: the minimum idle time in milliseconds.
+    claim: Option<u64>,
     keys: Args<'a>,
     /// An id for each key.
     ids: Args<'a>,
@@ -46,6 +60,7 @@ impl<'a> Request<'a> {
     fn read(args: Args<'a>, grouped: bool, script: bool) -> Result<Self, CommandError> {
         let mut cur = Cursor::new(args);
         let (mut block, mut count, mut group, mut no_ack) = (None, usize::MAX, None, false);
+        let mut claim = None;
         let streams = loop {
             if cur.is_empty() {
                 return Err(CommandError::SYNTAX);
@@ -63,6 +78,12 @@ impl<'a> Request<'a> {
             } else if more >= 1 && cur.keyword("count") {
                 let n = usize::try_from(cur.int()?).unwrap_or(0);
                 count = if n == 0 { usize::MAX } else { n };
+            } else if more >= 1 && cur.keyword("claim") {
+                if !grouped {
+                    return Err(NO_CLAIM_OPTION);
+                }
+                let min_idle = parse_i64(cur.next()?).ok_or(INVALID_IDLE)?;
+                claim = Some(u64::try_from(min_idle).map_err(|_| NEGATIVE_IDLE)?);
             } else if more >= 1 && cur.keyword("streams") {
                 break cur.rest();
             } else if more >= 2 && cur.keyword("group") {
@@ -98,6 +119,7 @@ impl<'a> Request<'a> {
             count,
             group,
             no_ack,
+            claim,
             keys,
             ids,
         })
@@ -132,12 +154,18 @@ impl<'a> Request<'a> {
         let mut changed = false;
         for (i, start) in starts.iter().enumerate() {
             if self.ids[i] == b"$" {
-                args[first + i] = format!("{}-{}", id::ms(*start), *start as u64).into();
+                args[first + i] = id::text(*start).into();
                 changed = true;
             }
         }
         changed.then_some(args)
     }
+}
+
+/// The group and the minimum idle time, if the request is an XREADGROUP with CLAIM.
+pub fn claim_of(args: Args<'_>) -> Option<(&[u8], u64)> {
+    let request = Request::read(args, true, false).ok()?;
+    Some((request.group?.0, request.claim?))
 }
 
 /// XREAD and XREADGROUP.
@@ -226,46 +254,73 @@ fn of_group(
         history(ctx, out, key, group, consumer, start, request.count)?;
         return Ok(true);
     }
+    let (db, time) = (ctx.db, ctx.now);
     let (stream, g) = peek_group(ctx, key, group)?;
-    let before = (g.last, g.read);
-    if stream.top().is_none_or(|top| top <= g.last) {
+    let has_new = stream.top().is_some_and(|top| top > g.last);
+    let claimable = request.claim.into_iter();
+    let claimable = claimable.flat_map(|min_idle| stream.claimable(group, time, min_idle));
+    let claimed: Vec<Id> = claimable.take(request.count).collect();
+    if claimed.is_empty() && !has_new {
         see_consumer(ctx, key, group, consumer, false)?;
         return Ok(false);
     }
-    let mut position = before;
-    let mut given = Vec::new();
     name(out, key);
-    let entries = stream.range(g.last + 1, Id::MAX).take(request.count);
-    write_entries(
-        out,
-        entries.inspect(|(id, _)| {
-            position = advance(stream, position, *id);
-            given.push(*id);
-        }),
-    );
-    see_consumer(ctx, key, group, consumer, !request.no_ack)?;
-    let (db, time) = (ctx.db, ctx.now);
-    ctx.apply(Mutation::StreamGroup {
-        db,
-        key,
-        group,
-        last: position.0,
-        read: position.1,
-    })?;
-    if !request.no_ack {
-        for id in given {
-            ctx.apply(Mutation::StreamPending {
-                db,
-                key,
-                group,
-                consumer,
-                id,
-                time,
-                count: 1,
-            })?;
+    let array = out.deferred();
+    // The entries that become pending with this consumer, each with its new delivery count.
+    let mut deliveries = Vec::new();
+    for id in claimed {
+        if let Some((fields, pending)) = stream.get(id).zip(g.pending.get(&id)) {
+            write_delivery(out, id, fields, idle(time, pending), pending.count);
+            deliveries.push((id, redelivered(pending.count)));
         }
     }
+    let mut written = deliveries.len();
+    let before = (g.last, g.read);
+    let mut position = before;
+    let new = has_new.then(|| stream.range(g.last + 1, Id::MAX));
+    for (id, fields) in new.into_iter().flatten().take(request.count - written) {
+        match request.claim {
+            Some(_) => write_delivery(out, id, fields, 0, 0),
+            None => write_entry(out, id, fields),
+        }
+        written += 1;
+        position = advance(stream, position, id);
+        if !request.no_ack {
+            deliveries.push((id, 1));
+        }
+    }
+    out.end_array(array, written);
+    see_consumer(ctx, key, group, consumer, !deliveries.is_empty())?;
+    if position != before {
+        ctx.apply(Mutation::StreamGroup {
+            db,
+            key,
+            group,
+            last: position.0,
+            read: position.1,
+        })?;
+    }
+    for (id, count) in deliveries {
+        ctx.apply(Mutation::StreamPending {
+            db,
+            key,
+            group,
+            consumer,
+            id,
+            time,
+            count,
+        })?;
+    }
     Ok(true)
+}
+
+/// Writes an entry as CLAIM returns it: with its idle time and its number of earlier deliveries.
+fn write_delivery(out: &mut ReplyBuffer, id: Id, fields: &[u8], idle: i64, count: u64) {
+    out.array(4);
+    id::write(out, id);
+    write_fields(out, fields);
+    out.int(idle);
+    out.int(count as i64);
 }
 
 /// Writes what is pending with a consumer behind an id, and counts it as delivered once more.
@@ -306,7 +361,7 @@ fn history(
             consumer,
             id,
             time,
-            count: count.saturating_add(1),
+            count: redelivered(count),
         })?;
     }
     Ok(())

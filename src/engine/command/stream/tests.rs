@@ -250,7 +250,8 @@ fn random(rng: &mut SmallRng) -> String {
     let consumer = ["c", "d", "e"][rng.random_range(0..3)];
     let (id, other) = (rng.random_range(0..30), rng.random_range(0..30));
     let n = rng.random_range(0..6);
-    match rng.random_range(0..22) {
+    let policy = ["keepref", "delref", "acked"][rng.random_range(0..3)];
+    match rng.random_range(0..27) {
         0..=4 => format!("xadd {key} {} f v{n}", ["*", "*", "99-*", "7-*"][n % 4]),
         5 => format!("xadd {key} maxlen ~ {n} * a b c {id}"),
         6 => format!("xadd {key} minid {id} 1000000000000-{id} a b"),
@@ -271,6 +272,10 @@ fn random(rng: &mut SmallRng) -> String {
         18 => format!("xclaim {key} {group} {consumer} {n} 99-{n} 99-{other} force lastid 99-{id}"),
         19 => format!("xautoclaim {key} {group} {consumer} {n} 0 count 2"),
         20 => format!("xack {key} {group} 99-{n} 99-{other} 99-{id}"),
+        21 | 22 => format!("xnack {key} {group} silent ids 2 99-{n} 99-{other} force"),
+        23 => format!("xreadgroup group {group} {consumer} count 2 claim {n} streams {key} >"),
+        24 => format!("xackdel {key} {group} {policy} ids 2 99-{n} 99-{other}"),
+        25 => format!("xtrim {key} {policy} maxlen {id}"),
         _ => ["copy s t replace", "rename t s", "del s", "swapdb 0 1"][n % 4].into(),
     }
 }

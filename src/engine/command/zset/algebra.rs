@@ -35,6 +35,8 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum with every score taken as 1.
+    Count,
 }
 
 /// A command's arguments.
@@ -55,7 +57,8 @@ enum Use {
     Count,
 }
 
-/// ZUNION, ZINTER, ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+/// ZUNION, ZINTER, ZDIFF numkeys key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX|COUNT]
+/// [WITHSCORES]
 pub fn reply(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -160,6 +163,10 @@ impl<'a> Query<'a> {
                     Aggregate::Min
                 } else if cursor.keyword("max") {
                     Aggregate::Max
+                } else if cursor.keyword("count") {
+                    // Older replicas do not know COUNT.
+                    ctx.propagate_changes();
+                    Aggregate::Count
                 } else {
                     return Err(CommandError::SYNTAX);
                 };
@@ -189,6 +196,7 @@ impl<'a> Query<'a> {
             .map(|(key, &weight)| Source {
                 data: data(key),
                 weight,
+                counted: matches!(self.aggregate, Aggregate::Count),
             })
             .collect();
         if op != Op::Diff {
@@ -214,6 +222,8 @@ impl<'a> Query<'a> {
 struct Source<'a> {
     data: Data<'a>,
     weight: f64,
+    /// Its members have a score of 1, as those of a set do.
+    counted: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -253,14 +263,16 @@ impl<'a> Source<'a> {
             };
             (member, 1.0)
         });
+        let counted = self.counted;
         scored
-            .map(|(member, score)| (Cow::Borrowed(member), score))
+            .map(move |(member, score)| (Cow::Borrowed(member), if counted { 1.0 } else { score }))
             .chain(unscored)
     }
 
     fn score(&self, member: &[u8]) -> Option<f64> {
         match self.data {
             Data::Nothing => None,
+            Data::ZSet(zset) if self.counted => zset.score(member).map(|_| 1.0),
             Data::ZSet(zset) => zset.score(member),
             Data::Set(set) => set.contains(member).then_some(1.0),
         }
@@ -275,7 +287,7 @@ impl<'a> Source<'a> {
 impl Aggregate {
     fn fold(self, score: &mut f64, other: f64) {
         *score = match self {
-            Aggregate::Sum => or_zero(*score + other),
+            Aggregate::Sum | Aggregate::Count => or_zero(*score + other),
             // Written out, since a NaN (0 × ∞) changes nothing here.
             Aggregate::Min if other < *score => other,
             Aggregate::Max if other > *score => other,

@@ -83,7 +83,7 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         scan::nothing(out);
         return Ok(());
     };
-    let options = scan::options(args)?;
+    let (options, no_scores) = scan::options_with(args, scan::NOSCORES)?;
     // Scores are bulk strings in both protocols, and Redis writes those of a skiplist differently here.
     let large = zset.encoding() == "skiplist";
     let mut found: Vec<super::Member> = Vec::new();
@@ -95,13 +95,16 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     scan::reply(out, next, |out| {
         for (member, score) in &found {
             out.bulk(member);
+            if no_scores {
+                continue;
+            }
             if large {
                 out.bulk(&number::format_significant(*score));
             } else {
                 out.bulk_double(*score);
             }
         }
-        found.len() * 2
+        found.len() * if no_scores { 1 } else { 2 }
     });
     Ok(())
 }

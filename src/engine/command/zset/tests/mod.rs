@@ -72,3 +72,33 @@ fn members_by_chance() {
         assert!(members.len() == 5 && members.is_sorted(), "{reply}");
     }
 }
+
+/// As Valkey 9.1 replies.
+#[test]
+fn zscan_can_leave_out_the_scores() {
+    let mut shell = Shell::new();
+    shell.run("ZADD z 1 a 2 b");
+    assert_eq!(shell.run("ZSCAN z 0 NOSCORES"), r#"["0", ["a", "b"]]"#);
+    assert_eq!(shell.run("ZSCAN z 0 noscores MATCH b"), r#"["0", ["b"]]"#);
+    assert_eq!(
+        shell.run("ZSCAN z 0 NOVALUES"),
+        "-ERR NOVALUES option can only be used in HSCAN"
+    );
+}
+
+/// As Redis 8.8 replies.
+#[test]
+fn aggregate_count_adds_up_the_weights() {
+    let mut shell = Shell::new();
+    for line in ["ZADD a 1 x 2 y inf z", "ZADD b 5 x 0 z", "SADD s x w"] {
+        shell.run(line);
+    }
+    assert_eq!(
+        shell.run("ZUNION 3 a b s AGGREGATE COUNT WITHSCORES"),
+        r#"["w", "1", "y", "1", "z", "2", "x", "3"]"#
+    );
+    assert_eq!(
+        shell.run("ZINTER 2 a b WEIGHTS 2 3 AGGREGATE COUNT WITHSCORES"),
+        r#"["x", "5", "z", "5"]"#
+    );
+}

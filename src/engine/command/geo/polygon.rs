@@ -1,0 +1,97 @@
+//! The search area of GEOSEARCH BYPOLYGON.
+//!
+//! Invariants: edges are straight lines in the plane of longitude and latitude, and never cross the
+//! antimeridian. Results, distances and their order equal those of Valkey 9.1, which depends on the
+//! order of the floating-point operations here.
+
+use super::cell::{Cell, LATITUDE, Position, Span};
+use super::shape::{DEGREE, cover, distance};
+
+/// At least three vertices; the last is joined to the first.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Polygon {
+    vertices: Vec<Position>,
+    /// The mean direction of the vertices from the earth's center. Distances are measured from it.
+    center: Position,
+}
+
+impl Polygon {
+    pub fn new(vertices: Vec<Position>) -> Polygon {
+        let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+        for vertex in &vertices {
+            let (longitude, latitude) = (vertex.longitude * DEGREE, vertex.latitude * DEGREE);
+            x += latitude.cos() * longitude.cos();
+            y += latitude.cos() * longitude.sin();
+            z += latitude.sin();
+        }
+        let center = Position {
+            longitude: f64::atan2(y, x) / DEGREE,
+            latitude: f64::atan2(z, f64::sqrt(x * x + y * y)) / DEGREE,
+        };
+        Polygon { vertices, center }
+    }
+
+    /// Metres from the center to a position inside the polygon; `None` outside.
+    pub fn distance(&self, to: Position) -> Option<f64> {
+        // A position is inside if a ray from it to the east crosses an odd number of edges.
+        let previous = self.vertices.last().into_iter().chain(&self.vertices);
+        let crossed = self.vertices.iter().zip(previous).filter(|(a, b)| {
+            let (across, up) = (b.longitude - a.longitude, b.latitude - a.latitude);
+            (a.latitude > to.latitude) != (b.latitude > to.latitude)
+                && to.longitude < across * (to.latitude - a.latitude) / up + a.longitude
+        });
+        (crossed.count() % 2 == 1).then(|| distance(self.center, to))
+    }
+
+    /// The cells to search, in order.
+    pub fn cells(&self) -> Vec<Cell> {
+        let (longitudes, latitudes) = (self.span(|v| v.longitude), self.span(|v| v.latitude));
+        let mut reach = 0.0;
+        for longitude in [longitudes.min, longitudes.max] {
+            for latitude in [latitudes.min, latitudes.max] {
+                let corner = Position {
+                    longitude,
+                    latitude,
+                };
+                reach = distance(self.center, corner).max(reach);
+            }
+        }
+        // The center of a polygon around a pole lies beyond the latitudes that have cells.
+        let limit = LATITUDE.max - 1e-9;
+        let center = Position {
+            latitude: self.center.latitude.clamp(-limit, limit),
+            ..self.center
+        };
+        cover(center, longitudes, latitudes, reach)
+    }
+
+    fn span(&self, coordinate: fn(&Position) -> f64) -> Span {
+        let all = || self.vertices.iter().map(coordinate);
+        Span {
+            min: all().fold(f64::INFINITY, f64::min),
+            max: all().fold(f64::NEG_INFINITY, f64::max),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::testing::Shell;
+
+    #[test]
+    fn replies_and_events_are_those_of_valkey() {
+        let compared = Shell::compare(include_str!("polygon_replies.txt"));
+        assert!(compared > 40, "{compared}");
+    }
+
+    #[test]
+    fn a_center_beyond_the_indexed_latitudes_is_searched() {
+        let mut s = Shell::new();
+        s.run("geoadd k 10 84.5 a");
+        let polygon = "4 -100 84 100 84 100 85 -100 85";
+        assert_eq!(
+            s.run(&format!("geosearch k bypolygon {polygon}")),
+            "[\"a\"]"
+        );
+    }
+}

@@ -1,0 +1,215 @@
+//! Deleting entries by ID (XDEL, XDELEX, XACKDEL), and the policies for entries that consumer
+//! groups still refer to.
+//!
+//! Invariant: a group refers to an entry while the entry is pending in it or has not been delivered
+//! to it yet.
+
+use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::types::Stream;
+use pontoon_keyspace::types::stream::{Header, Id};
+use pontoon_resp::ReplyBuffer;
+
+use super::add::set_header;
+use super::pending::acknowledge;
+use super::{id, peek_group};
+use crate::command::settings::notify;
+use crate::command::{Args, CommandError, Ctx, Cursor};
+
+const ID_COUNT: CommandError = CommandError::new("ERR Number of IDs must be a positive integer");
+const TOO_FEW_IDS: CommandError =
+    CommandError::new("ERR The `numids` parameter must match the number of arguments");
+
+/// What to do about the groups that refer to an entry.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Policy {
+    /// Delete the entry and leave it pending.
+    #[default]
+    KeepRef,
+    /// Delete the entry and remove it from every group's pending entries.
+    DelRef,
+    /// Delete the entry only if no group refers to it.
+    Acked,
+}
+
+impl Policy {
+    /// Reads the next argument into `policy` if it names one and none was given before.
+    pub fn take(policy: &mut Option<Policy>, cursor: &mut Cursor<'_>) -> bool {
+        if policy.is_some() {
+            return false;
+        }
+        let names = [
+            ("keepref", Policy::KeepRef),
+            ("delref", Policy::DelRef),
+            ("acked", Policy::Acked),
+        ];
+        let named = names.into_iter().find(|(name, _)| cursor.keyword(name));
+        *policy = named.map(|(_, policy)| policy);
+        policy.is_some()
+    }
+}
+
+/// Whether any group refers to an ID, whether or not the stream has such an entry.
+pub fn is_referenced(stream: &Stream, id: Id) -> bool {
+    let mut groups = stream.groups();
+    groups.any(|(_, group)| id > group.last || group.pending.contains_key(&id))
+}
+
+/// Removes the IDs from the pending entries of every group. `ids` is sorted.
+pub fn remove_references(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) -> Result<(), CommandError> {
+    let (Some(stream), Some(first), Some(last)) = (ctx.peek_stream(key)?, ids.first(), ids.last())
+    else {
+        return Ok(());
+    };
+    let mut references: Vec<(Box<[u8]>, Vec<Id>)> = Vec::new();
+    for (name, group) in stream.groups() {
+        let between = group.pending.range(*first..=*last).map(|(id, _)| *id);
+        let pending: Vec<Id> = between.filter(|id| ids.binary_search(id).is_ok()).collect();
+        if !pending.is_empty() {
+            references.push((name.into(), pending));
+        }
+    }
+    for (group, pending) in references {
+        for id in pending {
+            acknowledge(ctx, key, &group, id)?;
+        }
+    }
+    Ok(())
+}
+
+/// The result for one ID, with its code in the replies of XDELEX and XACKDEL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    NotFound = -1,
+    Deleted = 1,
+    Referenced = 2,
+}
+
+/// One command's deletions from a stream that exists.
+struct Deletion<'a> {
+    key: &'a [u8],
+    policy: Policy,
+    /// The greatest ID that was deleted so far.
+    greatest: Option<Id>,
+}
+
+impl<'a> Deletion<'a> {
+    fn new(key: &'a [u8], policy: Policy) -> Self {
+        Deletion {
+            key,
+            policy,
+            greatest: None,
+        }
+    }
+
+    fn delete(&mut self, ctx: &mut Ctx<'_>, id: Id) -> Result<Outcome, CommandError> {
+        let (db, key) = (ctx.db, self.key);
+        let stream = ctx.peek_stream(key)?.ok_or(CommandError::NO_KEY)?;
+        let exists = stream.get(id).is_some();
+        match self.policy {
+            Policy::Acked if is_referenced(stream, id) => return Ok(Outcome::Referenced),
+            Policy::DelRef => remove_references(ctx, key, &[id])?,
+            Policy::Acked | Policy::KeepRef => {}
+        }
+        if !exists {
+            return Ok(Outcome::NotFound);
+        }
+        ctx.apply(Mutation::StreamDel { db, key, id })?;
+        self.greatest = self.greatest.max(Some(id));
+        Ok(Outcome::Deleted)
+    }
+
+    /// Records the greatest deleted ID in the header and notifies subscribers.
+    fn finish(self, ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
+        let (Some(max_deleted), Some(stream)) = (self.greatest, ctx.peek_stream(self.key)?) else {
+            return Ok(());
+        };
+        if max_deleted > stream.header.max_deleted {
+            let header = Header {
+                max_deleted,
+                ..stream.header
+            };
+            set_header(ctx, self.key, header)?;
+        }
+        ctx.notify(notify::STREAM, "xdel", self.key);
+        Ok(())
+    }
+}
+
+/// XDEL key id [id ...]
+pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let mut deleted = 0;
+    if ctx.stream_write(args[1])?.is_some() {
+        let mut deletion = Deletion::new(args[1], Policy::KeepRef);
+        for id in id::list(&args[2..])? {
+            deleted += i64::from(deletion.delete(ctx, id)? == Outcome::Deleted);
+        }
+        deletion.finish(ctx)?;
+    }
+    out.int(deleted);
+    Ok(())
+}
+
+/// Reads the policy and the IDS block, which may come in either order.
+fn options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandError> {
+    let (mut policy, mut ids) = (None, None);
+    while !cursor.is_empty() {
+        if cursor.left() > 1 && cursor.keyword("ids") {
+            ids = Some(id::counted(&mut cursor, ID_COUNT, TOO_FEW_IDS)?);
+        } else if !Policy::take(&mut policy, &mut cursor) {
+            return Err(CommandError::SYNTAX);
+        }
+    }
+    Ok((policy.unwrap_or_default(), ids.ok_or(CommandError::SYNTAX)?))
+}
+
+/// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
+pub fn xdelex(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let exists = ctx.stream_write(args[1])?.is_some();
+    let (policy, ids) = options(Cursor::from(args, 2))?;
+    out.array(ids.len());
+    if !exists {
+        ids.iter().for_each(|_| out.int(Outcome::NotFound as i64));
+        return Ok(());
+    }
+    ctx.propagate_changes();
+    let mut deletion = Deletion::new(args[1], policy);
+    for id in id::list(ids)? {
+        out.int(deletion.delete(ctx, id)? as i64);
+    }
+    deletion.finish(ctx)
+}
+
+/// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]
+pub fn xackdel(
+    ctx: &mut Ctx<'_>,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<(), CommandError> {
+    let (key, group) = (args[1], args[2]);
+    let exists = ctx.stream(key)?.and_then(|s| s.group(group)).is_some();
+    let (policy, ids) = options(Cursor::from(args, 3))?;
+    out.array(ids.len());
+    if !exists {
+        ids.iter().for_each(|_| out.int(Outcome::NotFound as i64));
+        return Ok(());
+    }
+    ctx.propagate_changes();
+    let mut deletion = Deletion::new(key, policy);
+    for id in id::list(ids)? {
+        let mut outcome = Outcome::NotFound;
+        if peek_group(ctx, key, group)?.1.pending.contains_key(&id) {
+            acknowledge(ctx, key, group, id)?;
+            // An acknowledged entry counts as deleted even if it was gone before.
+            outcome = match deletion.delete(ctx, id)? {
+                Outcome::Referenced => Outcome::Referenced,
+                Outcome::Deleted | Outcome::NotFound => Outcome::Deleted,
+            };
+        }
+        out.int(outcome as i64);
+    }
+    deletion.finish(ctx)
+}

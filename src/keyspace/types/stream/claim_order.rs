@@ -1,0 +1,115 @@
+//! The order in which XREADGROUP CLAIM takes a group's pending entries: released entries in the
+//! order of their release, then the others from the oldest delivery on.
+//!
+//! Invariants: every pending entry has one [`Place`]. The queue holds only those that are still in
+//! the stream, so finding the next entry to claim never walks over deleted ones. The release order
+//! is replicated and stored. The order of deliveries within one millisecond is not stored: after a
+//! restart it is ID order.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::{Group, Id};
+
+/// A group with the order of its pending entries.
+#[derive(Debug, Clone)]
+pub struct OrderedGroup {
+    pub group: Group,
+    pub order: ClaimOrder,
+}
+
+/// A pending entry's position in the order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// 0 for a released entry; otherwise one more than the delivery time.
+    slot: u64,
+    rank: u64,
+}
+
+impl Place {
+    /// The place of a released entry with this rank in the release order.
+    pub fn released(rank: u64) -> Place {
+        Place { slot: 0, rank }
+    }
+
+    /// The rank in the release order; `None` for an entry that has a consumer.
+    pub fn release_rank(self) -> Option<u64> {
+        (self.slot == 0).then_some(self.rank)
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct ClaimOrder {
+    places: BTreeMap<Id, Place>,
+    queue: BTreeMap<Place, Id>,
+    /// Released entries by rank, including those that were deleted from the stream.
+    released: BTreeMap<u64, Id>,
+    deliveries: u64,
+}
+
+impl ClaimOrder {
+    pub fn place(&self, id: Id) -> Option<Place> {
+        self.places.get(&id).copied()
+    }
+
+    /// The place after all released entries.
+    pub fn next_release(&self) -> Place {
+        let last = self.released.last_key_value();
+        Place::released(last.map_or(0, |(rank, _)| rank + 1))
+    }
+
+    /// The place after all entries that were delivered up to `time`.
+    pub fn next_delivery(&mut self, time: u64) -> Place {
+        self.deliveries += 1;
+        Place {
+            slot: time.saturating_add(1),
+            rank: self.deliveries,
+        }
+    }
+
+    /// Adds an entry that has no place yet.
+    pub fn insert(&mut self, id: Id, place: Place, in_stream: bool) {
+        self.places.insert(id, place);
+        if in_stream {
+            self.queue.insert(place, id);
+        }
+        if let Some(rank) = place.release_rank() {
+            self.released.insert(rank, id);
+        }
+    }
+
+    pub fn remove(&mut self, id: Id) -> Option<Place> {
+        let place = self.places.remove(&id)?;
+        self.queue.remove(&place);
+        if let Some(rank) = place.release_rank() {
+            self.released.remove(&rank);
+        }
+        Some(place)
+    }
+
+    /// Records that the entries with these IDs entered or left the stream.
+    pub fn set_in_stream(&mut self, ids: RangeInclusive<Id>, in_stream: bool) {
+        for (&id, &place) in self.places.range(ids) {
+            if in_stream {
+                self.queue.insert(place, id);
+            } else {
+                self.queue.remove(&place);
+            }
+        }
+    }
+
+    pub fn released(&self) -> impl Iterator<Item = Id> {
+        self.released.values().copied()
+    }
+
+    /// The entries delivered at least `min_idle` milliseconds before `now`. Released entries count
+    /// as delivered at time 0.
+    pub fn claimable(&self, now: u64, min_idle: u64) -> impl Iterator<Item = Id> {
+        let last = now.checked_sub(min_idle).map(|time| Place {
+            slot: time.saturating_add(1),
+            rank: u64::MAX,
+        });
+        let idle = last.into_iter().flat_map(|last| self.queue.range(..=last));
+        idle.map(|(_, id)| *id)
+    }
+}
