@@ -1,123 +1,29 @@
 //! A blocking, pipelined connection to a Redis server or a Pontoon service, over TCP or TLS.
 //!
-//! Invariants: with TLS, the server's certificate and name are always verified. Waiting for a reply
-//! stops at a timeout, or as soon as the connection is halted.
+//! Invariants: no error contains the password. Waiting for a reply stops at a timeout, or as soon as
+//! the connection is halted.
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use rustls::pki_types::ServerName;
 
 use pontoon_common::limits::LINE_LEN_MAX;
 use pontoon_common::secret::without_arguments;
 use pontoon_net::socket::is_clouds_own;
-use pontoon_net::tls;
 use pontoon_resp::{Value, parse_value, put_request};
 
 use crate::limits::SOURCE_REPLY_LEN_MAX;
+use crate::{TlsOptions, Uri};
 
 /// The timeout for connecting and for each reply.
 pub const IO_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes read at once.
 const CHUNK: usize = 64 * 1024;
-
-/// A server's address and credentials: `redis://[user:password@]host[:port]`, or `rediss://` for
-/// TLS.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Uri {
-    pub tls: bool,
-    pub user: String,
-    pub password: String,
-    pub host: String,
-    pub port: u16,
-}
-
-impl std::fmt::Debug for Uri {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.shown())
-    }
-}
-
-impl Uri {
-    /// Parses a URI. No error quotes the text, and no part of a password is mistaken for the host.
-    ///
-    /// The `url` crate is not used because it rejects or misreads URIs that are accepted here: an
-    /// unescaped `#` in a password, an IPv6 zone, and `user:@host` as opposed to `password@host`.
-    ///
-    /// # Errors
-    /// When it is not of that form.
-    pub fn parse(text: &str) -> anyhow::Result<Uri> {
-        let (tls, rest) = match (
-            text.strip_prefix("redis://"),
-            text.strip_prefix("rediss://"),
-        ) {
-            (Some(rest), _) => (false, rest),
-            (_, Some(rest)) => (true, rest),
-            _ => bail!("unsupported URI scheme; use redis://, or rediss:// for TLS"),
-        };
-        let (rest, path) = rest.split_once(['/', '?']).unwrap_or((rest, ""));
-        ensure!(
-            !path.contains('@'),
-            "invalid URI; in a password, write / as %2F and ? as %3F"
-        );
-        let (entry, address) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (user, password) = entry.split_once(':').unwrap_or(("", entry));
-        let (host, port) = match address.rsplit_once(':') {
-            // The colons of an IPv6 address are within brackets.
-            Some((host, port)) if !port.contains(']') => (host, port.parse().ok()),
-            _ => (address, Some(6379)),
-        };
-        let form = "expected redis://[user:password@]host[:port]";
-        let port = port.with_context(|| format!("invalid port in the URI; {form}"))?;
-        let host = host.trim_matches(['[', ']']).to_string();
-        let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-        let without_zone = host.split('%').next().unwrap_or_default();
-        let is_ipv6 = without_zone.parse::<Ipv6Addr>().is_ok();
-        ensure!(
-            is_ipv6 || !host.is_empty() && host.chars().all(is_name),
-            "invalid host in the URI; {form}"
-        );
-        Ok(Uri {
-            tls,
-            user: percent_decoded(user)?,
-            password: percent_decoded(password)?,
-            host,
-            port,
-        })
-    }
-
-    /// Without the password, to show.
-    pub fn shown(&self) -> String {
-        let scheme = if self.tls { "rediss" } else { "redis" };
-        let host = if self.host.contains(':') {
-            format!("[{}]", self.host)
-        } else {
-            self.host.clone()
-        };
-        format!("{scheme}://{host}:{}", self.port)
-    }
-}
-
-fn percent_decoded(text: &str) -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte != b'%' {
-            bytes.push(byte);
-            continue;
-        }
-        let digits: Vec<u8> = rest.by_ref().take(2).collect();
-        let decoded = hex::decode(digits).ok();
-        bytes.extend(decoded.context("invalid escape in the URI; write % as %25")?);
-    }
-    let text = String::from_utf8(bytes).ok();
-    text.context("the user name and password in the URI must be UTF-8")
-}
 
 /// Bytes both ways.
 trait Stream: Read + Write + Send {}
@@ -157,13 +63,30 @@ impl Conn {
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
-        Self::enter(uri, ca, tick, halt)
+        let tls = TlsOptions {
+            ca: ca.map(Path::to_path_buf),
+            ..TlsOptions::default()
+        };
+        Self::open_with(uri, &tls, tick, halt)
+    }
+
+    /// Like [`Conn::open_until`], with all TLS options.
+    ///
+    /// # Errors
+    /// When connecting or authenticating fails.
+    pub fn open_with(
+        uri: &Uri,
+        tls: &TlsOptions,
+        tick: Duration,
+        halt: Arc<AtomicBool>,
+    ) -> anyhow::Result<Conn> {
+        Self::enter(uri, tls, tick, halt)
             .with_context(|| format!("cannot connect to {}", uri.shown()))
     }
 
     fn enter(
         uri: &Uri,
-        ca: Option<&Path>,
+        tls: &TlsOptions,
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
@@ -172,19 +95,7 @@ impl Conn {
         tcp.set_read_timeout(Some(tick))?;
         tcp.set_write_timeout(Some(IO_TIMEOUT))?;
         let stream: Box<dyn Stream> = if uri.tls {
-            let roots = match ca {
-                Some(ca) => tls::files::roots(ca)?,
-                // Those that this machine trusts.
-                None => {
-                    let mut roots = rustls::RootCertStore::empty();
-                    let trusted = rustls_native_certs::load_native_certs().certs;
-                    roots.add_parsable_certificates(trusted);
-                    roots
-                }
-            };
-            let config = Arc::new(tls::trusting(roots)?);
-            let name = ServerName::try_from(uri.host.clone())?;
-            let mut session = rustls::ClientConnection::new(config, name)?;
+            let mut session = tls.session(&uri.host)?;
             // Not left to the first request, which would fail where an answer takes longer than a tick.
             let since = Instant::now();
             while session.is_handshaking() {
@@ -211,18 +122,25 @@ impl Conn {
             reply_max: LINE_LEN_MAX,
         };
         if !uri.password.is_empty() {
-            let mut words: Vec<&[u8]> = vec![b"AUTH"];
-            if !uri.user.is_empty() {
-                words.push(uri.user.as_bytes());
-            }
-            words.push(uri.password.as_bytes());
             // A server that does not know AUTH quotes its arguments.
             let refused = |error| anyhow!("AUTH: {}", without_arguments(&format!("{error:#}")));
-            conn.ask(&words).map_err(refused)?;
+            conn.authenticate(uri).map_err(refused)?;
         }
         conn.ask(&[b"PING"]).context("PING")?;
         conn.reply_max = SOURCE_REPLY_LEN_MAX;
         Ok(conn)
+    }
+
+    fn authenticate(&mut self, uri: &Uri) -> anyhow::Result<Value> {
+        let (user, password) = (uri.user.as_bytes(), uri.password.as_bytes());
+        if !user.is_empty() {
+            match self.ask(&[b"AUTH", user, password]) {
+                // Servers before Redis 6 have only the default user, and accept no name.
+                Err(e) if user == b"default" && e.to_string().contains("wrong number") => {}
+                reply => return reply,
+            }
+        }
+        self.ask(&[b"AUTH", password])
     }
 
     /// Appends a request to what the next [`Conn::send`] sends.
@@ -427,35 +345,5 @@ mod tests {
         let error = format!("{error:#}");
         assert!(error.contains("a reply has more than"), "{error}");
         assert!(!server.join().unwrap(), "all of it was taken");
-    }
-
-    #[test]
-    fn uris_that_a_general_url_parser_would_misread() {
-        let parts = |text| {
-            Uri::parse(text)
-                .map(|uri| [uri.user, uri.password, uri.host])
-                .unwrap()
-        };
-        assert_eq!(parts("redis://:a#b@h"), ["", "a#b", "h"]);
-        assert_eq!(parts("redis://secret@h"), ["", "secret", "h"]);
-        assert_eq!(parts("redis://user:@h"), ["user", "", "h"]);
-        assert_eq!(parts("redis://[fe80::1%eth0]:1"), ["", "", "fe80::1%eth0"]);
-    }
-
-    #[test]
-    fn uris_are_read() {
-        let uri = Uri::parse("rediss://default:p%40ss%3a@db.example:7000/0").unwrap();
-        assert_eq!((uri.tls, uri.port), (true, 7000));
-        assert_eq!((&*uri.user, &*uri.password), ("default", "p@ss:"));
-        assert_eq!(uri.shown(), "rediss://db.example:7000");
-        let uri = Uri::parse("redis://[::1]").unwrap();
-        assert_eq!((&*uri.host, uri.port, uri.tls), ("::1", 6379, false));
-        assert_eq!(Uri::parse("redis://:pw@h").unwrap().password, "pw");
-        assert!(!format!("{:?}", Uri::parse("redis://:pw@h")).contains("pw"));
-        let misread = ["redis://pass/word@h", "redis://user:password:h:1"];
-        let malformed = ["h:1", "redis://", "redis://h:port", "redis://a:%4@h"];
-        for wrong in malformed.into_iter().chain(misread) {
-            assert!(Uri::parse(wrong).is_err(), "{wrong}");
-        }
     }
 }

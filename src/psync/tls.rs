@@ -1,0 +1,277 @@
+//! The TLS client of a connection to a Redis server: which certificates it trusts and presents.
+//!
+//! Redis servers often have certificates that the Web PKI refuses and OpenSSL accepts: X.509
+//! version 1, a self-signed CA certificate that also serves, or a common name without alternative
+//! names. These are accepted from an explicitly given CA, never from the system's.
+//!
+//! Invariant: unless [`Verify`] says otherwise, a server proves that it has the key of a current
+//! certificate that is either in the CA file itself, or was issued for the server's name.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, ServerName, SignatureVerificationAlgorithm, UnixTime,
+};
+use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme,
+};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::x509::X509Version;
+
+use pontoon_common::input::read_text;
+use pontoon_net::tls::{files, provider};
+
+/// How much of a server's certificate is verified.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Verify {
+    /// The issuer and the name.
+    #[default]
+    Full,
+    /// Only the issuer, as redis-cli does.
+    Issuer,
+    /// Nothing. The connection is encrypted, but the server can be impersonated.
+    Nothing,
+}
+
+/// The TLS options of a connection.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct TlsOptions {
+    /// The trusted certificates (PEM); the system's if this is `None`.
+    pub ca: Option<PathBuf>,
+    /// The client's certificate and key.
+    pub identity: Option<files::Pair>,
+    /// The name to request (SNI) instead of the host's. The certificate may have either.
+    pub server_name: Option<String>,
+    /// Another name that the certificate may have. The nodes of a cluster announce IP addresses,
+    /// but usually share a certificate for the name under which the cluster was reached.
+    pub alias: Option<String>,
+    pub verify: Verify,
+}
+
+impl TlsOptions {
+    /// Starts a session with `host`.
+    pub(crate) fn session(&self, host: &str) -> anyhow::Result<ClientConnection> {
+        let name_of = |name: &str| {
+            // The zone of an IPv6 address is not part of any certificate.
+            let name = name.split('%').next().unwrap_or_default();
+            let parsed = ServerName::try_from(name.to_string());
+            parsed.with_context(|| format!("invalid server name {name:?}"))
+        };
+        let requested = name_of(self.server_name.as_deref().unwrap_or(host))?;
+        let others = [Some(host), self.alias.as_deref()].into_iter().flatten();
+        let mut verifier = Verifier {
+            roots: RootCertStore::empty(),
+            given: Vec::new(),
+            names: others.filter_map(|name| name_of(name).ok()).collect(),
+            verify: self.verify,
+            algorithms: provider().signature_verification_algorithms,
+        };
+        if let Some(ca) = &self.ca {
+            verifier.given = files::certificates(ca)?;
+            let given = verifier.given.iter().cloned();
+            verifier.roots.add_parsable_certificates(given);
+        } else if self.verify != Verify::Nothing {
+            let system = rustls_native_certs::load_native_certs().certs;
+            verifier.roots.add_parsable_certificates(system);
+        }
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let config = match &self.identity {
+            Some(pair) => builder.with_client_cert_resolver(Arc::new(identity(pair)?)),
+            None => builder.with_no_client_auth(),
+        };
+        Ok(ClientConnection::new(Arc::new(config), requested)?)
+    }
+}
+
+/// Loads a client certificate. [`files::Pair::load`] would refuse one of version 1.
+fn identity(pair: &files::Pair) -> anyhow::Result<SingleCertAndKey> {
+    let unusable = || format!("cannot read an unencrypted key from {}", pair.key.display());
+    let text = read_text(&pair.key).with_context(unusable)?;
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
+    let key = key.with_context(unusable)?;
+    let key = provider().key_provider.load_private_key(key);
+    let chain = files::certificates(&pair.cert)?;
+    Ok(CertifiedKey::new(chain, key.with_context(unusable)?).into())
+}
+
+#[derive(Debug)]
+struct Verifier {
+    roots: RootCertStore,
+    /// The certificates of the CA file; none if the roots are the system's.
+    given: Vec<CertificateDer<'static>>,
+    /// Names that are accepted beside the requested one.
+    names: Vec<ServerName<'static>>,
+    verify: Verify,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Error> {
+    let parsed = x509_parser::parse_x509_certificate(der);
+    Ok(parsed.map_err(|_| CertificateError::BadEncoding)?.1)
+}
+
+fn is_v1(certificate: &X509Certificate<'_>) -> bool {
+    certificate.version() == X509Version::V1
+}
+
+fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+    let (validity, now) = (certificate.validity(), now.as_secs().cast_signed());
+    if now < validity.not_before.timestamp() {
+        Err(CertificateError::NotValidYet.into())
+    } else if now > validity.not_after.timestamp() {
+        Err(CertificateError::Expired.into())
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether the key of `signer` made `signature` with one of the algorithms.
+fn has_signed(
+    signer: &X509Certificate<'_>,
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = &signer.public_key().subject_public_key.data;
+    let mut algorithms = algorithms.iter();
+    algorithms.any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
+}
+
+impl Verifier {
+    /// Checks a certificate that the Web PKI refuses by its form. Its issuer must be in the CA file.
+    fn check_issuer(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
+        check_dates(leaf, now)?;
+        let may_serve = leaf.extended_key_usage().is_ok_and(|usage| {
+            usage.is_none_or(|usage| usage.value.server_auth || usage.value.any)
+        });
+        if !may_serve {
+            return Err(CertificateError::InvalidPurpose.into());
+        }
+        let (message, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+        let mut issuers = self.given.iter().filter_map(|der| parse(der).ok());
+        let issuer = issuers.find(|issuer| {
+            let is_root = issuer.subject().as_raw() == issuer.issuer().as_raw();
+            (issuer.is_ca() || is_v1(issuer) && is_root)
+                && matches!(issuer.name_constraints(), Ok(None))
+                && issuer.subject().as_raw() == leaf.issuer().as_raw()
+                && has_signed(issuer, self.algorithms.all, message, signature)
+        });
+        check_dates(&issuer.ok_or(CertificateError::UnknownIssuer)?, now)
+    }
+
+    fn check_name(&self, der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+        let leaf = parse(der)?;
+        if self.given.is_empty() || !matches!(leaf.subject_alternative_name(), Ok(None)) {
+            return verify_server_name(&ParsedCertificate::try_from(der)?, name);
+        }
+        let common = leaf.subject().iter_common_name();
+        let common: Vec<&str> = common.filter_map(|name| name.as_str().ok()).collect();
+        let wanted = name.to_str();
+        if common.iter().any(|name| name.eq_ignore_ascii_case(&wanted)) {
+            return Ok(());
+        }
+        Err(CertificateError::NotValidForNameContext {
+            expected: name.to_owned(),
+            presented: common.iter().map(|name| format!("{name:?}")).collect(),
+        }
+        .into())
+    }
+
+    /// Checks the handshake's signature where rustls cannot, because it does not parse version 1.
+    fn check_handshake(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+        usual: impl FnOnce() -> Result<HandshakeSignatureValid, Error>,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        if self.verify == Verify::Nothing {
+            return Ok(HandshakeSignatureValid::assertion());
+        }
+        let leaf = parse(der)?;
+        if !is_v1(&leaf) {
+            return usual();
+        }
+        let mut schemes = self.algorithms.mapping.iter();
+        match schemes.find(|(scheme, _)| *scheme == signed.scheme) {
+            Some((_, all)) if has_signed(&leaf, all, message, signed.signature()) => {
+                Ok(HandshakeSignatureValid::assertion())
+            }
+            _ => Err(CertificateError::BadSignature.into()),
+        }
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        requested: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.verify == Verify::Nothing {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let leaf = parse(der)?;
+        if self.given.iter().any(|given| given[..] == der[..]) {
+            // This very certificate was given, which identifies the server better than a name.
+            return check_dates(&leaf, now).map(|()| ServerCertVerified::assertion());
+        }
+        if is_v1(&leaf) || leaf.is_ca() {
+            self.check_issuer(&leaf, now)?;
+        } else {
+            let (parsed, all) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
+            verify_server_cert_signed_by_trust_anchor(
+                &parsed,
+                &self.roots,
+                intermediates,
+                now,
+                all,
+            )?;
+        }
+        let mut others = self.names.iter();
+        if self.verify == Verify::Full && !others.any(|name| self.check_name(der, name).is_ok()) {
+            self.check_name(der, requested)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let usual = || crypto::verify_tls12_signature(message, der, signed, &self.algorithms);
+        self.check_handshake(message, der, signed, usual)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let usual = || crypto::verify_tls13_signature(message, der, signed, &self.algorithms);
+        self.check_handshake(message, der, signed, usual)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
