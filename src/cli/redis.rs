@@ -25,6 +25,11 @@ pub struct Service {
 }
 
 impl Service {
+    /// Whether the options name a service.
+    pub fn is_given(&self) -> bool {
+        self.service.is_some() || self.dir.is_some()
+    }
+
     /// Where the service is.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use tokio::process::Child;
 use utoipa::ToSchema;
 
 use pontoon_control::model::{Connection, Service};
-use pontoon_psync::{Checkpoint, Uri};
+use pontoon_psync::{ImportCheckpoint, Uri};
 use pontoon_supervisor::self_exec;
 
 use super::{Console, Error};
@@ -311,8 +311,11 @@ fn summary(report: Option<&serde_json::Value>, is_complete: bool) -> String {
         report["changes"]
     );
     let problems = report["problems"].as_array().into_iter().flatten();
-    for problem in problems.filter_map(serde_json::Value::as_str) {
-        text += &format!("; {problem}");
+    // After a scan, the notes say what is guaranteed and whether the source's writers are paused.
+    let notes = report["notes"].as_array().into_iter().flatten();
+    let notes = notes.filter(|_| report["method"] == "scan");
+    for remark in problems.chain(notes).filter_map(serde_json::Value::as_str) {
+        text += &format!("; {remark}");
     }
     text
 }
@@ -334,6 +337,9 @@ fn begin(
         // Passwords are in its environment, which others do not see, and not in its arguments.
         let child = command
             .env("PONTOON_IMPORT_SOURCE", source)
+            // The console's own environment must not be sent to a server that a user names.
+            .env_remove("PONTOON_IMPORT_PASSWORD")
+            .env_remove("PONTOON_IMPORT_SENTINEL_PASSWORD")
             .env("PONTOON_URI", &connection.uri)
             .env("PONTOON_CA", ca.path())
             // Its end tells the import that the console has ended, however it did. A Ctrl-C is for the console alone.
@@ -379,7 +385,7 @@ fn setting(id: &str) -> String {
 /// Whether an import can go on, by what the service keeps as its place; where not, why.
 fn goes_on(place: Option<&str>) -> Result<(), &'static str> {
     match place {
-        Some(place) if Checkpoint::parse(place.as_bytes()).is_some() => Ok(()),
+        Some(place) if ImportCheckpoint::parse(place.as_bytes()).is_some() => Ok(()),
         // To copy all anew takes an empty service, and somebody may have written to it since.
         Some(_) => Err(
             "only part of the data was copied; start the import again with the option to replace \
@@ -397,7 +403,8 @@ fn goes_on(place: Option<&str>) -> Result<(), &'static str> {
 fn shown(source: &str) -> Result<String, Error> {
     let wrong = || {
         Error::Invalid(
-            "invalid source: expected redis://[user:password@]host:port, or rediss:// for TLS"
+            "invalid source: expected redis://[user:password@]host:port, or rediss:// for TLS \
+             (also valkey:// and valkeys://); import files with `pontoon import`"
                 .into(),
         )
     };

@@ -1,32 +1,39 @@
-//! Imports all keys of an RDB file or stream into the service.
+//! Imports files into the service, and the RDB data that a running source sends.
 //!
-//! **Invariant**: --flush empties the service only after the whole file has been read once.
+//! `input` opens the files, `aof` reads them, and `replay` applies their commands, if they have any.
+//!
+//! **Invariant**: --flush empties the service only after every file has been read once.
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek};
+use std::io::Read;
 
-use anyhow::Context;
-
+use anyhow::{Context, ensure};
 use indicatif::HumanBytes;
-use pontoon_keyspace::rdb::{Reader, Record};
-use pontoon_keyspace::types::Limits;
+
+use pontoon_keyspace::rdb::{Item, Reader};
 use pontoon_term::progress::{Progress, grouped};
 
+use super::aof::{self, Entry, Extent, Rest, Until, next_item};
+use super::input::{Input, Part};
 use super::loader::Loader;
+use super::replay::{Plan, Replay};
 use super::report::Report;
 use super::verify::{self, Samples};
-use super::{Args, make_room, select};
+use super::{Args, make_room, manifest, select};
 use crate::cli::redis::Conn;
 
-/// Bytes between disk and reader.
-const BUFFER: usize = 1024 * 1024;
+/// Keys between two updates of the progress line.
+const PROGRESS_STEP: u64 = 1024;
+
+/// Receives the items of a source.
+pub type Visit<'a> = &'a mut dyn FnMut(Item) -> anyhow::Result<()>;
 
 pub const UNREADABLE: &str = "cannot read the source's snapshot";
 pub const SPOOL_FAILED: &str =
     "cannot write a temporary copy of the source; set TMPDIR to a directory with enough space";
 
-/// An unnamed temporary file, for a source that --flush must read twice.
+/// An unnamed temporary file, for a source that must be read twice.
 pub fn spool() -> anyhow::Result<File> {
     tempfile::tempfile().context(SPOOL_FAILED)
 }
@@ -34,8 +41,8 @@ pub fn spool() -> anyhow::Result<File> {
 /// Reads to the end without loading anything, and returns the databases that have keys.
 pub fn read_through<R: Read>(reader: &mut Reader<R>) -> anyhow::Result<BTreeSet<u32>> {
     let mut databases = BTreeSet::new();
-    while let Some(record) = next(reader)? {
-        if let Record::Key(key) = record {
+    while let Some(item) = next_item(reader)? {
+        if let Item::Key(key) = item {
             databases.insert(key.db);
         }
     }
@@ -47,67 +54,188 @@ pub fn check_databases(service: &mut Conn, databases: &BTreeSet<u32>) -> anyhow:
     databases.last().map_or(Ok(()), |db| select(service, *db))
 }
 
-fn reader_of(file: &File) -> anyhow::Result<Reader<BufReader<&File>>> {
-    let file = BufReader::with_capacity(BUFFER, file);
-    Ok(Reader::new(file, Limits::default())?)
-}
-
 fn evicted_keys(service: &mut Conn) -> anyhow::Result<u64> {
     let count = service.info("stats", "evicted_keys")?;
     Ok(count.and_then(|count| count.parse().ok()).unwrap_or(0))
 }
 
-/// The next part. An error says how much of the whole was read before it.
-fn next<R: Read>(reader: &mut Reader<R>) -> anyhow::Result<Option<Record>> {
-    let record = reader.next_record();
-    record.with_context(|| format!("after {} bytes", reader.taken()))
+/// What a first pass over the files of one server has found.
+#[derive(Default)]
+struct Survey {
+    plan: Plan,
+    extents: Vec<Extent>,
+    /// The databases that the files write to.
+    databases: BTreeSet<u32>,
 }
 
-/// Carries a file over.
-pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
-    let path = &args.source;
-    // What is not a file may be a mistyped URI.
-    let shown = || {
-        path.rsplit_once('@')
-            .map_or(path.clone(), |(_, end)| format!("***@{end}"))
-    };
-    let mut file = File::open(path).with_context(shown)?;
-    if args.flush {
-        if file.rewind().is_err() {
-            let mut copy = spool()?;
-            io::copy(&mut file, &mut copy).context(SPOOL_FAILED)?;
-            file = copy;
-            file.rewind()?;
+impl Survey {
+    fn of(input: &Input) -> anyhow::Result<Survey> {
+        let mut survey = Survey::default();
+        for (index, part) in input.parts.iter().enumerate() {
+            let extent = aof::walk(part, Until::End, &mut |entry| {
+                match entry {
+                    Entry::Item(Item::Key(key)) => drop(survey.databases.insert(key.db)),
+                    Entry::Item(_) => {}
+                    Entry::Command(db, words) => {
+                        survey.databases.insert(db);
+                        survey.plan.add(words);
+                    }
+                }
+                Ok(())
+            })?;
+            // Like a server, this accepts a crash during the last write, but no gap before that.
+            let is_last = index + 1 == input.parts.len();
+            ensure!(
+                extent.truncated == 0 || is_last && (extent.complete > 0 || input.has_manifest),
+                "{}: the data is truncated at byte {}",
+                part.name,
+                extent.complete
+            );
+            survey.plan.bytes += extent.complete;
+            survey.extents.push(extent);
         }
-        let databases = reader_of(&file).and_then(|mut reader| read_through(&mut reader));
-        check_databases(&mut service, &databases.with_context(|| path.clone())?)?;
-        file.rewind()?;
+        Ok(survey)
     }
-    let len = file.metadata()?.len();
-    let mut reader = reader_of(&file).with_context(|| path.clone())?;
-    make_room(args, &mut service)?;
-    let evicted_before = evicted_keys(&mut service)?;
-    let mut report = Report::new(args.source.clone());
-    let mut samples = Samples::new(args.samples);
-    let mut loader = Loader::new(service);
-    let now = verify::now_ms();
-    load(
-        &mut reader,
-        &mut loader,
-        &mut report,
-        &mut samples,
-        len,
-        now,
-    )?;
-    let rest = io::copy(&mut reader.into_inner(), &mut io::sink())?;
-    if rest > 0 {
-        // An append-only file of Redis 4 to 6 begins as an RDB file does.
-        report.leave_out(&format!(
-            "{} bytes after the end of the RDB data; if this is an append-only file, create an \
-             RDB file with SAVE instead",
-            grouped(rest)
+}
+
+/// The sources that the command line names, each with the data of one server.
+pub struct Files {
+    inputs: Vec<(Input, Option<Survey>)>,
+    notes: Vec<String>,
+}
+
+impl Files {
+    pub fn open(args: &Args) -> anyhow::Result<Files> {
+        let (names, mut inputs, mut notes) = (args.names(), Vec::new(), Vec::new());
+        for (index, name) in names.iter().enumerate() {
+            ensure!(
+                names.len() == 1 || !manifest::is_named(name.as_ref(), ".incr.aof"),
+                "{name} continues another file; pass its directory instead of the files in it"
+            );
+            inputs.push((Input::open(name, &mut notes)?, None));
+            ensure!(!names[..index].contains(name), "{name} is given twice");
+        }
+        Ok(Files { inputs, notes })
+    }
+
+    /// Reads once through the files that may have commands, or through `all` of them.
+    pub fn survey(&mut self, all: bool) -> anyhow::Result<()> {
+        for (input, survey) in &mut self.inputs {
+            if all || input.may_have_commands() {
+                input.make_rereadable()?;
+                *survey = Some(Survey::of(input)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes on what a server would hold after loading the files at the time `now`, including what
+    /// has expired. The report has what was found out about the files themselves.
+    pub fn read(&self, now: u64, visit: Visit<'_>) -> anyhow::Result<Report> {
+        let mut report = Report::new(String::new());
+        report.notes.clone_from(&self.notes);
+        for (input, survey) in &self.inputs {
+            let Some(survey) = survey.as_ref().filter(|survey| survey.plan.commands > 0) else {
+                for (index, part) in input.parts.iter().enumerate() {
+                    let known = survey.as_ref().map(|survey| &survey.extents[index]);
+                    let until = known.map_or(Until::NoCommand, |e| Until::Offset(e.complete));
+                    let extent = aof::walk(part, until, &mut |entry| match entry {
+                        Entry::Item(item) => visit(item),
+                        Entry::Command(..) => Ok(()),
+                    })?;
+                    describe(part, known.unwrap_or(&extent), &mut report);
+                }
+                continue;
+            };
+            let mut replay = Replay::new(&survey.plan, now, visit)?;
+            for (part, extent) in input.parts.iter().zip(&survey.extents) {
+                let until = Until::Offset(extent.complete);
+                aof::walk(part, until, &mut |entry| match entry {
+                    Entry::Item(item) => replay.item(item),
+                    Entry::Command(db, words) => {
+                        report.changes += 1;
+                        replay.command(db, words)
+                    }
+                })?;
+                describe(part, extent, &mut report);
+            }
+            replay.finish()?;
+        }
+        Ok(report)
+    }
+
+    /// The size on disk; 0 for a pipe.
+    pub fn size(&self) -> u64 {
+        self.inputs.iter().map(|(input, _)| input.size()).sum()
+    }
+
+    /// How far the import is, where the position in the files shows that.
+    fn progress(&self) -> String {
+        match &self.inputs[..] {
+            [(input, _)] if input.size() > 0 && !input.may_have_commands() => {
+                position(input.position(), input.size())
+            }
+            _ => "loading".into(),
+        }
+    }
+}
+
+/// Reports the format of a file, and the bytes at its end that were not imported.
+fn describe(part: &Part, extent: &Extent, report: &mut Report) {
+    let (name, format) = (&part.name, extent.format.as_deref());
+    let format = format.unwrap_or("append-only file");
+    report.formats.insert(format.to_string());
+    if extent.truncated > 0 {
+        report.note(format!(
+            "{name} ends with an incomplete command or transaction; its last {} bytes were \
+             ignored, as a server ignores them",
+            grouped(extent.truncated)
         ));
     }
+    let Some((rest, len)) = &extent.rest else {
+        return;
+    };
+    let bytes = format!("{} bytes after the end of the RDB data", grouped(*len));
+    match rest {
+        Rest::Commands => report.leave_out(&format!(
+            "{bytes} of {name}, which are commands; import it again with --flush, or as an \
+             uncompressed file"
+        )),
+        Rest::AnotherRdb => report.leave_out(&format!(
+            "{bytes} of {name}, which are another RDB file; pass the files separately"
+        )),
+        Rest::Other => report.note(format!("{bytes} of {name} were ignored")),
+    }
+}
+
+/// Imports the files that the command line names.
+pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
+    let mut report = Report::new(args.names().join(", "));
+    let mut files = Files::open(args)?;
+    if !args.flush {
+        make_room(args, &mut service)?;
+    }
+    files.survey(args.flush)?;
+    // The service may have closed the idle connection meanwhile.
+    if service.ask(&[b"PING"]).is_err() {
+        service = args.service.open()?;
+    }
+    if args.flush {
+        for survey in files.inputs.iter().filter_map(|input| input.1.as_ref()) {
+            check_databases(&mut service, &survey.databases)?;
+        }
+        make_room(args, &mut service)?;
+    }
+    let evicted_before = evicted_keys(&mut service)?;
+    let (mut loader, mut samples) = (Loader::new(service), Samples::new(args.samples));
+    let (now, mut meter) = (verify::now_ms(), Meter::new());
+    let found = files.read(now, &mut |item| {
+        meter.count(&item, || files.progress());
+        loader.item(item, now, &mut samples, &mut report)
+    });
+    drop(meter);
+    report.absorb(found?);
+    loader.finish(&mut report)?;
     let evicted = evicted_keys(&mut loader.service)?.saturating_sub(evicted_before);
     if evicted > 0 {
         let keys = grouped(evicted);
@@ -117,13 +245,18 @@ pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
     }
     let merged = args.merge;
     verify::written(&mut loader.service, samples.take(), merged, &mut report)?;
+    let mut counts = report.compared.iter().flat_map(|c| &c.databases);
+    if files.inputs.len() > 1 && counts.any(|(.., right)| !right) {
+        report.note("if several sources have a key of the same name, the last one is kept");
+    }
     Ok(report)
 }
 
-/// Writes all that a reader gives into the service, but for keys that expired before `now`. `len`: how long the whole is, 0 where unknown.
+/// Writes everything that a reader returns into the service, except what expired by `now`. `len` is
+/// the length of the data, or 0 if it is unknown.
 ///
 /// # Errors
-/// When what is read is damaged, or the service is lost. What was written until then stays.
+/// When the data is corrupt, or the service is lost. What was written until then stays.
 pub fn load<R: Read>(
     reader: &mut Reader<R>,
     loader: &mut Loader,
@@ -132,34 +265,34 @@ pub fn load<R: Read>(
     len: u64,
     now: u64,
 ) -> anyhow::Result<()> {
-    let progress = Progress::new("keys");
-    loop {
-        match next(reader)? {
-            None => break,
-            Some(Record::Key(key)) if key.expire_at != 0 && key.expire_at <= now => {
-                report.expired += 1;
-            }
-            Some(Record::Key(key)) => {
-                loader.put(&key, report)?;
-                *report.keys.entry(key.db).or_default() += 1;
-                *report.expiring.entry(key.db).or_default() += u64::from(key.expire_at != 0);
-                *report
-                    .types
-                    .entry(key.value.view().type_name())
-                    .or_default() += 1;
-                samples.offer(&key);
-                progress.advance(1, || position(reader.taken(), len));
-            }
-            Some(Record::Skipped { db, key, why }) => report.skip(db, &key, &why),
-            Some(Record::Function(code)) => {
-                report.functions += 1;
-                loader.function(&code, report)?;
-            }
-            Some(Record::ModuleAux(name)) => report.leave_out(&format!("data of module {name}")),
-            Some(Record::About { .. } | Record::Size { .. }) => {}
-        }
+    let mut meter = Meter::new();
+    report.formats.insert(reader.format());
+    while let Some(item) = next_item(reader)? {
+        meter.count(&item, || position(reader.taken(), len));
+        loader.item(item, now, samples, report)?;
     }
     loader.finish(report)
+}
+
+/// The progress line.
+struct Meter {
+    progress: Progress,
+    keys: u64,
+}
+
+impl Meter {
+    fn new() -> Meter {
+        let progress = Progress::new("keys");
+        Meter { progress, keys: 0 }
+    }
+
+    fn count(&mut self, item: &Item, detail: impl FnOnce() -> String) {
+        self.keys += u64::from(matches!(item, Item::Key(_)));
+        if self.keys == PROGRESS_STEP {
+            self.progress
+                .advance(std::mem::take(&mut self.keys), detail);
+        }
+    }
 }
 
 /// How much of a source of `len` bytes has been read; `len` is 0 if it is unknown.
@@ -211,16 +344,22 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_the_data_is_told_of() {
-        let report = import(EMPTY, "--merge").0.unwrap();
-        assert!(report.is_clean());
+    fn commands_after_the_data_do_not_reach_the_service() {
         let appended = [EMPTY, b"*1\r\n$8\r\nFLUSHALL\r\n"].concat();
-        let report = import(&appended, "--merge").0.unwrap();
-        let told = report.left_out.keys().next().unwrap();
-        assert!(
-            told.starts_with("18 bytes after the end of the RDB data"),
-            "{told}"
-        );
+        let (report, asked) = import(&appended, "--merge");
+        let report = report.unwrap();
+        assert!(report.is_clean() && report.changes == 1);
+        assert!(!asked.contains("FLUSHALL"), "{asked}");
+    }
+
+    #[test]
+    fn other_bytes_after_the_data_are_reported() {
+        assert!(import(EMPTY, "--merge").0.unwrap().is_clean());
+        let report = import(&[EMPTY, &[0; 18]].concat(), "--merge").0.unwrap();
+        assert!(report.is_clean() && report.notes[0].starts_with("18 bytes after the end"));
+        let report = import(&[EMPTY, EMPTY].concat(), "--merge").0.unwrap();
+        let left_out = report.left_out.keys().next().unwrap();
+        assert!(left_out.contains("another RDB file"), "{left_out}");
         assert!(!report.is_clean());
     }
 

@@ -1,31 +1,37 @@
-//! Writes keys into the service, building the next batch while the previous one is in flight.
+//! Writes keys into the service, building the next batch while the previous ones are in flight.
 //!
-//! Small values are sent with RESTORE, large ones in pieces with the commands of their type. A key
+//! Strings are sent with MSET or SET, other values with RESTORE, and large values in `pieces`. A key
 //! that the service rejects is recorded in the report. An error that would affect every later
 //! command (out of memory, no primary) aborts the import.
+//!
+//! **Invariants.** Writes reach the service in the order of the calls. After [`Loader::finish`], no
+//! key holds only a part of its value.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 
-use pontoon_keyspace::rdb::{Value, file::Key, payload};
+use pontoon_common::limits::{ARGS_MAX, BULK_LEN_MAX};
+use pontoon_common::secret::without_arguments;
+use pontoon_keyspace::rdb::{Item, Value, file::Key, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp as resp;
 
+use super::pieces;
 use super::report::Report;
+use super::verify::Samples;
 use crate::cli::redis::Conn;
 
-/// Bytes sent before answers are waited for.
-const BATCH_LEN: usize = 1024 * 1024;
-/// Requests sent before answers are waited for: their answers fit what a server holds back.
-const BATCH_REQUESTS: usize = 4096;
-/// Elements or bytes of a value above which it is written in pieces.
-const WHOLE_ELEMENTS: usize = 100_000;
-const WHOLE_BYTES: usize = 64 * 1024 * 1024;
-/// Bytes of one piece.
-const PIECE_LEN: usize = 512 * 1024;
+/// Bytes and requests of one batch. The replies to two batches fit what a server holds back.
+const BATCH_LEN: usize = 512 * 1024;
+const BATCH_REQUESTS: usize = 2048;
+/// Keys of one MSET, and the most bytes of a name and value that it takes.
+const MSET_KEYS_MAX: usize = 128;
+const MSET_PAIR_LEN_MAX: usize = 512;
 
-/// Refusals that say that nothing can be written now.
+const LOST: &str = "lost the connection to the service";
+
+/// Errors that mean that nothing can be written now.
 const HOPELESS: [&str; 7] = [
     "OOM",
     "LOADING",
@@ -36,16 +42,19 @@ const HOPELESS: [&str; 7] = [
     "NOAUTH",
 ];
 
-/// Whether a refusal ends the import.
+/// Whether an error reply ends the import.
 pub fn is_hopeless(error: &str) -> bool {
     HOPELESS.iter().any(|prefix| error.starts_with(prefix))
 }
 
-/// What the answer to a request is about.
+/// What a reply is about.
 enum About {
-    /// A part of a key's value, its last or not.
     Key(u32, Vec<u8>),
-    Select(u32),
+    /// An MSET, with its names and values.
+    Strings(u32, Vec<Vec<u8>>),
+    /// One of the pieces of a large value.
+    Piece(u32, Vec<u8>),
+    Select,
     Function,
 }
 
@@ -53,32 +62,87 @@ enum About {
 pub struct Loader {
     pub service: Conn,
     db: Option<u32>,
-    /// Requests made and not sent; requests sent whose answers did not come.
-    made: VecDeque<About>,
-    sent: VecDeque<About>,
+    /// Whether the service has a database, for those that were needed.
+    databases: BTreeMap<u32, bool>,
+    /// In redirect mode the service refuses an MSET that spans hash slots.
+    has_slots: bool,
+    /// The names and values of the next MSET.
+    strings: Vec<Vec<u8>>,
+    /// The requests without a reply; the last `unsent` of them are still queued.
+    waiting: VecDeque<About>,
+    unsent: usize,
+    /// Large values of which a piece was refused.
+    partial: BTreeSet<(u32, Vec<u8>)>,
     limits: Limits,
 }
 
 impl Loader {
-    /// Over this connection.
     pub fn new(service: Conn) -> Loader {
         Loader {
             service,
             db: None,
-            made: VecDeque::new(),
-            sent: VecDeque::new(),
+            databases: BTreeMap::new(),
+            has_slots: false,
+            strings: Vec::new(),
+            waiting: VecDeque::new(),
+            unsent: 0,
+            partial: BTreeSet::new(),
             limits: Limits::default(),
+        }
+    }
+
+    /// Writes and counts an item of a source, without the keys and fields that expired by `now`.
+    ///
+    /// # Errors
+    /// As with [`Loader::put`].
+    pub fn item(
+        &mut self,
+        item: Item,
+        now: u64,
+        samples: &mut Samples,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        match report.sift(item, now) {
+            Some(Item::Key(key)) if self.select(key.db, &key.key, report)? => {
+                report.count(&key);
+                samples.offer(&key);
+                self.put(&key, report)
+            }
+            Some(Item::Function(code)) => self.function(&code, report),
+            _ => Ok(()),
         }
     }
 
     /// Writes a key with its value.
     ///
     /// # Errors
-    /// When the service is lost or takes nothing any more.
+    /// When the connection is lost, or the service no longer accepts writes.
     pub fn put(&mut self, key: &Key, report: &mut Report) -> anyhow::Result<()> {
-        self.select(key.db);
-        if is_large(&key.value) {
-            return self.put_pieces(key, report);
+        if !self.select(key.db, &key.key, report)? {
+            return Ok(());
+        }
+        let (db, name) = (key.db, &key.key);
+        if pieces::is_large(&key.value) {
+            let piece = || About::Piece(db, name.clone());
+            return pieces::write(key, &mut |words| self.request(words, piece(), report));
+        }
+        let about = || About::Key(db, name.clone());
+        // Only RESTORE sets how recently or how often a key was used.
+        if let (Value::Str(string), None, None) = (&key.value, key.idle, key.freq) {
+            let value = string.as_bytes();
+            if key.expire_at != 0 {
+                let at = key.expire_at.to_string();
+                let words: [&[u8]; 5] = [b"SET", name, &value, b"PXAT", at.as_bytes()];
+                return self.request(&words, about(), report);
+            }
+            if self.has_slots || name.len() + value.len() > MSET_PAIR_LEN_MAX {
+                return self.request(&[b"SET", name, &value], about(), report);
+            }
+            self.strings.extend([name.clone(), value.to_vec()]);
+            if self.strings.len() >= 2 * MSET_KEYS_MAX {
+                self.queue_strings();
+            }
+            return self.advance(report);
         }
         let payload = payload::encode(key.value.view(), &self.limits);
         let (ttl, idle, freq) = (
@@ -86,14 +150,14 @@ impl Loader {
             key.idle.map(|n| n.to_string()),
             key.freq.map(|n| n.to_string()),
         );
-        let mut words: Vec<&[u8]> = vec![b"RESTORE", &key.key, ttl.as_bytes(), &payload];
+        let mut words: Vec<&[u8]> = vec![b"RESTORE", name, ttl.as_bytes(), &payload];
         words.extend([&b"REPLACE"[..], b"ABSTTL"]);
         if let Some(idle) = &idle {
             words.extend([b"IDLETIME", idle.as_bytes()]);
         } else if let Some(freq) = &freq {
             words.extend([b"FREQ", freq.as_bytes()]);
         }
-        self.request(key, &words, report)
+        self.request(&words, about(), report)
     }
 
     /// Deletes a key.
@@ -101,17 +165,10 @@ impl Loader {
     /// # Errors
     /// As with [`Loader::put`].
     pub fn delete(&mut self, db: u32, key: &[u8], report: &mut Report) -> anyhow::Result<()> {
-        self.select(db);
-        self.service.queue(&[b"DEL", key]);
-        self.made.push_back(About::Key(db, key.to_vec()));
-        self.advance(report)
-    }
-
-    fn select(&mut self, db: u32) {
-        if self.db.replace(db) != Some(db) {
-            self.made.push_back(About::Select(db));
-            self.service.queue(&[b"SELECT", db.to_string().as_bytes()]);
+        if self.select(db, key, report)? {
+            self.request(&[b"DEL", key], About::Key(db, key.to_vec()), report)?;
         }
+        Ok(())
     }
 
     /// Loads a library of functions.
@@ -119,57 +176,20 @@ impl Loader {
     /// # Errors
     /// As with [`Loader::put`].
     pub fn function(&mut self, code: &[u8], report: &mut Report) -> anyhow::Result<()> {
-        self.service
-            .queue(&[b"FUNCTION", b"LOAD", b"REPLACE", code]);
-        self.made.push_back(About::Function);
-        self.advance(report)
+        let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", code];
+        self.request(&words, About::Function, report)
     }
 
-    fn request(&mut self, key: &Key, words: &[&[u8]], report: &mut Report) -> anyhow::Result<()> {
-        self.service.queue(words);
-        self.made.push_back(About::Key(key.db, key.key.clone()));
-        self.advance(report)
-    }
-
-    fn advance(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        if self.service.queued() >= BATCH_LEN || self.made.len() >= BATCH_REQUESTS {
-            self.send(report)?;
-        }
-        Ok(())
-    }
-
-    /// Takes the answers to the last batch and sends the next.
-    fn send(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        self.settle(report)?;
-        self.service.send()?;
-        self.sent = std::mem::take(&mut self.made);
-        Ok(())
-    }
-
-    fn settle(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        while let Some(about) = self.sent.pop_front() {
-            let resp::Value::Error(error) = self.service.reply()? else {
-                continue;
-            };
-            match about {
-                About::Select(db) => {
-                    bail!("the service has no database {db}; raise `databases`: {error}")
-                }
-                _ if is_hopeless(&error) => bail!("the service no longer accepts writes: {error}"),
-                About::Key(db, key) => report.skip(db, &key, &error),
-                About::Function => report.skip_function(&error),
-            }
-        }
-        Ok(())
-    }
-
-    /// Waits until all that was given is written.
+    /// Waits until everything is written.
     ///
     /// # Errors
     /// As with [`Loader::put`].
     pub fn finish(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        self.send(report)?;
-        self.settle(report)?;
+        self.drain(report)?;
+        for (db, key) in std::mem::take(&mut self.partial) {
+            self.delete(db, &key, report)?;
+            self.drain(report)?;
+        }
         ensure!(
             self.service.buffered().is_empty(),
             "the service sent an unexpected reply"
@@ -179,103 +199,117 @@ impl Loader {
         Ok(())
     }
 
-    fn put_pieces(&mut self, key: &Key, report: &mut Report) -> anyhow::Result<()> {
-        self.request(key, &[b"DEL", &key.key], report)?;
-        match &key.value {
-            Value::Str(string) => {
-                for piece in string.as_bytes().chunks(WHOLE_BYTES / 4) {
-                    self.request(key, &[b"APPEND", &key.key, piece], report)?;
-                }
-            }
-            Value::List(list) => {
-                let mut pieces = Pieces::new(b"RPUSH", key);
-                for element in list.iter() {
-                    pieces.add(&[element], self, report)?;
-                }
-                pieces.end(self, report)?;
-            }
-            Value::Set(set) => {
-                let mut pieces = Pieces::new(b"SADD", key);
-                for member in set.iter() {
-                    pieces.add(&[&member], self, report)?;
-                }
-                pieces.end(self, report)?;
-            }
-            Value::Hash(hash) => {
-                let mut pieces = Pieces::new(b"HSET", key);
-                for (field, value) in hash.iter() {
-                    pieces.add(&[field, value], self, report)?;
-                }
-                pieces.end(self, report)?;
-            }
-            Value::ZSet(zset) => {
-                let mut pieces = Pieces::new(b"ZADD", key);
-                for (member, score) in zset.iter() {
-                    let score = pontoon_resp::number::format_double(score);
-                    pieces.add(&[score.as_str().as_bytes(), member], self, report)?;
-                }
-                pieces.end(self, report)?;
-            }
-            Value::Stream(_) => {}
+    /// Selects the database of a key. If the service lacks it, skips the key and returns false.
+    fn select(&mut self, db: u32, key: &[u8], report: &mut Report) -> anyhow::Result<bool> {
+        if self.db == Some(db) {
+            return Ok(true);
         }
-        if key.expire_at != 0 {
-            let at = key.expire_at.to_string();
-            self.request(key, &[b"PEXPIREAT", &key.key, at.as_bytes()], report)?;
+        let number = db.to_string();
+        let words = [&b"SELECT"[..], number.as_bytes()];
+        if !self.databases.contains_key(&db) {
+            // Not pipelined: if it failed, the keys behind it would go to the previous database.
+            self.drain(report)?;
+            if self.databases.is_empty() {
+                let slots = self.service.info("cluster", "cluster_enabled");
+                self.has_slots = !slots.is_ok_and(|enabled| enabled.as_deref() != Some("1"));
+            }
+            self.service.queue(&words);
+            self.service.send().context(LOST)?;
+            let exists = self.error()?.is_none();
+            self.databases.insert(db, exists);
         }
-        Ok(())
+        if !self.databases[&db] {
+            let why = format!("the service has no database {db}; raise `databases`");
+            report.skip(db, key, &why);
+            return Ok(false);
+        }
+        self.request(&words, About::Select, report)?;
+        self.db = Some(db);
+        Ok(true)
     }
-}
 
-/// Whether a value is written in pieces.
-fn is_large(value: &Value) -> bool {
-    let (elements, bytes) = match value {
-        Value::Str(v) => return v.len() > WHOLE_BYTES,
-        // No command adds what was pending where its entry is gone.
-        Value::Stream(_) => return false,
-        Value::List(v) => (v.len(), v.heap_bytes()),
-        Value::Set(v) => (v.len(), v.heap_bytes()),
-        Value::Hash(v) => (v.len(), v.heap_bytes()),
-        Value::ZSet(v) => (v.len(), v.heap_bytes()),
-    };
-    elements > WHOLE_ELEMENTS || bytes > WHOLE_BYTES
-}
-
-/// A collection on its way in pieces.
-struct Pieces<'a> {
-    command: &'static [u8],
-    key: &'a Key,
-    words: Vec<Vec<u8>>,
-    bytes: usize,
-}
-
-impl<'a> Pieces<'a> {
-    fn new(command: &'static [u8], key: &'a Key) -> Self {
-        Pieces {
-            command,
-            key,
-            words: Vec::new(),
-            bytes: 0,
+    fn queue_strings(&mut self) {
+        if let Some(db) = self.db.filter(|_| !self.strings.is_empty()) {
+            let strings = std::mem::take(&mut self.strings);
+            let mut words: Vec<&[u8]> = vec![b"MSET"];
+            words.extend(strings.iter().map(Vec::as_slice));
+            self.service.queue(&words);
+            self.waiting.push_back(About::Strings(db, strings));
+            self.unsent += 1;
         }
     }
 
-    fn add(&mut self, words: &[&[u8]], to: &mut Loader, report: &mut Report) -> anyhow::Result<()> {
-        self.bytes += words.iter().map(|w| w.len() + 16).sum::<usize>();
-        self.words.extend(words.iter().map(|w| w.to_vec()));
-        if self.bytes >= PIECE_LEN {
-            self.end(to, report)?;
+    fn request(
+        &mut self,
+        words: &[&[u8]],
+        about: About,
+        report: &mut Report,
+    ) -> anyhow::Result<()> {
+        // The service would close the connection.
+        if words.len() > ARGS_MAX || words.iter().any(|word| word.len() > BULK_LEN_MAX) {
+            return self.refused(about, "the value exceeds the size limit", report);
+        }
+        self.queue_strings();
+        self.service.queue(words);
+        self.waiting.push_back(about);
+        self.unsent += 1;
+        self.advance(report)
+    }
+
+    /// Sends a full batch, and then takes the replies to the one before it.
+    fn advance(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        if self.service.queued() >= BATCH_LEN || self.unsent >= BATCH_REQUESTS {
+            self.send(self.unsent, report)?;
         }
         Ok(())
     }
 
-    fn end(&mut self, to: &mut Loader, report: &mut Report) -> anyhow::Result<()> {
-        if self.words.is_empty() {
-            return Ok(());
+    fn drain(&mut self, report: &mut Report) -> anyhow::Result<()> {
+        self.queue_strings();
+        self.send(0, report)
+    }
+
+    /// Sends what is queued, and takes replies until only `in_flight` are outstanding.
+    fn send(&mut self, in_flight: usize, report: &mut Report) -> anyhow::Result<()> {
+        self.service.send().context(LOST)?;
+        self.unsent = 0;
+        while self.waiting.len() > in_flight
+            && let Some(about) = self.waiting.pop_front()
+        {
+            if let Some(error) = self.error()? {
+                self.refused(about, without_arguments(&error), report)?;
+            }
         }
-        let mut words: Vec<&[u8]> = vec![self.command, &self.key.key];
-        words.extend(self.words.iter().map(Vec::as_slice));
-        to.request(self.key, &words, report)?;
-        self.words.clear();
-        self.bytes = 0;
+        Ok(())
+    }
+
+    /// The next reply, if it is an error that concerns only its own request.
+    fn error(&mut self) -> anyhow::Result<Option<String>> {
+        match self.service.reply().context(LOST)? {
+            resp::Value::Error(error) if is_hopeless(&error) => {
+                bail!("the service no longer accepts writes: {error}")
+            }
+            resp::Value::Error(error) => Ok(Some(error)),
+            _ => Ok(None),
+        }
+    }
+
+    fn refused(&mut self, about: About, why: &str, report: &mut Report) -> anyhow::Result<()> {
+        match about {
+            About::Key(db, key) => report.skip(db, &key, why),
+            About::Strings(db, strings) => {
+                for key in strings.iter().step_by(2) {
+                    report.skip(db, key, why);
+                }
+            }
+            About::Piece(db, key) => {
+                if self.partial.insert((db, key.clone())) {
+                    report.skip(db, &key, why);
+                }
+            }
+            About::Select => bail!("the service no longer has a database that is in use: {why}"),
+            About::Function => report.skip_function(why),
+        }
         Ok(())
     }
 }

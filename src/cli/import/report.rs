@@ -7,6 +7,8 @@ use std::time::Instant;
 
 use serde_json::json;
 
+use pontoon_common::limits::BULK_LEN_MAX;
+use pontoon_keyspace::rdb::{Item, Value, file::Key};
 use pontoon_term::progress::grouped;
 use pontoon_term::{Output, print};
 
@@ -21,6 +23,21 @@ pub struct Report {
     pub keys: BTreeMap<u32, u64>,
     pub expiring: BTreeMap<u32, u64>,
     pub types: BTreeMap<&'static str, u64>,
+    pub expiring_fields: u64,
+    /// Hashes that have no expiry time but will disappear with their last field, by database.
+    pub vanishing: BTreeMap<u32, u64>,
+    /// The formats of the source's files or snapshots.
+    pub formats: BTreeSet<String>,
+    /// How a running source was read: "psync" or "scan".
+    pub method: Option<&'static str>,
+    /// The addresses of a cluster's primaries.
+    pub shards: Vec<String>,
+    /// Remarks that do not make the import incomplete.
+    pub notes: Vec<String>,
+    /// Reasons why completeness cannot be shown; each is a problem.
+    pub unverified: Vec<String>,
+    /// What was attached to imported keys and is not kept, with the first such key.
+    dropped: BTreeMap<&'static str, String>,
     /// Keys that had expired already.
     pub expired: u64,
     pub functions: u64,
@@ -59,6 +76,14 @@ impl Report {
             keys: BTreeMap::new(),
             expiring: BTreeMap::new(),
             types: BTreeMap::new(),
+            expiring_fields: 0,
+            vanishing: BTreeMap::new(),
+            formats: BTreeSet::new(),
+            method: None,
+            shards: Vec::new(),
+            notes: Vec::new(),
+            unverified: Vec::new(),
+            dropped: BTreeMap::new(),
             expired: 0,
             functions: 0,
             changes: 0,
@@ -72,10 +97,97 @@ impl Report {
         }
     }
 
+    /// Returns an item if it is a key or a library to import, and records any other. Keys and fields
+    /// that expired by `now` are removed.
+    pub fn sift(&mut self, item: Item, now: u64) -> Option<Item> {
+        match item {
+            Item::Key(mut key) => {
+                let emptied = key.value.remove_due_fields(now) > 0 && key.value.is_empty();
+                if emptied || (1..=now).contains(&key.expire_at) {
+                    self.expired += 1;
+                } else if matches!(&key.value, Value::Str(string) if string.len() > BULK_LEN_MAX) {
+                    self.skip(key.db, &key.key, "the string is longer than 512 MiB");
+                } else {
+                    return Some(Item::Key(key));
+                }
+            }
+            Item::Function(code) => {
+                self.functions += 1;
+                return Some(Item::Function(code));
+            }
+            Item::Unsupported(key) if (1..=now).contains(&key.expire_at) => self.expired += 1,
+            Item::Unsupported(key) => self.skip(key.db, &key.key, &key.why),
+            Item::Dropped { db, key, what } => self.dropped(db, &key, what),
+            Item::ModuleAux(name) => self.leave_out(&format!("data of module {name}")),
+            // A server skips an empty collection too.
+            Item::Empty { .. } | Item::About { .. } | Item::Size { .. } => {}
+        }
+        None
+    }
+
+    /// Counts a key that is imported.
+    pub fn count(&mut self, key: &Key) {
+        *self.keys.entry(key.db).or_default() += 1;
+        *self.expiring.entry(key.db).or_default() += u64::from(key.expire_at != 0);
+        *self.types.entry(key.value.view().type_name()).or_default() += 1;
+        if let Value::Hash(hash) = &key.value {
+            self.expiring_fields += hash.expiring() as u64;
+            let vanishes = key.expire_at == 0 && hash.expiring() == hash.len();
+            *self.vanishing.entry(key.db).or_default() += u64::from(vanishes);
+        }
+    }
+
+    /// Adds a remark, unless the report has it already.
+    pub fn note(&mut self, text: impl Into<String>) {
+        let text = text.into();
+        if self.notes.len() < NAMED_MAX && !self.notes.contains(&text) {
+            self.notes.push(text);
+        }
+    }
+
+    /// A key's value was imported whole, but `what` was attached to it and has no use in Pontoon.
+    pub fn dropped(&mut self, db: u32, key: &[u8], what: &'static str) {
+        let name = || format!("{:.100} in database {db}", key.escape_ascii().to_string());
+        self.dropped.entry(what).or_insert_with(name);
+    }
+
+    fn all_notes(&self) -> Vec<String> {
+        let note = |(what, key): (&&str, &String)| {
+            format!("{what} is not kept, such as that of the key {key}")
+        };
+        let dropped = self.dropped.iter().map(note);
+        self.notes.iter().cloned().chain(dropped).collect()
+    }
+
+    /// Adds the counts, omissions and notes of a report on another part of the source.
+    pub fn absorb(&mut self, other: Report) {
+        fn add<K: Ord>(sums: &mut BTreeMap<K, u64>, counts: BTreeMap<K, u64>) {
+            for (key, count) in counts {
+                *sums.entry(key).or_default() += count;
+            }
+        }
+        add(&mut self.keys, other.keys);
+        add(&mut self.expiring, other.expiring);
+        add(&mut self.types, other.types);
+        add(&mut self.vanishing, other.vanishing);
+        add(&mut self.left_out, other.left_out);
+        self.expiring_fields += other.expiring_fields;
+        self.expired += other.expired;
+        self.functions += other.functions;
+        self.changes += other.changes;
+        self.skipped_count += other.skipped_count;
+        self.skipped.extend(other.skipped);
+        self.skipped.truncate(NAMED_MAX);
+        self.formats.extend(other.formats);
+        self.unverified.extend(other.unverified);
+        self.dropped.extend(other.dropped);
+        other.notes.into_iter().for_each(|note| self.note(note));
+    }
+
     /// A key was not carried over, or not as it was.
     pub fn skip(&mut self, db: u32, key: &[u8], why: &str) {
-        if self.skipped_keys.len() < NAMED_MAX {
-            // The pieces of one value are refused one by one.
+        if self.skipped.len() < NAMED_MAX {
+            // Each command on a key of an unsupported type fails by itself.
             if !self.skipped_keys.insert((db, key.to_vec())) {
                 return;
             }
@@ -118,14 +230,14 @@ impl Report {
         self.skipped_count + self.left_out.values().sum::<u64>()
     }
 
-    /// Every reason for which the result is not complete.
-    fn problems(&self) -> Vec<String> {
+    /// What is missing from the import. `verb` is "were", or "would be" for a dry run.
+    pub fn omissions(&self, verb: &str) -> Vec<String> {
         let mut problems = Vec::new();
         if let Some(first) = self.skipped.first() {
             let part = |name: &str| first[name].as_str().unwrap_or_default();
             let (count, key, why) = (self.skipped_count, part("key"), part("why"));
             problems.push(format!(
-                "{count} keys or changes were skipped, such as {key:.100} ({why:.200})"
+                "{count} keys or changes {verb} skipped, such as {key:.100} ({why:.200})"
             ));
         }
         problems.extend(
@@ -133,6 +245,13 @@ impl Report {
                 .keys()
                 .map(|what| format!("not imported: {what}")),
         );
+        problems
+    }
+
+    /// Every reason for which the result is not complete.
+    fn problems(&self) -> Vec<String> {
+        let mut problems = self.omissions("were");
+        problems.extend(self.unverified.iter().cloned());
         let Some(compared) = &self.compared else {
             problems.push("the data was not compared".into());
             return problems;
@@ -178,25 +297,7 @@ impl Report {
         for (name, count) in &self.types {
             text += &format!("  {name}: {}\n", grouped(*count));
         }
-        for (count, what) in [
-            (self.functions, "function libraries"),
-            (self.changes, "changes applied after the initial copy"),
-            (self.expired, "keys skipped because they had expired"),
-        ] {
-            if count > 0 {
-                text += &format!("  {} {what}\n", grouped(count));
-            }
-        }
-        if self.skipped_count > 0 {
-            text += &format!("  NOT imported: {} keys\n", grouped(self.skipped_count));
-            for skipped in &self.skipped {
-                let part = |name: &str| skipped[name].as_str().unwrap_or_default().to_string();
-                text += &format!("    {} {}: {}\n", skipped["db"], part("key"), part("why"));
-            }
-        }
-        for (what, count) in &self.left_out {
-            text += &format!("  NOT imported: {what} ({count} times)\n");
-        }
+        text += &self.details("NOT imported");
         match &self.compared {
             None => text += "not compared",
             Some(compared) => text += &compared.text(),
@@ -213,7 +314,44 @@ impl Report {
         text
     }
 
-    fn json(&self) -> serde_json::Value {
+    /// The lines on everything but the imported keys. `missing` labels what was left out.
+    pub fn details(&self, missing: &str) -> String {
+        let mut text = String::new();
+        for format in &self.formats {
+            text += &format!("  format: {format}\n");
+        }
+        if let Some(method) = self.method {
+            text += &format!("  method: {method}\n");
+        }
+        if !self.shards.is_empty() {
+            text += &format!("  shards: {}\n", self.shards.join(", "));
+        }
+        for (count, what) in [
+            (self.functions, "function libraries"),
+            (self.changes, "changes applied after the initial copy"),
+            (self.expired, "keys skipped because they had expired"),
+        ] {
+            if count > 0 {
+                text += &format!("  {} {what}\n", grouped(count));
+            }
+        }
+        if self.skipped_count > 0 {
+            text += &format!("  {missing}: {} keys\n", grouped(self.skipped_count));
+            for skipped in &self.skipped {
+                let part = |name: &str| skipped[name].as_str().unwrap_or_default().to_string();
+                text += &format!("    {} {}: {}\n", skipped["db"], part("key"), part("why"));
+            }
+        }
+        for (what, count) in &self.left_out {
+            text += &format!("  {missing}: {what} ({count} times)\n");
+        }
+        for note in self.all_notes() {
+            text += &format!("  note: {note}\n");
+        }
+        text
+    }
+
+    pub fn json(&self) -> serde_json::Value {
         let compared = self.compared.as_ref().map(|c| {
             let database = |&(db, expected, found, right): &(u32, u64, u64, bool)| {
                 json!({ "db": db, "expected": expected, "found": found, "right": right })
@@ -232,6 +370,12 @@ impl Report {
             "source": self.source,
             "keys": self.keys,
             "types": self.types,
+            "expiring_keys": self.expiring.values().sum::<u64>(),
+            "expiring_fields": self.expiring_fields,
+            "formats": self.formats,
+            "method": self.method,
+            "shards": self.shards,
+            "notes": self.all_notes(),
             "functions": self.functions,
             "changes": self.changes,
             "resumed_at": self.resumed_at,

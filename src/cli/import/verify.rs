@@ -3,10 +3,12 @@
 use anyhow::{Context, bail};
 use rand::Rng;
 use rand::rngs::SmallRng;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use pontoon_keyspace::rdb::{Error, Value, file::Key, payload};
-use pontoon_keyspace::types::Limits;
+use pontoon_keyspace::rdb::{Value, file::Key, payload};
+use pontoon_keyspace::types::{Hash, Limits};
 
+use super::pieces;
 use super::report::{Compared, Report};
 use crate::cli::redis::Conn;
 
@@ -14,21 +16,67 @@ use crate::cli::redis::Conn;
 pub const BATCH_KEYS: usize = 100;
 /// How far the clocks of two machines may differ, in milliseconds.
 const CLOCK_SLACK_MS: u64 = 5_000;
+/// Expiring fields of one hash that are compared. Beyond: those that expire last.
+const EXPIRING_FIELDS_MAX: usize = 4096;
 
 /// A key's value and expiry time.
 #[derive(Debug, Clone)]
 pub struct Found {
-    /// `None`: the encoding is a module's or a newer server's.
+    /// `None`: the type is one that Pontoon lacks. Of a hash, it covers the fields that never expire.
     pub fingerprint: Option<[u8; 32]>,
     /// The earliest and the latest that the expiry time can be.
     expiry: Option<(u64, u64)>,
+    /// The expiry time and a digest of each expiring field, in ascending order. They are kept apart
+    /// because a field may expire between the reading of one side and of the other.
+    fields: Vec<(u64, u64)>,
+    /// When a hash loses its last field.
+    vanishes_at: Option<u64>,
 }
 
 impl Found {
+    /// `value` is `None` if it cannot be read; `expiry` has the earliest and latest possible time.
+    pub fn of(value: Option<&Value>, expiry: Option<(u64, u64)>) -> Found {
+        let mut found = Found {
+            fingerprint: None,
+            expiry,
+            fields: Vec::new(),
+            vanishes_at: None,
+        };
+        match value {
+            Some(Value::Hash(hash)) if hash.expiring() > 0 => found.split(hash),
+            _ => found.fingerprint = value.map(|value| value.view().replicated_fingerprint()),
+        }
+        found
+    }
+
+    fn split(&mut self, hash: &Hash) {
+        let (mut lasting, limits) = (Hash::new(), Limits::default());
+        for (field, value, at) in hash.iter_with_expiry() {
+            if at == 0 {
+                lasting.set(field, value, &limits);
+            } else {
+                let digest = xxh3_64_with_seed(value, xxh3_64(field));
+                self.fields.push((at, digest));
+            }
+        }
+        self.fields.sort_unstable();
+        let excess = self.fields.len().saturating_sub(EXPIRING_FIELDS_MAX);
+        self.fields = self.fields.split_off(excess);
+        let last = self.fields.last().map(|field| field.0);
+        self.vanishes_at = last.filter(|_| lasting.is_empty());
+        self.fingerprint = Some(Value::Hash(lasting).view().replicated_fingerprint());
+    }
+
     /// Whether the key may have expired by now.
     fn is_due(&self) -> bool {
-        self.expiry
-            .is_some_and(|(at, _)| at < now_ms() + CLOCK_SLACK_MS)
+        let times = [self.expiry.map(|expiry| expiry.0), self.vanishes_at];
+        let horizon = now_ms() + CLOCK_SLACK_MS;
+        times.into_iter().flatten().any(|at| at < horizon)
+    }
+
+    /// The expiring fields that cannot have expired before `horizon`.
+    fn fields_from(&self, horizon: u64) -> &[(u64, u64)] {
+        &self.fields[self.fields.partition_point(|field| field.0 < horizon)..]
     }
 }
 
@@ -61,19 +109,21 @@ impl Samples {
 
     /// A key passes by.
     pub fn offer(&mut self, key: &Key) {
+        // The service may refuse to DUMP a large value. Each of its pieces was acknowledged.
+        if self.max == 0 || pieces::is_large(&key.value) {
+            return;
+        }
         self.seen += 1;
         let place = self.rng.random_range(0..self.seen);
         let full = self.chosen.len() >= self.max;
         if full && place >= self.max as u64 {
             return;
         }
+        let expiry = (key.expire_at != 0).then_some((key.expire_at, key.expire_at));
         let sample = Sample {
             db: key.db,
             key: key.key.clone(),
-            expected: Found {
-                fingerprint: Some(key.value.view().replicated_fingerprint()),
-                expiry: (key.expire_at != 0).then_some((key.expire_at, key.expire_at)),
-            },
+            expected: Found::of(Some(&key.value), expiry),
         };
         if full {
             self.chosen[place as usize] = sample;
@@ -93,11 +143,10 @@ impl Samples {
 /// # Errors
 /// When the payload is corrupt.
 pub fn decode(dump: &[u8]) -> anyhow::Result<Result<Value, String>> {
-    let (_, body) = payload::open_any(dump).context("wrong checksum in a DUMP payload")?;
-    match payload::decode(body, &Limits::default()) {
-        Err(why @ (Error::Module(_) | Error::Unknown(_))) => Ok(Err(why.to_string())),
-        decoded => Ok(Ok(decoded?)),
-    }
+    payload::open_any(dump).context("wrong checksum in a DUMP payload")?;
+    // The payload is intact, so a failure concerns only this value.
+    let decoded = payload::read(dump, &Limits::default());
+    Ok(decoded.map(|d| d.value).map_err(|why| why.to_string()))
 }
 
 /// Reads keys from a server; `None` for each that does not exist.
@@ -128,10 +177,7 @@ pub fn read(server: &mut Conn, db: u32, keys: &[&[u8]]) -> anyhow::Result<Vec<Op
             .filter(|_| ttl != -2)
             .map(decode)
             .transpose()?;
-        all.push(value.map(|value| Found {
-            fingerprint: value.ok().map(|v| v.view().replicated_fingerprint()),
-            expiry,
-        }));
+        all.push(value.map(|value| Found::of(value.as_ref().ok(), expiry)));
     }
     Ok(all)
 }
@@ -151,8 +197,12 @@ pub fn difference(expected: Option<&Found>, found: Option<&Found>) -> Option<Str
         let [at, should] = [found, expected].map(|key| key.expiry.map_or(0, |e| e.0));
         return Some(format!("expires at {at} instead of {should} ms"));
     }
-    let differs = expected.fingerprint.is_some() && expected.fingerprint != found.fingerprint;
-    differs.then(|| "different value".into())
+    let horizon = now_ms() + CLOCK_SLACK_MS;
+    if expected.fingerprint? != found.fingerprint.unwrap_or_default() {
+        return Some("different value".into());
+    }
+    let differs = expected.fields_from(horizon) != found.fields_from(horizon);
+    differs.then(|| "different expiring fields".into())
 }
 
 /// Milliseconds since 1970.
@@ -183,7 +233,8 @@ pub fn written(
         let expiring = report.expiring.get(&db).copied().unwrap_or(0);
         // Keys may have expired since; those that stay are counted exactly.
         let (stay, should) = (found - found_expiring.min(found), expected - expiring);
-        let least = should.saturating_sub(report.skipped());
+        let vanishing = report.vanishing.get(&db).copied().unwrap_or(0);
+        let least = should.saturating_sub(report.skipped() + vanishing);
         // What was there before is on top.
         let right = stay >= least && (merged || stay <= should);
         compared.databases.push((db, expected, found, right));
@@ -202,4 +253,31 @@ pub fn written(
     }
     report.compared = Some(compared);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(fields: &[(&str, u64)]) -> Found {
+        let mut hash = Hash::new();
+        for (field, at) in fields {
+            hash.set(field.as_bytes(), b"value", &Limits::default());
+            hash.set_expiry(field.as_bytes(), *at);
+        }
+        Found::of(Some(&Value::Hash(hash)), None)
+    }
+
+    #[test]
+    fn field_times_are_compared_unless_they_may_have_passed() {
+        let (soon, later) = (now_ms(), now_ms() + 3_600_000);
+        let source = hash(&[("a", 0), ("b", soon), ("c", later)]);
+        let differs = |fields: &[_]| difference(Some(&source), Some(&hash(fields))).is_some();
+        assert!(!differs(&[("a", 0), ("c", later)]));
+        assert!(differs(&[("a", 0), ("c", later + 1)]));
+        assert!(differs(&[("a", 0), ("c", 0)]));
+        assert!(differs(&[("a", 0)]));
+        assert!(difference(Some(&hash(&[("b", soon)])), None).is_none());
+        assert!(difference(Some(&hash(&[("b", soon), ("c", later)])), None).is_some());
+    }
 }

@@ -3,6 +3,8 @@
 use reqwest::Method;
 use serde_json::json;
 
+use pontoon_psync::Uri;
+
 use super::lookup::One;
 use super::text::word;
 
@@ -18,13 +20,17 @@ Example:
     Import {
         #[command(flatten)]
         one: One,
-        /// Source URI: redis://[user:password@]host:port, or rediss:// for TLS
+        /// Source URI: redis://[user:password@]host:port, or rediss:// for TLS; also valkey:// and
+        /// valkeys://
         #[arg(long, value_name = "URI")]
         #[arg(env = "PONTOON_IMPORT_SOURCE", hide_env_values = true)]
         source: String,
         /// Delete the service's existing data first
         #[arg(long)]
         replace: bool,
+        /// Do not verify the certificate of a TLS source
+        #[arg(long)]
+        source_insecure: bool,
     },
     /// Finish an import: pause the source's writers, apply the last changes and compare
     #[command(after_help = "Example:\n  pontoon service cut-over sessions --dir ./console")]
@@ -36,9 +42,13 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Import {
             one,
-            source,
+            mut source,
             replace,
+            source_insecure,
         } => {
+            if source_insecure {
+                source = Uri::made_insecure(&source);
+            }
             let service = one.find().await?;
             let request = json!({ "source": source, "replace": replace });
             let import = service.post("/import", request).await?;

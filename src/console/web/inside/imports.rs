@@ -12,6 +12,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
+use pontoon_psync::Uri;
 
 use crate::imports::Import;
 use crate::web::api::{Bodies, Reads};
@@ -34,7 +35,8 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
 #[serde(deny_unknown_fields)]
 struct Source {
     /// The URI of a running Redis server: `redis://[user:password@]host:port`, or `rediss://` for
-    /// TLS.
+    /// TLS; also `valkey://` and `valkeys://`. With `?insecure=true`, the server's certificate is
+    /// not verified.
     source: String,
     /// Delete the service's data first. Without this, a service that has data is left unchanged.
     #[serde(default)]
@@ -112,6 +114,7 @@ fn card(person: &SessionUser, id: &str, form: &FormState) -> Markup {
                 (form.input("source", "source", "Source").required()
                     .placeholder("redis://:password@old:6379"))
                 (form.checkbox("replace", "replace", "Delete existing data first"))
+                (form.checkbox("insecure", "insecure", "Do not verify the source's TLS certificate"))
                 button.plain name="action" value="import" { "Import" }
             }
             (form.error_at(""))
@@ -142,9 +145,12 @@ fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<&'static s
     let desk = &person.desk;
     match field(fields, "action") {
         "import" => {
-            let source = input::trim(field(fields, "source"));
+            let mut source = input::trim(field(fields, "source")).to_string();
+            if field(fields, "insecure") == "yes" {
+                source = Uri::made_insecure(&source);
+            }
             let replace = field(fields, "replace") == "yes";
-            desk.import(id, source, replace).at("source")?;
+            desk.import(id, &source, replace).at("source")?;
             Ok("The import has started. Its outcome will be listed in the service's events.")
         }
         "cut-over" => {

@@ -1,0 +1,266 @@
+//! `pontoon import --dry-run`: what a source holds, what would be skipped, and whether it fits.
+//!
+//! **Invariant**: the service, if one is given, is only asked; nothing is written to it.
+
+use std::collections::BTreeMap;
+
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use pontoon_common::limits::{DATABASES_MAX, MEMORY_BASE};
+use pontoon_config::MAXMEMORY_PERCENT;
+use pontoon_keyspace::rdb::file::Key;
+use pontoon_keyspace::rdb::{Item, Value};
+use pontoon_keyspace::types::Small;
+use pontoon_keyspace::value::STR_ROW_MAX;
+use pontoon_keyspace::{Coll, Entry};
+use pontoon_term::progress::{Progress, grouped};
+use pontoon_term::{ExitStatus, print};
+
+use super::file::Files;
+use super::report::Report;
+use super::{Args, live, verify};
+use crate::cli::redis::Conn;
+
+/// What is known of the service that would receive the keys.
+#[derive(Default)]
+struct Target {
+    /// 0 = unlimited; `None` if neither a service nor --maxmemory was given.
+    maxmemory: Option<u64>,
+    /// Bytes of the keys that --merge would keep.
+    kept: u64,
+    missing_databases: Vec<u32>,
+}
+
+struct Preview {
+    report: Report,
+    /// The size of the source's files; 0 for a pipe or a server.
+    source_bytes: u64,
+    /// Estimated bytes in Pontoon, by type.
+    memory: BTreeMap<&'static str, u64>,
+    /// The database, name and bytes of the largest key.
+    largest: Option<(u32, String, u64)>,
+    target: Target,
+    /// Why the service would not take everything.
+    obstacles: Vec<String>,
+}
+
+pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    // Before the source is read, which can take long, and again afterwards.
+    let connect = || args.service.is_given().then(|| args.service.open());
+    connect().transpose()?;
+    let mut preview = Preview {
+        report: Report::new(args.names().join(", ")),
+        source_bytes: 0,
+        memory: BTreeMap::new(),
+        largest: None,
+        target: Target::default(),
+        obstacles: Vec::new(),
+    };
+    preview.read(args)?;
+    if let Some(mut service) = connect().transpose()? {
+        preview.inspect(args, &mut service)?;
+    }
+    preview.target.maxmemory = args.maxmemory.or(preview.target.maxmemory);
+    let problems = preview.problems();
+    print(
+        args.output,
+        || preview.text(&problems),
+        || preview.json(&problems),
+    );
+    Ok(if problems.is_empty() {
+        ExitStatus::Yes
+    } else {
+        ExitStatus::No
+    })
+}
+
+/// The bytes that a key would count towards maxmemory.
+fn memory_of(key: Key) -> u64 {
+    use pontoon_keyspace::Value as Stored;
+    fn boxed<T>(data: T) -> Box<Coll<T>> {
+        Box::new(Coll::new(0, data))
+    }
+    let value = match key.value {
+        Value::Str(v) if v.len() <= STR_ROW_MAX => Stored::Str(v),
+        Value::Str(v) => Stored::Long(boxed(v)),
+        Value::List(v) => Stored::List(boxed(v)),
+        Value::Set(v) => Stored::Set(boxed(v)),
+        Value::Hash(v) => Stored::Hash(boxed(v)),
+        Value::ZSet(v) => Stored::ZSet(boxed(v)),
+        Value::Stream(v) => Stored::Stream(boxed(v)),
+    };
+    let entry = Entry {
+        key: Small::new(&key.key),
+        value,
+        expire_at: key.expire_at,
+        access: 0,
+    };
+    entry.bytes()
+}
+
+impl Preview {
+    fn read(&mut self, args: &Args) -> anyhow::Result<()> {
+        let (now, progress) = (verify::now_ms(), Progress::new("keys"));
+        if let Some(uri) = args.uri()? {
+            self.report.source = uri.shown();
+            let notes = live::survey(args, &uri, &mut |item| {
+                self.add(item, now, &progress);
+                Ok(())
+            })?;
+            notes.into_iter().for_each(|note| self.report.note(note));
+        } else {
+            let mut files = Files::open(args)?;
+            files.survey(false)?;
+            self.source_bytes = files.size();
+            let found = files.read(now, &mut |item| {
+                self.add(item, now, &progress);
+                Ok(())
+            })?;
+            self.report.absorb(found);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, item: Item, now: u64, progress: &Progress) {
+        let Some(Item::Key(key)) = self.report.sift(item, now) else {
+            return;
+        };
+        if key.db >= DATABASES_MAX {
+            let why = format!("a service has at most {DATABASES_MAX} databases");
+            return self.report.skip(key.db, &key.key, &why);
+        }
+        self.report.count(&key);
+        let (db, name, kind) = (key.db, key.key.clone(), key.value.view().type_name());
+        let bytes = memory_of(key);
+        *self.memory.entry(kind).or_default() += bytes;
+        if self.largest.as_ref().is_none_or(|old| bytes > old.2) {
+            self.largest = Some((db, name.escape_ascii().to_string(), bytes));
+        }
+        progress.advance(1, String::new);
+    }
+
+    fn inspect(&mut self, args: &Args, service: &mut Conn) -> anyhow::Result<()> {
+        let mut number = |name: &str| -> anyhow::Result<Option<u64>> {
+            Ok(service.info("memory", name)?.and_then(|n| n.parse().ok()))
+        };
+        self.target.maxmemory = number("maxmemory")?;
+        if args.merge {
+            self.target.kept = number("used_memory_dataset")?.unwrap_or(0);
+        }
+        if !args.merge && !args.flush && !service.databases()?.is_empty() {
+            let note = "the service already holds data, so the import needs --flush or --merge";
+            self.report.note(note);
+        }
+        for db in self.report.keys.keys() {
+            if let Err(error) = super::select(service, *db) {
+                self.target.missing_databases.push(*db);
+                self.obstacles.push(error.to_string());
+            }
+        }
+        if self.report.functions > 0
+            && let Err(error) = service.ask(&[b"FUNCTION", b"LIST"])
+        {
+            let obstacle = format!("the service refuses function libraries: {error}");
+            self.obstacles.push(obstacle);
+        }
+        Ok(())
+    }
+
+    /// What `used_memory` would be after the import.
+    fn needed(&self) -> u64 {
+        MEMORY_BASE + self.target.kept + self.memory.values().sum::<u64>()
+    }
+
+    /// The memory of the smallest plan whose default maxmemory is enough.
+    fn plan_mib(&self) -> u64 {
+        (self.needed() * 100).div_ceil(MAXMEMORY_PERCENT << 20)
+    }
+
+    fn fits_memory(&self) -> Option<bool> {
+        let fits = |limit| limit == 0 || self.needed() <= limit;
+        self.target.maxmemory.map(fits)
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let mut problems = self.report.omissions("would be");
+        if self.fits_memory() == Some(false) {
+            problems.push(format!(
+                "the data needs about {}, but maxmemory is {}",
+                HumanBytes(self.needed()),
+                HumanBytes(self.target.maxmemory.unwrap_or(0))
+            ));
+        }
+        problems.extend(self.obstacles.iter().cloned());
+        problems
+    }
+
+    fn text(&self, problems: &[String]) -> String {
+        let report = &self.report;
+        let total = grouped(report.keys.values().sum());
+        let mut text = format!("dry run: {total} keys in {}", report.source);
+        if self.source_bytes > 0 {
+            text += &format!(" ({})", HumanBytes(self.source_bytes));
+        }
+        text += "\n";
+        for (db, count) in &report.keys {
+            text += &format!("  database {db}: {} keys\n", grouped(*count));
+        }
+        for (name, count) in &report.types {
+            let bytes = HumanBytes(self.memory[name]);
+            text += &format!("  {name}: {} ({bytes})\n", grouped(*count));
+        }
+        text += &format!(
+            "  expiring: {} keys, {} hash fields\n",
+            grouped(report.expiring.values().sum()),
+            grouped(report.expiring_fields)
+        );
+        if let Some((db, key, bytes)) = &self.largest {
+            text += &format!("  largest key: {db} {key:.100} ({})\n", HumanBytes(*bytes));
+        }
+        text += &report.details("would be skipped");
+        text += &format!("estimated memory: {}", HumanBytes(self.needed()));
+        text += &match self.target.maxmemory {
+            None => format!(", which needs a plan of at least {} MiB", self.plan_mib()),
+            Some(0) => ", and maxmemory is unlimited".to_string(),
+            Some(limit) => format!(" of maxmemory {}", HumanBytes(limit)),
+        };
+        text += &match problems {
+            [] => "\nresult: the import would be complete".to_string(),
+            _ => format!(
+                "\nresult: the import would be INCOMPLETE\n  {}",
+                problems.join("\n  ")
+            ),
+        };
+        text + "\nnothing was written"
+    }
+
+    fn json(&self, problems: &[String]) -> serde_json::Value {
+        let has_databases = self.target.missing_databases.is_empty();
+        let largest = self.largest.as_ref();
+        let largest = largest.map(|(db, key, bytes)| json!({"db": db, "key": key, "bytes": bytes}));
+        let mut json = self.report.json();
+        for (name, value) in [
+            ("dry_run", json!(true)),
+            (
+                "source_bytes",
+                json!(Some(self.source_bytes).filter(|n| *n > 0)),
+            ),
+            ("estimated_memory_bytes", json!(self.needed())),
+            ("memory_bytes_by_type", json!(self.memory)),
+            ("largest_key", json!(largest)),
+            ("plan_memory_mib", json!(self.plan_mib())),
+            ("maxmemory_bytes", json!(self.target.maxmemory)),
+            ("missing_databases", json!(self.target.missing_databases)),
+            (
+                "fits",
+                json!(self.fits_memory().map(|m| m && has_databases)),
+            ),
+            ("problems", json!(problems)),
+            ("clean", json!(problems.is_empty())),
+        ] {
+            json[name] = value;
+        }
+        json
+    }
+}
