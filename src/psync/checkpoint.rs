@@ -29,9 +29,61 @@ impl Checkpoint {
     }
 }
 
+/// The saved positions of all servers of a source.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ImportCheckpoint {
+    /// A checksum of how a cluster's slots are divided; `None` for a single server.
+    pub layout: Option<u64>,
+    /// In the order of their slots.
+    pub shards: Vec<Checkpoint>,
+}
+
+impl ImportCheckpoint {
+    /// Reads what [`ImportCheckpoint::text`] wrote.
+    pub fn parse(text: &[u8]) -> Option<ImportCheckpoint> {
+        let Some(cluster) = text.strip_prefix(b"cluster ") else {
+            let (layout, shards) = (None, vec![Checkpoint::parse(text)?]);
+            return Some(ImportCheckpoint { layout, shards });
+        };
+        let (layout, shards) = std::str::from_utf8(cluster).ok()?.split_once(';')?;
+        let shards = shards
+            .split(';')
+            .map(|shard| Checkpoint::parse(shard.as_bytes()));
+        Some(ImportCheckpoint {
+            layout: Some(layout.parse().ok()?),
+            shards: shards.collect::<Option<_>>()?,
+        })
+    }
+
+    /// For a single server, this is the text of its [`Checkpoint`].
+    pub fn text(&self) -> String {
+        let layout = self.layout.map(|layout| format!("cluster {layout}"));
+        let shards = self.shards.iter().map(Checkpoint::text);
+        layout
+            .into_iter()
+            .chain(shards)
+            .collect::<Vec<_>>()
+            .join(";")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cluster_has_one_position_for_each_shard() {
+        for (text, shards) in [("abc 77 3/5", 1), ("cluster 9;abc 77 0/0;def 5 0/2", 2)] {
+            let checkpoint = ImportCheckpoint::parse(text.as_bytes()).unwrap();
+            assert_eq!(
+                (&*checkpoint.text(), checkpoint.shards.len()),
+                (text, shards)
+            );
+        }
+        // An importer that knows only single servers must not resume from it.
+        assert_eq!(Checkpoint::parse(b"cluster 9;abc 77 0/0"), None);
+        assert_eq!(ImportCheckpoint::parse(b"cluster 9;"), None);
+    }
 
     #[test]
     fn both_formats_are_read() {

@@ -10,9 +10,13 @@ mod checkpoint;
 mod conn;
 pub mod limits;
 mod source;
+mod tls;
+mod uri;
 
-pub use checkpoint::Checkpoint;
+pub use checkpoint::{Checkpoint, ImportCheckpoint};
 #[doc(hidden)]
 pub use conn::IO_TIMEOUT as PATIENCE;
-pub use conn::{Conn, IO_TIMEOUT, Uri};
+pub use conn::{Conn, IO_TIMEOUT};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply};
+pub use tls::{TlsOptions, Verify};
+pub use uri::Uri;

@@ -6,7 +6,7 @@
 use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 
 use pontoon_resp::{Parser, put_request};
 
@@ -17,6 +17,8 @@ use crate::limits::SOURCE_ARGS_MAX;
 const ACK_EVERY: Duration = Duration::from_secs(1);
 /// The longest line of its answers, bytes.
 const LINE_LEN_MAX: usize = 1024;
+/// The newest Valkey whose RDB format and replication stream can be read.
+const VALKEY_VERSION: &[u8] = b"9.1.0";
 
 /// A place in the history of a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,7 +116,14 @@ impl Source {
             let port = port.to_string();
             conn.ask(&[b"REPLCONF", b"listening-port", port.as_bytes()])?;
         }
-        conn.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
+        // Other servers ignore the last capability; a Pontoon then sends every value exactly.
+        let words = "REPLCONF capa eof capa psync2 capa pontoon".split(' ');
+        conn.ask(&words.map(str::as_bytes).collect::<Vec<_>>())?;
+        // Valkey sends an old RDB version to a replica that announces none, and closes the link if
+        // that cannot hold the data. Redis replies with an error, which does no harm.
+        conn.queue(&[b"REPLCONF", b"version", VALKEY_VERSION]);
+        conn.send()?;
+        conn.reply()?;
         let mut parser = Parser::new();
         parser.args_max = SOURCE_ARGS_MAX;
         Ok(Source {
@@ -190,7 +199,7 @@ impl Source {
                 };
                 Ok(SyncReply::Copies)
             }
-            _ => bail!("the source refused replication: {line}"),
+            _ => Err(anyhow!(line.clone()).context("the source refused replication")),
         }
     }
 
@@ -347,7 +356,9 @@ fn drop_limit(words: &mut Vec<Vec<u8>>) {
     let mut at = 2;
     while let Some(word) = words.get(at) {
         at += match &word.to_ascii_lowercase()[..] {
-            b"nomkstream" => 1,
+            b"nomkstream" | b"keepref" | b"delref" | b"acked" => 1,
+            b"idmpauto" => 2,
+            b"idmp" => 3,
             b"maxlen" | b"minid" => {
                 2 + usize::from(words.get(at + 1).is_some_and(|mark| mark == b"="))
             }
@@ -490,6 +501,10 @@ mod tests {
             (
                 "xadd s nomkstream limit 10 minid = 3-0 7-0 f v",
                 "xadd s nomkstream minid = 3-0 7-0 f v",
+            ),
+            (
+                "XADD s DELREF IDMP limit 1 MAXLEN = 5 LIMIT 10 7-0 f v",
+                "XADD s DELREF IDMP limit 1 MAXLEN = 5 7-0 f v",
             ),
             ("XADD s 7-0 limit 1", "XADD s 7-0 limit 1"),
             ("XTRIM s MAXLEN = 5 LIMIT 10", "XTRIM s MAXLEN = 5"),

@@ -5,96 +5,115 @@
 //!
 //! **Invariant**: unless the counts prove that no key is missing, every key is looked for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-
-use anyhow::bail;
 
 use pontoon_keyspace::IMPORT;
 
-use super::Args;
-use super::follower::Follower;
+use super::control::{self, Counts, Scan};
+use super::live::session::{Follow, Session};
 use super::report::Compared;
-use super::verify::{self, BATCH_KEYS, Found};
+use super::verify::{self, BATCH_KEYS};
 use crate::cli::redis::Conn;
 
 /// How long values are compared beyond the requested number.
 const VALUES_BUDGET: Duration = Duration::from_secs(2);
-/// How often the replication stream is read during a comparison.
+/// How often the source's changes are applied during a comparison.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Differences after which the comparison stops.
+/// Differences after which the comparison of a shard stops.
 const DIFFERENCES_MAX: usize = 1000;
 
-/// A database's keys, and how many of them have an expiry time.
-#[derive(Clone, Copy, Default)]
-struct Counts {
-    keys: u64,
-    expiring: u64,
-}
-
 /// The key counts of a server's databases, without the key that holds the checkpoint.
-fn counts(server: &mut Conn) -> anyhow::Result<Vec<(u32, Counts)>> {
+fn counts(server: &mut Conn) -> anyhow::Result<BTreeMap<u32, Counts>> {
     server.ask(&[b"SELECT", b"0"])?;
     // A cluster node answers with a redirection unless it owns the key's slot.
     let ttl = server.ask(&[b"PTTL", IMPORT]).ok();
     let ttl = ttl.and_then(|ttl| ttl.as_int()).unwrap_or(-2);
-    let without_checkpoint = |(db, keys, expiring): (u32, u64, u64)| {
-        let keys = keys.saturating_sub(u64::from(db == 0 && ttl != -2));
-        let expiring = expiring.saturating_sub(u64::from(db == 0 && ttl >= 0));
-        (db, Counts { keys, expiring })
-    };
-    Ok(server
-        .databases()?
-        .into_iter()
-        .map(without_checkpoint)
-        .collect())
+    let mut databases = control::databases(server)?;
+    if let Some(first) = databases.get_mut(&0) {
+        first.keys = first.keys.saturating_sub(u64::from(ttl != -2));
+        first.expiring = first.expiring.saturating_sub(u64::from(ttl >= 0));
+    }
+    Ok(databases)
 }
 
-struct Comparison<'a> {
-    follower: &'a mut Follower,
-    result: Compared,
-    stepped: Instant,
+/// Whether a database's counts can be right, and whether every key must be looked for to be sure.
+fn judge(expected: Counts, found: Counts, merged: bool) -> (bool, bool) {
+    // Each side deletes expired keys in its own time, so only the others must match exactly.
+    let lasting = |counts: Counts| counts.keys.saturating_sub(counts.expiring);
+    let is_enough = lasting(found) + expected.uncertain >= lasting(expected);
+    let is_not_too_many = merged || lasting(found) <= lasting(expected) + found.uncertain;
+    let right = is_enough && is_not_too_many;
+    let is_fewer =
+        found.expiring < expected.expiring || right && lasting(found) < lasting(expected);
+    (right, merged || is_fewer)
 }
 
 /// Compares both sides once.
-pub fn run(follower: &mut Follower, args: &Args) -> anyhow::Result<Compared> {
-    let source = counts(&mut follower.control.conn)?;
-    let service = counts(&mut follower.loader.service)?;
-    let total = source.iter().map(|(_, db)| db.keys).sum::<u64>().max(1);
-    let every_value = !follower.control.has_byte_offsets;
-    let mut comparison = Comparison {
-        follower,
-        result: Compared::default(),
-        stepped: Instant::now(),
-    };
-    let databases: BTreeSet<u32> = source.iter().chain(&service).map(|db| db.0).collect();
+pub fn run<'a, F: Follow<'a>>(
+    session: &Session<'a>,
+    followers: &mut [F],
+) -> anyhow::Result<Compared> {
+    let args = session.topology.args;
+    let mut shards = Vec::new();
+    for follower in followers.iter_mut() {
+        shards.push(counts(&mut follower.shard().control.conn)?);
+    }
+    let service = counts(&mut followers[0].shard().loader.service)?;
+    let mut source: BTreeMap<u32, Counts> = BTreeMap::new();
+    for (db, counts) in shards.iter().flatten() {
+        let sum = source.entry(*db).or_default();
+        sum.keys += counts.keys;
+        sum.expiring += counts.expiring;
+        sum.uncertain += counts.uncertain;
+    }
+    let (mut result, mut every_key) = (Compared::default(), BTreeSet::new());
+    let databases: BTreeSet<u32> = source.keys().chain(service.keys()).copied().collect();
     for db in databases {
-        let of = |all: &[(u32, Counts)]| all.iter().find(|d| d.0 == db).map(|d| d.1);
-        let (expected, found) = (
-            of(&source).unwrap_or_default(),
-            of(&service).unwrap_or_default(),
-        );
-        // Each side deletes expired keys in its own time, so only the others must match exactly.
-        let lasting = |counts: Counts| counts.keys.saturating_sub(counts.expiring);
-        let right =
-            lasting(found) == lasting(expected) || args.merge && lasting(found) > lasting(expected);
-        comparison
-            .result
+        let [expected, found] = [&source, &service].map(|all| all.get(&db).copied());
+        let (expected, found) = (expected.unwrap_or_default(), found.unwrap_or_default());
+        let (right, needs_every_key) = judge(expected, found, args.merge);
+        result
             .databases
             .push((db, expected.keys, found.keys, right));
-        let share = expected.keys as f64 / total as f64;
-        let extent = Extent {
-            values: if every_value {
-                usize::MAX
-            } else {
-                (args.samples as f64 * share).ceil() as usize
-            },
-            budget: VALUES_BUDGET.mul_f64(if args.samples > 0 { share } else { 0.0 }),
-            every_key: args.merge || found.expiring < expected.expiring,
-        };
-        comparison.database(db, &extent)?;
+        every_key.extend(needs_every_key.then_some(db));
     }
-    Ok(comparison.result)
+    let total = |all: &BTreeMap<u32, Counts>| all.values().map(|db| db.keys).sum::<u64>().max(1);
+    let parts = session.each(followers, |follower| {
+        let (own, compares_all) = (
+            &shards[follower.shard().index],
+            follower.shard().compares_all,
+        );
+        let mut comparison = Comparison {
+            follower,
+            result: Compared::default(),
+            stepped: Instant::now(),
+        };
+        for &(db, ..) in &result.databases {
+            let keys = own.get(&db).map_or(0, |counts| counts.keys) as f64;
+            let values = (args.samples as f64 * keys / total(&source) as f64).ceil() as usize;
+            // The shards are compared at the same time, so each has the whole budget.
+            let share = if args.samples > 0 {
+                keys / total(own) as f64
+            } else {
+                0.0
+            };
+            let extent = Extent {
+                values: if compares_all { usize::MAX } else { values },
+                budget: VALUES_BUDGET.mul_f64(share),
+                every_key: every_key.contains(&db),
+            };
+            if own.contains_key(&db) || db == 0 {
+                comparison.database(db, &extent)?;
+            }
+        }
+        Ok(comparison.result)
+    })?;
+    for part in parts {
+        result.samples += part.samples;
+        result.differing.extend(part.differing);
+    }
+    Ok(result)
 }
 
 /// How much of a database is compared.
@@ -107,59 +126,65 @@ struct Extent {
     every_key: bool,
 }
 
-impl Comparison<'_> {
-    fn database(&mut self, db: u32, extent: &Extent) -> anyhow::Result<()> {
-        let recent = self.follower.recent.keys.iter();
+/// The comparison of one shard.
+struct Comparison<'f, F> {
+    follower: &'f mut F,
+    result: Compared,
+    stepped: Instant,
+}
+
+impl<F> Comparison<'_, F> {
+    fn database<'a>(&mut self, db: u32, extent: &Extent) -> anyhow::Result<()>
+    where
+        F: Follow<'a>,
+    {
+        let recent = self.follower.shard().recent.keys.iter();
         let recent = recent.filter(|name| name.0 == db && extent.values > 0);
-        let recent: BTreeSet<Vec<u8>> = recent.map(|name| name.1.clone()).collect();
-        for keys in recent.iter().collect::<Vec<_>>().chunks(BATCH_KEYS) {
-            self.values(db, keys.iter().map(|key| &key[..]).collect())?;
+        let recent: Vec<Vec<u8>> = recent.map(|name| name.1.clone()).collect();
+        for keys in recent.chunks(BATCH_KEYS) {
+            self.values(db, keys.to_vec())?;
         }
         let (began, before) = (Instant::now(), self.result.samples);
-        let (mut cursor, count) = (b"0".to_vec(), BATCH_KEYS.to_string());
+        let mut scan = Scan::new(db, BATCH_KEYS);
         // After a write the result is not final, whatever the rest of the scan finds.
-        while self.result.differing.len() < DIFFERENCES_MAX && !self.follower.written {
+        while self.result.differing.len() < DIFFERENCES_MAX && !self.follower.shard().written {
             let by_value =
                 self.result.samples - before < extent.values || began.elapsed() < extent.budget;
             if !by_value && !extent.every_key {
                 break;
             }
-            let source = &mut self.follower.control.conn;
-            source.ask(&[b"SELECT", db.to_string().as_bytes()])?;
-            let page = source.ask(&[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
-            let [next, keys] = page.as_slice().unwrap_or_default() else {
-                bail!("unexpected reply to SCAN at the source");
+            let shard = self.follower.shard();
+            let Some(mut keys) = scan.page(&mut shard.control.conn)? else {
+                break;
             };
-            let keys = keys.as_slice().unwrap_or_default().iter();
-            let keys = keys.filter_map(|key| key.as_bytes());
-            let mut keys: Vec<&[u8]> = keys.filter(|key| !recent.contains(*key)).collect();
+            keys.retain(|key| recent.binary_search(key).is_err());
             if !by_value {
-                keys = missing(&mut self.follower.loader.service, db, keys)?;
+                keys = missing(&mut shard.loader.service, db, keys)?;
             }
             self.values(db, keys)?;
-            cursor = next.as_bytes().unwrap_or(b"0").to_vec();
-            if cursor == b"0" {
-                break;
-            }
         }
         Ok(())
     }
 
-    fn values(&mut self, db: u32, mut keys: Vec<&[u8]>) -> anyhow::Result<()> {
-        keys.retain(|key| (db, *key) != (0, IMPORT));
-        let expected = verify::read(&mut self.follower.control.conn, db, &keys)?;
-        let found = verify::read(&mut self.follower.loader.service, db, &keys)?;
-        for ((key, expected), found) in keys.iter().zip(expected).zip(found) {
-            let is_readable = matches!(
-                expected,
-                Some(Found {
-                    fingerprint: Some(_),
-                    ..
-                })
-            );
+    fn values<'a>(&mut self, db: u32, mut keys: Vec<Vec<u8>>) -> anyhow::Result<()>
+    where
+        F: Follow<'a>,
+    {
+        keys.retain(|key| (db, &key[..]) != (0, IMPORT));
+        let (shard, mut expected) = (self.follower.shard(), Vec::new());
+        shard.control.fetch(db, &keys, &mut |key, fetched| {
+            expected.push((key.to_vec(), fetched.expected()));
+            Ok(())
+        })?;
+        let keys: Vec<&[u8]> = expected.iter().map(|(key, _)| &key[..]).collect();
+        let found = verify::read(&mut shard.loader.service, db, &keys)?;
+        for ((key, expected), found) in expected.into_iter().zip(found) {
+            let is_readable = expected
+                .as_ref()
+                .is_some_and(|key| key.fingerprint.is_some());
             self.result.samples += usize::from(is_readable);
             if let Some(how) = verify::difference(expected.as_ref(), found.as_ref()) {
-                self.result.differing.push((db, key.to_vec(), how));
+                self.result.differing.push((db, key, how));
             }
         }
         if self.stepped.elapsed() >= STEP_INTERVAL {
@@ -171,7 +196,7 @@ impl Comparison<'_> {
 }
 
 /// Those of the keys that the service does not have.
-fn missing<'k>(service: &mut Conn, db: u32, keys: Vec<&'k [u8]>) -> anyhow::Result<Vec<&'k [u8]>> {
+fn missing(service: &mut Conn, db: u32, keys: Vec<Vec<u8>>) -> anyhow::Result<Vec<Vec<u8>>> {
     service.ask(&[b"SELECT", db.to_string().as_bytes()])?;
     keys.iter().for_each(|key| service.queue(&[b"EXISTS", key]));
     service.send()?;
@@ -182,4 +207,31 @@ fn missing<'k>(service: &mut Conn, db: u32, keys: Vec<&'k [u8]>) -> anyhow::Resu
         }
     }
     Ok(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_allow_only_for_keys_that_may_have_expired() {
+        let counts = |(keys, expiring, uncertain)| Counts {
+            keys,
+            expiring,
+            uncertain,
+        };
+        for (expected, found, merged, verdict) in [
+            ((10, 2, 0), (10, 2, 0), false, (true, false)),
+            ((10, 2, 0), (9, 1, 0), false, (true, true)),
+            ((10, 2, 0), (9, 2, 0), false, (false, false)),
+            ((10, 2, 0), (11, 2, 0), false, (false, false)),
+            ((10, 2, 0), (11, 2, 0), true, (true, true)),
+            // A hash has lost its last field on one side.
+            ((10, 0, 1), (9, 0, 0), false, (true, true)),
+            ((9, 0, 0), (10, 0, 1), false, (true, false)),
+            ((10, 0, 1), (8, 0, 0), false, (false, false)),
+        ] {
+            assert_eq!(judge(counts(expected), counts(found), merged), verdict);
+        }
+    }
 }

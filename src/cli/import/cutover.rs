@@ -1,136 +1,168 @@
 //! The end of a live import: following until the cut-over, catching up, and comparing.
 //!
-//! **Invariants.** A result is complete only if the service has the source's whole stream and no
-//! client wrote to the source from the start of the comparison on. The source's writers stay paused
-//! only after a complete cut-over.
+//! **Invariants.** A result is complete only if the service was up to date with every shard and no
+//! client wrote to any of them from the start of the comparison to its end. The source's writers
+//! stay paused only after a complete cut-over.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 
-use indicatif::HumanBytes;
+use pontoon_keyspace::IMPORT;
 use pontoon_term::progress::Progress;
 
+use super::compare;
 use super::control::Pause;
-use super::follower::{Follower, HOW_TO_RESUME};
+use super::follower::HOW_TO_RESUME;
+use super::live::fetch::Fetched;
+use super::live::session::{Follow, Session, Shard};
 use super::report::Report;
-use super::{Args, compare};
-use crate::cli::redis::Conn;
+use super::signals::Asked;
 
-/// How often the source is asked for its offset. This also keeps that connection from idling out.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Comparisons that are tried while the source keeps changing.
 const ROUNDS_MAX: usize = 3;
-/// How long catching up may make no progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// For a source without byte offsets: the silence that stands for the end of its stream.
-const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
-/// Follows the source until the cut-over is requested.
-pub fn follow(follower: &mut Follower) -> anyhow::Result<()> {
-    let progress = Progress::new("changes");
-    let (mut shown, mut polled) = (0, Instant::now());
-    let mut end = follower.source_offset()?;
-    while !follower.asked.cut_over.load(Relaxed) {
-        follower.step()?;
-        if polled.elapsed() >= POLL_INTERVAL {
-            (polled, end) = (Instant::now(), follower.source_offset()?);
-        }
-        let behind = end.saturating_sub(follower.source.place().offset);
-        let changes = follower.report.changes;
-        progress.advance(changes - shown, || format!("{} behind", HumanBytes(behind)));
-        shown = changes;
-    }
-    Ok(())
-}
-
-/// Catches up and compares. With --follow, the source's writers are paused over a new connection.
-pub fn finish(
-    args: &Args,
-    mut follower: Follower,
-    connect: impl Fn() -> anyhow::Result<Conn>,
+/// With --follow, waits for the cut-over and pauses the writers. Then catches up and compares.
+pub fn run<'a, F: Follow<'a>>(
+    session: &Session<'a>,
+    asked: &Asked,
+    mut followers: Vec<F>,
+    mut report: Report,
 ) -> anyhow::Result<Report> {
-    let mut pause = None;
+    let (topology, args) = (session.topology, session.topology.args);
+    let followers = &mut followers[..];
+    let mut pauses = Vec::new();
     if args.follow {
-        refuse_replica(&mut follower)?;
-    }
-    if args.follow && args.pause > 0 {
-        // The writers should not have to wait for a backlog.
-        if follower.control.has_byte_offsets {
-            catch_up(&mut follower)?;
+        let progress = Progress::new("changes");
+        session.each(followers, |follower| follow(follower, asked, &progress))?;
+        drop(progress);
+        check_primaries(session, followers)?;
+        if args.pause > 0 {
+            session.each(followers, F::prepare)?;
+            pauses = pause(session, F::NEEDS_PAUSE, &mut report)?;
         }
-        pause = Some(Pause::begin(
-            connect()?,
-            Duration::from_secs(args.pause.into()),
-        )?);
     }
-    catch_up(&mut follower)?;
-    for _ in 0..ROUNDS_MAX {
-        follower.written = false;
-        let mut compared = compare::run(&mut follower, args)?;
-        if let Some(pause) = pause.as_ref().filter(|_| compared.is_equal()) {
-            pause.extend(&mut follower.control)?;
+    for round in 0..ROUNDS_MAX {
+        session.each(followers, |follower| follower.settle(round))?;
+        let mut compared = compare::run(session, followers)?;
+        let mut is_repairable = false;
+        if compared.is_equal() {
+            for (pause, follower) in pauses.iter().zip(followers.iter_mut()) {
+                pause.extend(&mut follower.shard().control)?;
+            }
+        } else {
+            for follower in followers.iter_mut() {
+                is_repairable |= follower.distrust();
+            }
         }
-        catch_up(&mut follower)?;
-        compared.moving = follower.written;
-        follower.report.compared = Some(compared);
-        if !follower.written {
+        let is_moving = session.each(followers, F::was_written)?.contains(&true);
+        compared.moving = is_moving;
+        report.compared = Some(compared);
+        if !is_moving && !is_repairable {
             break;
         }
     }
-    if args.follow {
-        refuse_replica(&mut follower)?;
+    check_primaries(session, followers)?;
+    for follower in followers.iter_mut() {
+        follower.conclude()?;
     }
-    let is_shard = follower.control.is_shard;
-    let mut report = follower.finish()?;
-    if is_shard {
-        report.leave_out("the other shards: the source is one node of a Redis Cluster");
+    let owner = topology.nodes.iter().position(|node| node.holds(IMPORT));
+    remove_checkpoint(followers[owner.unwrap_or(0)].shard(), owner.is_some())?;
+    // Every shard has its own copy of the same libraries.
+    let mut functions = 0;
+    for follower in followers {
+        let part = std::mem::replace(&mut follower.shard().report, Report::new(String::new()));
+        functions = functions.max(part.functions);
+        report.absorb(part);
     }
-    if let Some(pause) = pause.filter(|_| report.is_clean()) {
-        pause.keep();
+    report.functions = functions;
+    report.unverified.sort();
+    report.unverified.dedup();
+    if report.is_clean() && !pauses.is_empty() {
+        pauses.into_iter().for_each(Pause::keep);
         report.paused_s = args.pause;
     }
     Ok(report)
 }
 
-/// Pausing a replica only freezes its stream, while its primary goes on acknowledging writes.
-fn refuse_replica(follower: &mut Follower) -> anyhow::Result<()> {
-    if let Some(primary) = follower.control.replication()?.primary() {
-        follower.checkpoint()?;
-        bail!(
-            "cut-over refused: the source is a replica, and its primary {primary} would keep \
-             accepting writes; {HOW_TO_RESUME} and with the primary as the source"
-        );
+/// Follows a shard until the cut-over is requested.
+fn follow<'a>(
+    follower: &mut impl Follow<'a>,
+    asked: &Asked,
+    progress: &Progress,
+) -> anyhow::Result<()> {
+    let mut shown = 0;
+    while !asked.cut_over.load(Relaxed) {
+        follower.step()?;
+        let changes = follower.shard().report.changes;
+        progress.advance(changes - shown, || follower.backlog());
+        shown = changes;
     }
     Ok(())
 }
 
-/// Applies everything that has happened at the source by now.
-fn catch_up(follower: &mut Follower) -> anyhow::Result<()> {
-    let goal = follower.source_offset()?;
-    let began = Instant::now();
-    let (mut progressed, mut polled) = (began, began);
-    loop {
-        let is_done = if follower.control.has_byte_offsets {
-            follower.has_applied(goal)
-        } else {
-            // Only the comparison, which then covers every key, can tell.
-            progressed.elapsed() >= QUIET_PERIOD || began.elapsed() >= STALL_TIMEOUT
-        };
-        if is_done {
-            return Ok(());
-        }
-        if follower.step()? {
-            progressed = Instant::now();
-        }
-        ensure!(
-            progressed.elapsed() < STALL_TIMEOUT,
-            "the source's last changes did not arrive; {HOW_TO_RESUME}"
-        );
-        if polled.elapsed() >= POLL_INTERVAL {
-            polled = Instant::now();
-            follower.source_offset()?;
+/// Pauses the writers of all shards, in the order of the shards, or of none.
+fn pause(
+    session: &Session<'_>,
+    is_required: bool,
+    report: &mut Report,
+) -> anyhow::Result<Vec<Pause>> {
+    let topology = session.topology;
+    let full = Duration::from_secs(topology.args.pause.into());
+    let pauses = topology.parallel(&topology.nodes, |_, node| {
+        Pause::begin(topology.connect(&node.uri)?, full)
+    })?;
+    match pauses.into_iter().collect() {
+        Ok(pauses) => Ok(pauses),
+        Err::<_, String>(error) if is_required => bail!(
+            "cannot pause the source's writers; stop them yourself and use --pause 0: {error}"
+        ),
+        Err(error) => {
+            let note = format!(
+                "the source's writers are NOT paused, because CLIENT PAUSE is refused \
+                 ({error:.200}); whatever they write after the comparison is not imported"
+            );
+            eprintln!("warning: {note}");
+            report.note(note);
+            Ok(Vec::new())
         }
     }
+}
+
+/// Makes sure that the servers that were read are still the ones that clients write to.
+fn check_primaries<'a>(
+    session: &Session<'a>,
+    followers: &mut [impl Follow<'a>],
+) -> anyhow::Result<()> {
+    session.topology.check()?;
+    if !session.topology.args.follow {
+        return Ok(());
+    }
+    for follower in followers {
+        // Pausing a replica only freezes its stream, while its primary goes on accepting writes.
+        if let Some(primary) = follower.shard().control.replication()?.primary() {
+            follower.conclude()?;
+            bail!(
+                "cut-over refused: the source is a replica, and its primary {primary} would keep \
+                 accepting writes; {HOW_TO_RESUME} and with the primary as the source"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the checkpoint by the source's key of that name, if the shard has one.
+fn remove_checkpoint(shard: &mut Shard<'_>, may_have_key: bool) -> anyhow::Result<()> {
+    let (loader, report) = (&mut shard.loader, &mut shard.report);
+    loader.delete(0, IMPORT, report)?;
+    if may_have_key {
+        let mut install = |key: &[u8], fetched: Fetched| match fetched {
+            // If the key exists at all, the copy has reported it.
+            Fetched::Absent | Fetched::Unreadable(_) => Ok(()),
+            fetched => fetched.install(0, key, loader, report),
+        };
+        shard.control.fetch(0, &[IMPORT.to_vec()], &mut install)?;
+    }
+    loader.finish(report)
 }

@@ -1,31 +1,29 @@
-//! Applies a live source's replication stream to the service, and saves checkpoints.
+//! Applies one shard's replication stream to the service, and saves checkpoints.
 //!
-//! **Invariants.** Outside a resync, a transaction of the source is never split. A checkpoint is
-//! saved only if the lease was held while its changes were applied, and never in the middle of a
-//! resync. A change that cannot be applied is in the report, in INFO and in the checkpoint.
+//! **Invariants.** A transaction of the source is split only by a resync, or by a flush of one
+//! shard of a cluster. A checkpoint is never saved in the middle of a resync. A change that cannot
+//! be applied is in the report, in INFO and in the checkpoint. A shard changes only the keys of its
+//! own slots, so the order between shards does not matter.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use indicatif::HumanBytes;
 
 use pontoon_common::limits::ARGS_MAX;
 use pontoon_common::secret::without_arguments;
 use pontoon_engine::command::args::is;
-use pontoon_keyspace::IMPORT;
-use pontoon_psync::{Change, Checkpoint, ReplEvent, ReplOffset, Source};
+use pontoon_psync::{Change, ReplEvent, ReplOffset, Source};
 use pontoon_resp::Value;
-use pontoon_server::replicaof::rewrite;
+use pontoon_server::replicaof::{dropped, has_no_effect, rewrite};
 
-use super::control::Control;
-use super::lease::Lease;
-use super::loader::{Loader, is_hopeless};
-use super::report::Report;
-use super::requests;
-use super::resync::{Name, Resync, Snapshot};
-use super::signals::Asked;
-use crate::cli::redis::Conn;
+use super::control::RESHARDED;
+use super::live::session::{self, Follow, Shard};
+use super::live::slots::Slots;
+use super::loader::is_hopeless;
+use super::requests::{self, ShardEffect};
+use super::resync::Resync;
 
 /// Changes and their bytes that make one transaction, unless one of the source is larger.
 const BATCH_CHANGES: usize = 1000;
@@ -33,59 +31,23 @@ const BATCH_LEN: usize = 1024 * 1024;
 /// Between checkpoints while the source changes, and while it is idle.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the checkpoint of an abandoned import stays in the service, in milliseconds.
-const CHECKPOINT_TTL_MS: &[u8] = b"86400000";
-/// Recently changed keys that are remembered for the comparison, and the longest such name.
-const RECENT_KEYS_MAX: usize = 1000;
-const RECENT_KEY_LEN_MAX: usize = 4096;
-/// A key that the source deletes this close to its expiry time has expired, in milliseconds.
+/// The most by which those intervals are multiplied when several shards save checkpoints.
+const CHECKPOINT_SPREAD_MAX: usize = 10;
+/// How often the source is asked for its offset. This also keeps that connection from idling out.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long catching up may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// For a source without byte offsets: the silence that stands for the end of its stream.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// A key or field that the source deletes this close to its expiry time has expired, in ms.
 const EXPIRY_SLACK_MS: i64 = 100;
 
 pub const HOW_TO_RESUME: &str = "to resume, run the same command again without --flush";
 
-/// Writes the key that holds the checkpoint.
-pub fn save(service: &mut Conn, lease: &Lease, value: &[u8]) -> anyhow::Result<()> {
-    let mut words: Vec<&[u8]> = vec![b"SET", IMPORT, value];
-    // A service that grants no lease stops expiring keys while this key has a time to live.
-    if lease.is_granted() {
-        words.extend([&b"PX"[..], CHECKPOINT_TTL_MS]);
-    }
-    service.ask(&[b"SELECT", b"0"])?;
-    service.ask(&words).context("cannot save the checkpoint")?;
-    Ok(())
-}
-
-/// The keys that changed last. A loss at the end of the stream shows in these first.
-#[derive(Default)]
-pub struct Recent {
-    pub keys: BTreeSet<Name>,
-    order: VecDeque<Name>,
-}
-
-impl Recent {
-    fn add(&mut self, name: Name) {
-        if name.1.len() <= RECENT_KEY_LEN_MAX && self.keys.insert(name.clone()) {
-            self.order.push_back(name);
-        }
-        if self.order.len() > RECENT_KEYS_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.keys.remove(&oldest);
-        }
-    }
-}
-
 /// Applies the source's changes to the service.
-pub struct Follower {
-    pub source: Source,
-    pub control: Control,
-    pub loader: Loader,
-    pub report: Report,
-    pub recent: Recent,
-    pub asked: Asked,
-    /// A client has written to the source since this was last cleared. Expiry does not count.
-    pub written: bool,
-    lease: Lease,
+pub struct Follower<'a> {
+    shard: Shard<'a>,
+    source: Source,
     resync: Option<Resync>,
     batch: Vec<Change>,
     batch_len: usize,
@@ -93,78 +55,135 @@ pub struct Follower {
     known: Vec<u32>,
     /// Up to here the service has everything.
     applied: ReplOffset,
+    /// Where the source's stream ended when it was last asked, and when that was.
+    end: u64,
+    polled: Instant,
     /// When the last checkpoint was saved, and whether the service has changed since.
     saved: Option<Instant>,
     dirty: bool,
 }
 
-impl Follower {
-    pub fn new(
-        source: Source,
-        control: Control,
-        loader: Loader,
-        lease: Lease,
-        report: Report,
-        asked: Asked,
-    ) -> Follower {
-        Follower {
-            applied: source.place().clone(),
-            source,
-            control,
-            loader,
-            report,
-            recent: Recent::default(),
-            asked,
-            written: true,
-            lease,
-            resync: None,
-            batch: Vec::new(),
-            batch_len: 0,
-            known: vec![0],
-            saved: None,
-            dirty: false,
-        }
+impl<'a> Follow<'a> for Follower<'a> {
+    const NEEDS_PAUSE: bool = true;
+
+    fn shard(&mut self) -> &mut Shard<'a> {
+        &mut self.shard
     }
 
-    /// Where the source's stream ends now.
-    pub fn source_offset(&mut self) -> anyhow::Result<u64> {
-        self.control.replication()?.offset(&self.source.place().id)
-    }
-
-    /// Copies the keys of all changes up to now instead of replaying those changes.
-    pub fn begin_resync(&mut self) -> anyhow::Result<()> {
-        self.resync = Some(Resync::new(self.source_offset()?));
-        Ok(())
-    }
-
-    /// Whether the service has everything up to this offset.
-    pub fn has_applied(&self, offset: u64) -> bool {
-        self.resync.is_none() && self.applied.offset >= offset
-    }
-
-    /// Applies what has arrived, waiting at most a tick for it. Returns whether there was anything.
-    pub fn step(&mut self) -> anyhow::Result<bool> {
+    fn step(&mut self) -> anyhow::Result<bool> {
         let stepped = self.advance();
         self.check_stop()?;
         stepped
     }
 
-    pub fn check_stop(&self) -> anyhow::Result<()> {
-        if self.asked.stop.load(Relaxed) {
+    fn check_stop(&self) -> anyhow::Result<()> {
+        if self.shard.session.topology.is_stopped() {
             bail!("stopped at offset {}; {HOW_TO_RESUME}", self.applied.offset);
         }
         Ok(())
     }
 
+    fn backlog(&self) -> String {
+        let behind = self.end.saturating_sub(self.source.place().offset);
+        format!("{} behind", HumanBytes(behind))
+    }
+
+    fn prepare(&mut self) -> anyhow::Result<()> {
+        if self.shard.control.has_byte_offsets {
+            self.catch_up()?;
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, round: usize) -> anyhow::Result<()> {
+        // Each round ends by catching up.
+        if round == 0 {
+            self.catch_up()?;
+        }
+        self.shard.written = false;
+        Ok(())
+    }
+
+    fn was_written(&mut self) -> anyhow::Result<bool> {
+        self.catch_up()?;
+        Ok(self.shard.written)
+    }
+
+    fn distrust(&mut self) -> bool {
+        false
+    }
+
+    fn conclude(&mut self) -> anyhow::Result<()> {
+        self.checkpoint()
+    }
+}
+
+impl<'a> Follower<'a> {
+    /// With `resync`, the keys of all changes up to now are copied instead of replaying those.
+    pub fn new(source: Source, shard: Shard<'a>, resync: bool) -> anyhow::Result<Follower<'a>> {
+        let mut follower = Follower {
+            applied: source.place().clone(),
+            shard,
+            source,
+            resync: None,
+            batch: Vec::new(),
+            batch_len: 0,
+            known: vec![0],
+            end: 0,
+            polled: Instant::now(),
+            saved: None,
+            dirty: false,
+        };
+        follower.poll()?;
+        follower.resync = resync.then(|| Resync::new(follower.end));
+        Ok(follower)
+    }
+
+    /// Asks where the source's stream ends now.
+    fn poll(&mut self) -> anyhow::Result<()> {
+        let info = self.shard.control.replication();
+        let end = info.and_then(|info| info.offset(&self.source.place().id));
+        (self.end, self.polled) = (end.with_context(interrupted)?, Instant::now());
+        Ok(())
+    }
+
+    /// Applies everything that has happened at the source by now.
+    fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.poll()?;
+        let (goal, began) = (self.end, Instant::now());
+        let mut progressed = began;
+        loop {
+            let is_done = if self.shard.control.has_byte_offsets {
+                self.resync.is_none() && self.applied.offset >= goal
+            } else {
+                // Only the comparison, which then covers every key, can tell.
+                progressed.elapsed() >= QUIET_PERIOD || began.elapsed() >= STALL_TIMEOUT
+            };
+            if is_done {
+                return Ok(());
+            }
+            if self.step()? {
+                progressed = Instant::now();
+            }
+            ensure!(
+                progressed.elapsed() < STALL_TIMEOUT,
+                "the source's last changes did not arrive; {HOW_TO_RESUME}"
+            );
+        }
+    }
+
     fn advance(&mut self) -> anyhow::Result<bool> {
+        if self.polled.elapsed() >= POLL_INTERVAL {
+            self.poll()?;
+        }
         let place = self.source.place();
         let mut has_work = false;
         if let Some(resync) = &mut self.resync {
-            resync.read(&mut self.control, &place.id, place.offset)?;
+            resync.read(&mut self.shard.control, &place.id, place.offset)?;
             has_work = resync.is_due(place.offset) && !self.source.within();
         }
-        self.source.alive()?;
-        let has_work = has_work || self.source.wait()?;
+        self.source.alive().with_context(interrupted)?;
+        let has_work = has_work || self.source.wait().with_context(interrupted)?;
         while let Some(told) = self.source.next_told()? {
             if let ReplEvent::Change(change) = told {
                 self.install(self.source.place().offset - 1)?;
@@ -180,6 +199,8 @@ impl Follower {
         } else {
             IDLE_CHECKPOINT_INTERVAL
         };
+        let shards = self.shard.session.topology.nodes.len();
+        let interval = interval * shards.min(CHECKPOINT_SPREAD_MAX) as u32;
         if self.saved.is_none_or(|at| at.elapsed() >= interval) {
             self.checkpoint()?;
         }
@@ -188,16 +209,36 @@ impl Follower {
 
     /// Adds a change to the batch, unless a resync covers it.
     fn accept(&mut self, mut change: Change) -> anyhow::Result<()> {
+        if let Some(slots) = &self.shard.node.slots {
+            match requests::shard_effect(&change) {
+                Some(ShardEffect::Flush(db)) => return self.delete_slots(db, slots),
+                Some(ShardEffect::FlushSlot(slot)) => {
+                    return self.delete_slots(None, &Slots::new(vec![(slot, slot)]));
+                }
+                Some(ShardEffect::Migration) => bail!(RESHARDED),
+                None => {}
+            }
+        }
+        if let Some(what) = dropped(&change.words) {
+            let key = change.words.get(1).map_or(&[][..], Vec::as_slice);
+            self.shard.report.dropped(change.db, key, what);
+        }
+        if has_no_effect(&change.words) {
+            return Ok(());
+        }
         rewrite(&mut change.words);
+        requests::make_repeatable(&mut change.words);
         self.know(change.db)?;
-        self.written = self.written || self.is_write(&change)?;
+        self.shard.written = self.shard.written || self.is_write(&change)?;
         for name in requests::keys_of(&change) {
-            self.recent.add(name);
+            // The other shard deletes its copy, and the two streams have no common order.
+            ensure!(self.shard.node.holds(&name.1), RESHARDED);
+            self.shard.recent.add(name);
         }
         if let Some(resync) = &mut self.resync
             && resync.absorbs(&change, self.source.place().offset)?
         {
-            self.report.changes += 1;
+            self.shard.report.changes += 1;
             return Ok(());
         }
         self.batch_len += change.words.iter().map(Vec::len).sum::<usize>();
@@ -205,24 +246,48 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether a change is anything but a published message or the deletion of an expired key.
-    fn is_write(&mut self, change: &Change) -> anyhow::Result<bool> {
-        Ok(match &change.words[..] {
-            [name, ..] if is(name, "publish") || is(name, "spublish") => false,
-            [name, key] if is(name, "del") || is(name, "unlink") => {
-                let service = &mut self.loader.service;
-                service.ask(&[b"SELECT", change.db.to_string().as_bytes()])?;
-                let ttl = service.ask(&[b"PTTL", key])?.as_int().unwrap_or(-1);
-                ttl == -1 || ttl > EXPIRY_SLACK_MS
-            }
-            _ => true,
+    /// Deletes the keys of these slots in one or all databases, after the earlier changes.
+    fn delete_slots(&mut self, db: Option<u32>, slots: &Slots) -> anyhow::Result<()> {
+        self.apply()?;
+        (self.shard.written, self.dirty) = (true, true);
+        self.shard.report.changes += 1;
+        session::sweep(&mut self.shard.loader.service, db, |_, keys| {
+            keys.retain(|key| slots.holds(key));
+            self.source.alive().with_context(interrupted)
         })
+    }
+
+    /// Whether a change is anything but a published message or the deletion of what has expired.
+    fn is_write(&mut self, change: &Change) -> anyhow::Result<bool> {
+        let count = change.words.len().saturating_sub(2).to_string();
+        let request: Vec<&[u8]> = match &change.words[..] {
+            [name, ..] if is(name, "publish") || is(name, "spublish") => return Ok(false),
+            [name, key] if is(name, "del") || is(name, "unlink") => vec![b"PTTL", key],
+            [name, key, fields @ ..] if is(name, "hdel") && fields.len() < ARGS_MAX / 2 => {
+                let head: [&[u8]; 4] = [b"HPTTL", key, b"FIELDS", count.as_bytes()];
+                head.into_iter()
+                    .chain(fields.iter().map(Vec::as_slice))
+                    .collect()
+            }
+            _ => return Ok(true),
+        };
+        let service = &mut self.shard.loader.service;
+        service.ask(&[b"SELECT", change.db.to_string().as_bytes()])?;
+        service.queue(&request);
+        service.send()?;
+        let reply = self.reply()?;
+        let ttls = reply.as_slice().unwrap_or(std::slice::from_ref(&reply));
+        let is_alive = |ttl: &Value| {
+            ttl.as_int()
+                .is_none_or(|ms| ms == -1 || ms > EXPIRY_SLACK_MS)
+        };
+        Ok(ttls.iter().any(is_alive))
     }
 
     /// Makes sure that the service has a database, before a transaction relies on it.
     fn know(&mut self, db: u32) -> anyhow::Result<()> {
         if !self.known.contains(&db) {
-            super::select(&mut self.loader.service, db)?;
+            super::select(&mut self.shard.loader.service, db)?;
             self.known.push(db);
         }
         Ok(())
@@ -234,7 +299,7 @@ impl Follower {
             return Ok(());
         };
         self.apply()?;
-        snapshot.install(&mut self.loader, &mut self.report)
+        snapshot.install(&mut self.shard.loader, &mut self.shard.report)
     }
 
     /// Applies everything that was read, unless that ends inside a transaction of the source.
@@ -277,7 +342,7 @@ impl Follower {
     /// Tries a transaction. If changes were refused while it was queued, nothing was applied, and
     /// their indexes are returned.
     fn transact(&mut self, batch: &[Change]) -> anyhow::Result<BTreeSet<usize>> {
-        let (service, mut owners) = (&mut self.loader.service, Vec::new());
+        let (service, mut owners) = (&mut self.shard.loader.service, Vec::new());
         service.queue(&[b"MULTI"]);
         requests::for_batch(batch, |words, owner| {
             service.queue(words);
@@ -304,16 +369,19 @@ impl Follower {
         for (result, owner) in results.iter().zip(&owners) {
             if let Some(error) = result.as_error() {
                 let i = owner.with_context(|| error.to_string())?;
+                if requests::was_repeated(&batch[i], error) {
+                    continue;
+                }
                 failed.insert(i);
                 self.skip(&batch[i], error);
             }
         }
-        self.report.changes += (batch.len() - failed.len()) as u64;
+        self.shard.report.changes += (batch.len() - failed.len()) as u64;
         Ok(refused)
     }
 
     fn reply(&mut self) -> anyhow::Result<Value> {
-        let reply = self.loader.service.reply();
+        let reply = self.shard.loader.service.reply();
         match reply
             .with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?
         {
@@ -329,47 +397,24 @@ impl Follower {
             change.words[..change.words.len().min(2)].join(&b' '),
             without_arguments(why),
         );
-        if self.report.skipped() == 0 {
+        if self.shard.report.skipped() == 0 {
             let name = name.escape_ascii();
             eprintln!(
                 "warning: a change was not applied, so the import is incomplete: {name}: {why}"
             );
         }
-        self.report.skip(change.db, &name, why);
+        self.shard.report.skip(change.db, &name, why);
     }
 
     /// Confirms the lease and then saves the position.
-    pub fn checkpoint(&mut self) -> anyhow::Result<()> {
-        let (service, unapplied) = (&mut self.loader.service, self.report.unapplied());
-        let confirmed = self.lease.confirm(service, unapplied);
-        confirmed
-            .with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?;
-        let place = self.applied.clone();
-        save(
-            service,
-            &self.lease,
-            Checkpoint { place, unapplied }.text().as_bytes(),
-        )?;
+    fn checkpoint(&mut self) -> anyhow::Result<()> {
+        let saved = self.shard.save(Some(self.applied.clone()));
+        saved.with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?;
         (self.saved, self.dirty) = (Some(Instant::now()), false);
         Ok(())
     }
+}
 
-    /// Replaces the checkpoint by the source's key of that name, if any, and releases the lease.
-    pub fn finish(mut self) -> anyhow::Result<Report> {
-        self.checkpoint()?;
-        let (control, name) = (&mut self.control, (0, IMPORT.to_vec()));
-        control.conn.ask(&[b"SELECT", b"0"])?;
-        // A cluster node answers with a redirection unless it owns the key's slot.
-        if control
-            .conn
-            .ask(&[b"EXISTS", IMPORT])
-            .is_ok_and(|n| n.as_int() == Some(1))
-        {
-            let own = Snapshot::read(control, &self.applied.id, vec![name])?;
-            own.install(&mut self.loader, &mut self.report)?;
-        } else {
-            self.loader.service.ask(&[b"DEL", IMPORT])?;
-        }
-        Ok(self.report)
-    }
+fn interrupted() -> String {
+    format!("replication was interrupted ({HOW_TO_RESUME})")
 }

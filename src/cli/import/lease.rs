@@ -3,6 +3,7 @@
 //! **Invariant**: the lease is released when this is dropped. If the process dies or hangs instead,
 //! the service releases it.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
@@ -23,7 +24,7 @@ pub struct Lease {
     id: String,
     heartbeat: Option<Heartbeat>,
     suspends_expiry: bool,
-    unapplied: u64,
+    unapplied: AtomicU64,
 }
 
 impl Lease {
@@ -33,7 +34,7 @@ impl Lease {
             id: rand::random::<u32>().to_string(),
             heartbeat: None,
             suspends_expiry: false,
-            unapplied: 0,
+            unapplied: AtomicU64::new(0),
         };
         let deadline = Instant::now() + LEASE_TTL + RENEW_INTERVAL;
         let (id, suspend) = (lease.id.as_bytes(), [b'0' + u8::from(suspend_expiry)]);
@@ -76,8 +77,8 @@ impl Lease {
     }
 
     /// Proves that the lease has been held without a gap, and reports the count that INFO shows.
-    pub fn confirm(&mut self, service: &mut Conn, unapplied: u64) -> anyhow::Result<()> {
-        self.unapplied = unapplied;
+    pub fn confirm(&self, service: &mut Conn, unapplied: u64) -> anyhow::Result<()> {
+        self.unapplied.store(unapplied, Relaxed);
         if self.is_granted() {
             let (id, count) = (self.id.as_bytes(), unapplied.to_string());
             service.ask(&[b"REPLCONF", b"IMPORT", b"RENEW", id, count.as_bytes()])?;
@@ -89,7 +90,7 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         if let Some(heartbeat) = self.heartbeat.take() {
-            let (id, count) = (self.id.as_bytes(), self.unapplied.to_string());
+            let (id, count) = (self.id.as_bytes(), self.unapplied.load(Relaxed).to_string());
             heartbeat.finish(&[b"REPLCONF", b"IMPORT", b"END", id, count.as_bytes()]);
         }
     }

@@ -1,39 +1,74 @@
-//! Starts the import of a running Redis: a full copy, or resuming from a checkpoint.
+//! Starts the import of a running server: its options, and the choice of a method.
 //!
-//! **Invariants.** Nothing in the service changes until the source has been inspected and has
-//! accepted PSYNC. With --flush, existing data is deleted only after the source's whole snapshot
-//! has been received and read.
+//! `topology` finds the servers behind an address. `replicate` imports them with PSYNC. `scanner`
+//! imports them with SCAN, reading keys through `fetch` and `plain` and following `notifications`.
+//! Both methods run one thread per shard in a `session`, and end in the same cut-over.
+//!
+//! **Invariant**: no data in the service changes until every shard has been reached and inspected.
 
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
-use std::time::{Duration, Instant};
+pub mod fetch;
+mod notifications;
+mod plain;
+mod replicate;
+mod scanner;
+pub mod session;
+pub mod slots;
+pub mod topology;
+
+use std::io;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 
 use pontoon_keyspace::IMPORT;
-use pontoon_keyspace::rdb::Reader;
-use pontoon_keyspace::types::Limits;
-use pontoon_psync::{Checkpoint, Source, SyncReply};
+use pontoon_keyspace::rdb::Item;
+use pontoon_psync::ImportCheckpoint;
 
-use super::control::Control;
-use super::file::{self, load};
-use super::follower::{self, Follower};
-use super::lease::Lease;
-use super::loader::Loader;
 use super::report::Report;
 use super::signals::Asked;
-use super::verify::{self, Samples};
-use super::{Args, cutover, make_room};
+use super::{Args, make_room};
 use crate::cli::redis::{Conn, Uri};
+use session::COPYING;
+use topology::{AddressMapping, Topology};
 
-/// Replaces the checkpoint during the full copy, which cannot be resumed.
-const COPYING: &[u8] = b"copying";
-/// How long a read of the source waits.
-const TICK: Duration = Duration::from_millis(200);
-/// How far the source's clock may be behind the service's.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
+/// How a running server is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub enum Method {
+    /// PSYNC, or SCAN if the source refuses PSYNC
+    #[default]
+    Auto,
+    /// Replication only
+    Psync,
+    /// SCAN and keyspace notifications
+    Scan,
+}
 
-/// Imports a running Redis.
+// A doc comment here would replace the command's description in --help.
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Options {
+    /// How to read a running server
+    #[arg(long, value_enum, default_value_t)]
+    method: Method,
+    /// Confirm that no client writes during the final pass, if a scanned source cannot show it
+    #[arg(long)]
+    writers_stopped: bool,
+    /// Connect to TO where a cluster or Sentinel announces FROM (both host:port); repeatable
+    #[arg(long, value_name = "FROM=TO", value_parser = AddressMapping::parse)]
+    source_address_map: Vec<AddressMapping>,
+    /// The primary to import, if the source is a Sentinel that monitors several
+    #[arg(long, value_name = "NAME")]
+    sentinel_primary: Option<String>,
+    /// The Sentinel's own user name; the URI's is for the primary
+    #[arg(long, value_name = "NAME", requires = "sentinel_password")]
+    sentinel_user: Option<String>,
+    /// The Sentinel's own password; the URI's is for the primary
+    #[arg(long, value_name = "PASSWORD")]
+    #[arg(env = "PONTOON_IMPORT_SENTINEL_PASSWORD", hide_env_values = true)]
+    sentinel_password: Option<String>,
+}
+
+/// Imports a running server, all shards of its cluster, or the primary that a Sentinel names.
 pub fn run(args: &Args, uri: &Uri, mut service: Conn) -> anyhow::Result<Report> {
     if args.attached {
         std::thread::spawn(|| {
@@ -43,61 +78,68 @@ pub fn run(args: &Args, uri: &Uri, mut service: Conn) -> anyhow::Result<Report> 
         });
     }
     let asked = Asked::listen(args.follow)?;
-    let source_ca = args.source_ca.as_deref();
-    let connect = || Conn::open(uri, source_ca, TICK);
-    let connect_until_stopped = || Conn::open_until(uri, source_ca, TICK, asked.stop.clone());
-    inspect(args, Control::new(connect_until_stopped()?)?)?;
-    let mut source = Source::open(connect_until_stopped()?, None)?;
+    let topology = Topology::discover(args, uri, asked.stop.clone())?;
     let mut report = Report::new(uri.shown());
-    let checkpoint = checkpoint(args, &mut service)?;
-    let mut loader = Loader::new(service);
-    let lease = match &checkpoint {
-        Some(Checkpoint { place, unapplied }) => {
-            ensure!(
-                source.begin(Some(place))? == SyncReply::Continues,
-                "an earlier import stopped at offset {}, and the source cannot continue from \
-                 there; --flush empties the service and starts over",
-                place.offset
-            );
-            report.resume(place.offset, *unapplied);
-            Lease::acquire(args.service.open()?, !args.merge)?
+    if topology.is_cluster() {
+        report.shards = topology.nodes.iter().map(|n| n.uri.shown()).collect();
+    }
+    report.notes.extend(topology.description());
+    report.method = Some("psync");
+    if let Some(checkpoint) = checkpoint(args, &mut service)? {
+        ensure!(
+            args.live.method != Method::Scan,
+            "the service holds an interrupted import that used PSYNC; resume it without --method \
+             scan, or start over with --flush"
+        );
+        return replicate::resume(&topology, &asked, checkpoint, report);
+    }
+    if !args.flush {
+        make_room(args, &mut service)?;
+    }
+    // --flush deletes data only after the whole source has been read once.
+    let read_first = args.flush && !service.databases()?.is_empty();
+    drop(service);
+    match replicate::request(&topology)? {
+        Ok(sources) => replicate::copy(&topology, &asked, sources, read_first, report),
+        Err(why) => {
+            let note = scanner::announcement(&why);
+            eprintln!("{note}");
+            report.method = Some("scan");
+            report.note(note);
+            scanner::run(&topology, &asked, read_first, report)
         }
-        None => copy(args, &mut source, &mut loader, &mut report)?,
-    };
-    // Not before: many a source closes connections that were idle for as long as the copy took.
-    let mut control = Control::new(connect()?)?;
-    let may_have_expired = checkpoint.is_some() || !lease.suspends_expiry();
-    let needs_resync = may_have_expired && control.has_byte_offsets;
-    if needs_resync {
-        wait_for_clock(&mut control.conn, &mut loader.service);
     }
-    let mut follower = Follower::new(source, control, loader, lease, report, asked);
-    if needs_resync {
-        follower.begin_resync()?;
-    }
-    if args.follow {
-        cutover::follow(&mut follower)?;
-    }
-    cutover::finish(args, follower, connect)
 }
 
-/// Refuses, or warns about, a source from which no complete result can come.
-fn inspect(args: &Args, mut control: Control) -> anyhow::Result<()> {
-    ensure!(
-        !control.is_shard || args.merge,
-        "the source is one node of a Redis Cluster and holds only one shard, so the import would \
-         be incomplete; to import the shards one by one, run this with --merge for each primary"
-    );
-    if let Some(primary) = control.replication()?.primary().filter(|_| args.follow) {
-        eprintln!(
-            "warning: following a replica; a cut-over is possible only from its primary {primary}"
-        );
+/// Reads everything that an import would copy, and returns notes on how the import would go.
+pub fn survey(
+    args: &Args,
+    uri: &Uri,
+    visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<String>> {
+    let topology = Topology::discover(args, uri, Arc::default())?;
+    let mut notes: Vec<String> = topology.description().into_iter().collect();
+    for (index, node) in topology.nodes.iter().enumerate() {
+        // Every shard has its own copy of the function libraries.
+        let mut visit = |item: Item| match item {
+            Item::Function(_) if index > 0 => Ok(()),
+            item => visit(item),
+        };
+        let found = match replicate::request_one(&topology, node)? {
+            Ok(source) => replicate::survey(source, &mut visit),
+            Err(why) => scanner::survey(&topology, node, &why, &mut visit),
+        };
+        for note in found.map_err(|error| topology.locate(node, error))? {
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+        }
     }
-    Ok(())
+    Ok(notes)
 }
 
 /// The checkpoint that an interrupted import left in the service, unless --flush discards it.
-fn checkpoint(args: &Args, service: &mut Conn) -> anyhow::Result<Option<Checkpoint>> {
+fn checkpoint(args: &Args, service: &mut Conn) -> anyhow::Result<Option<ImportCheckpoint>> {
     if args.flush {
         return Ok(None);
     }
@@ -110,106 +152,6 @@ fn checkpoint(args: &Args, service: &mut Conn) -> anyhow::Result<Option<Checkpoi
     {
         None => Ok(None),
         Some(COPYING) => service.ask(&[b"DEL", IMPORT]).map(|_| None),
-        Some(text) => Checkpoint::parse(text).context(occupied).map(Some),
-    }
-}
-
-/// Copies all of the source's data into the service, under the lease that is returned.
-fn copy(
-    args: &Args,
-    source: &mut Source,
-    loader: &mut Loader,
-    report: &mut Report,
-) -> anyhow::Result<Lease> {
-    if !args.flush {
-        make_room(args, &mut loader.service)?;
-    }
-    source.begin(None)?;
-    let data = source.copy_begins()?;
-    let mut spool = None;
-    if args.flush && !loader.service.databases()?.is_empty() {
-        let mut file = file::spool()?;
-        let mut tee = Tee(&mut *source, BufWriter::new(&file));
-        let mut reader = Reader::new(&mut tee, Limits::default()).context(file::UNREADABLE)?;
-        let databases = file::read_through(&mut reader).context(file::UNREADABLE)?;
-        let db = reader.stream_db();
-        tee.1.flush().context(file::SPOOL_FAILED)?;
-        drop(tee);
-        source.copy_ends(&data, db)?;
-        // The service may have closed the idle connection meanwhile.
-        loader.service = args.service.open()?;
-        file::check_databases(&mut loader.service, &databases)?;
-        file.rewind()?;
-        spool = Some(file);
-    }
-    // With --merge, the keys that the service already holds must go on expiring.
-    let lease = Lease::acquire(args.service.open()?, !args.merge)?;
-    if args.flush {
-        make_room(args, &mut loader.service)?;
-    }
-    if !args.merge {
-        follower::save(&mut loader.service, &lease, COPYING)?;
-    }
-    let now = if lease.suspends_expiry() {
-        0
-    } else {
-        verify::now_ms()
-    };
-    // Both sides go on changing, so what is compared is chosen at the end.
-    let mut unused = Samples::new(0);
-    if let Some(file) = spool {
-        let file = BufReader::new(KeepAlive(&mut *source, file));
-        let mut reader = Reader::new(file, Limits::default())?;
-        load(&mut reader, loader, report, &mut unused, data.len, now)?;
-    } else {
-        let mut reader = Reader::new(&mut *source, Limits::default()).context(file::UNREADABLE)?;
-        load(&mut reader, loader, report, &mut unused, data.len, now)?;
-        let db = reader.stream_db();
-        source.copy_ends(&data, db)?;
-    }
-    // Valid even if the lease has lapsed: resuming copies every key that changed after this point.
-    let (place, unapplied) = (source.place().clone(), report.unapplied());
-    let checkpoint = Checkpoint { place, unapplied }.text();
-    follower::save(&mut loader.service, &lease, checkpoint.as_bytes())?;
-    source.applied()?;
-    Ok(lease)
-}
-
-/// Waits until the source's clock shows the service's current time. After that, the source can no
-/// longer extend the life of a key that has already expired at the service.
-fn wait_for_clock(source: &mut Conn, service: &mut Conn) {
-    let time = |server: &mut Conn| -> Option<Vec<u64>> {
-        let reply = server.ask(&[b"TIME"]).ok()?;
-        let parts = reply.as_slice()?.iter();
-        parts
-            .map(|part| pontoon_resp::number::parse_u64(part.as_bytes()?))
-            .collect()
-    };
-    let (goal, began) = (time(service), Instant::now());
-    while time(source).is_some_and(|now| Some(now) < goal) && began.elapsed() < CLOCK_SKEW_MAX {
-        std::thread::sleep(TICK);
-    }
-}
-
-/// Reads the source's snapshot and writes it to a file.
-struct Tee<'a>(&'a mut Source, BufWriter<&'a File>);
-
-impl Read for Tee<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let count = self.0.read(out)?;
-        let failed = |e| io::Error::other(format!("{}: {e}", file::SPOOL_FAILED));
-        self.1.write_all(&out[..count]).map_err(failed)?;
-        Ok(count)
-    }
-}
-
-/// Reads the spooled snapshot and sends keepalives to the source meanwhile.
-struct KeepAlive<'a>(&'a mut Source, File);
-
-impl Read for KeepAlive<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        // The old data is gone, so the snapshot is loaded whole even if the source is lost.
-        let _ = self.0.alive();
-        self.1.read(out)
+        Some(text) => ImportCheckpoint::parse(text).context(occupied).map(Some),
     }
 }

@@ -37,7 +37,7 @@ pub fn is_too_long(change: &Change) -> bool {
     change.words.len() > ARGS_MAX && split_of(&change.words).is_none()
 }
 
-/// The keys that a change reads or writes; none for a command that Redis 7.2 does not have.
+/// The keys that a change reads or writes; none for a command that Pontoon does not have.
 pub fn keys_of(change: &Change) -> Vec<Name> {
     let args: Vec<&[u8]> = change.words.iter().map(Vec::as_slice).collect();
     let Ok(spec) = table::resolve(&args) else {
@@ -62,6 +62,54 @@ pub fn keys_of(change: &Change) -> Vec<Name> {
         names.push((db, key.to_vec()));
     }
     names
+}
+
+/// A change that means something else in one shard of a cluster than in the service.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ShardEffect {
+    /// The shard's keys are deleted, in one database or in all.
+    Flush(Option<u32>),
+    FlushSlot(u16),
+    /// Slots move between shards.
+    Migration,
+}
+
+pub fn shard_effect(change: &Change) -> Option<ShardEffect> {
+    Some(match &change.words[..] {
+        [name, ..] if is(name, "flushall") => ShardEffect::Flush(None),
+        [name, ..] if is(name, "flushdb") => ShardEffect::Flush(Some(change.db)),
+        [name, verb, slot, ..] if is(name, "cluster") && is(verb, "flushslot") => {
+            ShardEffect::FlushSlot(u16::try_from(parse_u64(slot)?).ok()?)
+        }
+        // SETSLOT and SYNCSLOTS are the other subcommands that reach replicas.
+        [name, ..] if is(name, "cluster") || is(name, "trimslots") => ShardEffect::Migration,
+        _ => return None,
+    })
+}
+
+/// Lets a library be loaded twice: every shard of a cluster sends it, and a resumed import replays
+/// the changes since its checkpoint. The source sends only what has succeeded there.
+pub fn make_repeatable(words: &mut Vec<Vec<u8>>) {
+    match &words[..] {
+        [name, verb, _] if is(name, "function") && is(verb, "load") => {
+            words.insert(2, b"REPLACE".to_vec());
+        }
+        [name, verb, _, policy @ ..]
+            if is(name, "function")
+                && is(verb, "restore")
+                && policy.iter().all(|word| is(word, "append")) =>
+        {
+            words.truncate(3);
+            words.push(b"REPLACE".to_vec());
+        }
+        _ => {}
+    }
+}
+
+/// Whether the service's error only means that a library had already been deleted.
+pub fn was_repeated(change: &Change, error: &str) -> bool {
+    matches!(&change.words[..], [name, verb, _] if is(name, "function") && is(verb, "delete"))
+        && error == "ERR Library not found"
 }
 
 /// The requests that together do what `words` do, none of more than `max` words where the command can be split.
@@ -160,6 +208,44 @@ mod tests {
             assert_eq!(lines.collect::<Vec<_>>(), done, "{told}");
         }
         assert_eq!(split_of(&["XADD", "k", "1-1", "a", "1"]), None);
+    }
+
+    #[test]
+    fn changes_that_concern_a_whole_shard_are_recognized() {
+        for (line, effect) in [
+            ("FLUSHALL ASYNC", Some(ShardEffect::Flush(None))),
+            ("flushdb", Some(ShardEffect::Flush(Some(3)))),
+            ("CLUSTER FLUSHSLOT 7", Some(ShardEffect::FlushSlot(7))),
+            ("CLUSTER SYNCSLOTS ACK", Some(ShardEffect::Migration)),
+            ("TRIMSLOTS RANGES 1 7 7", Some(ShardEffect::Migration)),
+            ("DEL flushall", None),
+        ] {
+            let words = line.split(' ').map(Vec::from).collect();
+            let (db, within) = (3, false);
+            assert_eq!(
+                shard_effect(&Change { db, words, within }),
+                effect,
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn libraries_replace_those_of_the_same_name() {
+        for (sent, applied) in [
+            ("FUNCTION LOAD code", "FUNCTION LOAD REPLACE code"),
+            ("FUNCTION LOAD REPLACE code", "FUNCTION LOAD REPLACE code"),
+            ("FUNCTION RESTORE dump", "FUNCTION RESTORE dump REPLACE"),
+            (
+                "FUNCTION RESTORE dump append",
+                "FUNCTION RESTORE dump REPLACE",
+            ),
+            ("FUNCTION RESTORE dump FLUSH", "FUNCTION RESTORE dump FLUSH"),
+        ] {
+            let mut words = sent.split(' ').map(Vec::from).collect();
+            make_repeatable(&mut words);
+            assert_eq!(words.join(&b' '), applied.as_bytes());
+        }
     }
 
     #[test]

@@ -41,10 +41,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn read(control: &mut Control, stream_id: &str, names: Vec<Name>) -> anyhow::Result<Self> {
+    /// `names` is not empty.
+    fn read(control: &mut Control, stream_id: &str, names: Vec<Name>) -> anyhow::Result<Self> {
         let conn = &mut control.conn;
         // Servers before Redis 7 lack PEXPIRETIME.
-        let is_absolute = conn.ask(&[b"PEXPIRETIME", b""]).is_ok();
+        let is_absolute = conn.ask(&[b"PEXPIRETIME", &names[0].1]).is_ok();
         let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
         conn.queue(&[b"MULTI"]);
         conn.queue(&[b"INFO", b"replication"]);

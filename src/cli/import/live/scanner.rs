@@ -1,0 +1,476 @@
+//! Imports a source that refuses PSYNC: copies it with SCAN, and copies changed keys again.
+//!
+//! A *pass* reads every key of a shard, and deletes from the service the keys that the shard no
+//! longer has. A pass is not a snapshot, so it proves something only if nobody wrote meanwhile.
+//!
+//! **Invariants.** The subscription is in effect before a pass starts. The result is complete only
+//! if the source's write counter stood still from the start of the last settling to the end of the
+//! comparison, or the operator vouches for that. Settling is a pass, unless the notifications are
+//! known to have covered every change since the last one.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+
+use pontoon_keyspace::IMPORT;
+use pontoon_keyspace::rdb::{Item, Value};
+use pontoon_term::progress::{Progress, grouped};
+
+use super::fetch::{self, Fetched};
+use super::notifications::{Calls, Coverage, Feed, KeySet};
+use super::session::{self, Follow, Session, Shard};
+use super::topology::{Node, TICK, Topology};
+use crate::cli::import::control::{Control, Scan, optional_reply};
+use crate::cli::import::cutover;
+use crate::cli::import::loader::Loader;
+use crate::cli::import::report::Report;
+use crate::cli::import::resync::Name;
+use crate::cli::import::signals::Asked;
+use crate::cli::import::verify::Samples;
+
+/// Keys that one SCAN asks for.
+const SCAN_KEYS: usize = 1024;
+/// How often the source is checked for flushes, and the lease confirmed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const STOPPED: &str = "stopped; an import by SCAN cannot resume, so start over with --flush";
+const NO_COUNTER: &str = "the source's INFO has no write counter, so writes during the final pass \
+                          cannot be ruled out; stop the writers and use --writers-stopped";
+
+/// Tells the operator that the source is scanned, why, and what follows from that.
+pub fn announcement(why: &str) -> String {
+    format!(
+        "using SCAN, because {why}; the copy is not a snapshot, cannot resume, and is complete \
+         only if no client writes during the final pass"
+    )
+}
+
+/// Imports all shards.
+pub fn run(
+    topology: &Topology<'_>,
+    asked: &Asked,
+    read_first: bool,
+    report: Report,
+) -> anyhow::Result<Report> {
+    if topology.args.follow {
+        // Now, not at the cut-over: this import could not be resumed from the primary.
+        let mut control = Control::new(topology.connect(&topology.nodes[0].uri)?)?;
+        if let Some(primary) = control.replication()?.primary() {
+            bail!("the source is a replica; with --follow, import its primary {primary}");
+        }
+    }
+    let mut databases = BTreeSet::new();
+    if read_first {
+        let used = topology.parallel(&topology.nodes, |_, node| {
+            let mut control = Control::new(topology.connect_until_stopped(&node.uri)?)?;
+            let mut used = BTreeSet::new();
+            walk(&mut control, &mut |db, _, _| {
+                used.insert(db);
+                Ok(())
+            })?;
+            Ok(used)
+        })?;
+        databases.extend(used.into_iter().flatten());
+    }
+    let session = Session::begin(topology, &databases)?;
+    let progress = Progress::new("keys");
+    let scanners = session.start(&topology.nodes, |index, _| {
+        let mut scanner = Scanner::open(&session, index)?;
+        scanner.pass(Some(&progress))?;
+        Ok(scanner)
+    })?;
+    drop(progress);
+    if topology.args.follow {
+        let notes: BTreeSet<String> = scanners.iter().map(|s| s.coverage.explanation()).collect();
+        for note in notes {
+            eprintln!("the first pass is done; {note}");
+        }
+    }
+    cutover::run(&session, asked, scanners, report)
+}
+
+/// Passes a shard's keys and libraries to `visit`, and returns the notes for a dry run.
+pub fn survey(
+    topology: &Topology<'_>,
+    node: &Node,
+    why: &str,
+    visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<String>> {
+    let mut control = Control::new(topology.connect(&node.uri)?)?;
+    walk(&mut control, &mut |db, key, fetched| {
+        if let Fetched::Present {
+            dropped: Some(what),
+            ..
+        } = fetched
+        {
+            visit(Item::Dropped {
+                db,
+                key: key.to_vec(),
+                what,
+            })?;
+        }
+        fetched.into_item(db, key).map_or(Ok(()), &mut *visit)
+    })?;
+    let mut notes = vec![announcement(why)];
+    match fetch::libraries(&mut control)? {
+        Ok(libraries) => {
+            for library in libraries {
+                visit(Item::Function(library.code))?;
+            }
+        }
+        Err(what) => notes.push(format!("the import would leave out {what}")),
+    }
+    notes.extend(dump_note(&control));
+    notes.push(Coverage::read(&mut control)?.0.explanation());
+    if control.write_counter()?.is_none() {
+        notes.push(NO_COUNTER.into());
+    }
+    Ok(notes)
+}
+
+fn dump_note(control: &Control) -> Option<String> {
+    let error = control.fetcher.dump_refusal.as_ref()?;
+    Some(format!(
+        "values are read with plain commands, because DUMP is refused ({error:.200})"
+    ))
+}
+
+/// Receives a key's database and name, and what was read.
+type Visit<'a> = &'a mut dyn FnMut(u32, &[u8], Fetched) -> anyhow::Result<()>;
+
+/// Reads every key that exists from the start to the end, some perhaps twice.
+fn walk(control: &mut Control, visit: Visit<'_>) -> anyhow::Result<()> {
+    for db in control.databases()?.into_keys() {
+        let mut scan = Scan::new(db, SCAN_KEYS);
+        while let Some(keys) = scan.page(&mut control.conn).context("at the source")? {
+            control.fetch(db, &keys, &mut |key, fetched| visit(db, key, fetched))?;
+        }
+    }
+    Ok(())
+}
+
+/// Two equal marks mean that no write was seen between them.
+#[derive(Clone, PartialEq, Eq)]
+enum Mark {
+    /// The source's write counter, which shows every write.
+    Counter(String),
+    /// The pass and its count of notifications, which show only some writes.
+    Heard(u32, u64),
+}
+
+/// Keeps the service up to date with one shard.
+struct Scanner<'a> {
+    shard: Shard<'a>,
+    feed: Option<Feed>,
+    coverage: Coverage,
+    /// The source's command statistics before the last pass.
+    calls: Option<Calls>,
+    /// Keys that can change without a notification.
+    silent: KeySet,
+    libraries: BTreeSet<String>,
+    /// Why the libraries could not be read the last time.
+    missing_libraries: Option<String>,
+    passes: u32,
+    /// Taken before the service was last brought up to date, and before the current comparison.
+    synced: Option<Mark>,
+    settled: Option<Mark>,
+    /// The service was last brought up to date from notifications, not by a pass.
+    relies_on_feed: bool,
+    polled: Instant,
+}
+
+impl<'a> Scanner<'a> {
+    fn open(session: &'a Session<'a>, index: usize) -> anyhow::Result<Scanner<'a>> {
+        let loader = Loader::new(session.topology.args.service.open()?);
+        Ok(Scanner {
+            shard: Shard::open(session, index, loader, Report::new(String::new()))?,
+            feed: None,
+            coverage: Coverage::Unknown,
+            calls: None,
+            silent: KeySet::default(),
+            libraries: BTreeSet::new(),
+            missing_libraries: None,
+            passes: 0,
+            synced: None,
+            settled: None,
+            relies_on_feed: false,
+            polled: Instant::now(),
+        })
+    }
+
+    /// Afterwards, the feed has every notification of the writes that the mark includes.
+    fn mark(&mut self) -> anyhow::Result<Mark> {
+        let counter = self.shard.control.write_counter()?;
+        let heard = self.feed.as_ref().map_or(0, Feed::synchronize);
+        Ok(counter.map_or(Mark::Heard(self.passes, heard), Mark::Counter))
+    }
+
+    fn subscribe(&mut self) -> anyhow::Result<()> {
+        self.feed = None;
+        (self.coverage, self.calls) = Coverage::read(&mut self.shard.control)?;
+        if !matches!(self.coverage, Coverage::Off(_)) {
+            match Feed::open(self.shard.session.topology, self.shard.node)? {
+                Ok(feed) => self.feed = Some(feed),
+                Err(error) => {
+                    self.coverage = Coverage::Off(format!("PSUBSCRIBE is refused ({error:.200})"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, progress: Option<&Progress>) -> anyhow::Result<()> {
+        self.subscribe()?;
+        self.passes += 1;
+        let mark = self.mark()?;
+        let session = self.shard.session;
+        // Before the copy, so that the service needs no room for both the old and the new keys.
+        if self.passes > 1 && !session.topology.args.merge {
+            self.sweep()?;
+        }
+        // The report counts what the last pass found.
+        let mut report = Report::new(String::new());
+        report.changes = self.shard.report.changes;
+        let (loader, mut silent) = (&mut self.shard.loader, KeySet::default());
+        let (mut unused, now) = (Samples::new(0), session.expired_before());
+        walk(&mut self.shard.control, &mut |db, key, fetched| {
+            ensure!(!session.topology.is_stopped(), STOPPED);
+            if let Some(progress) = progress {
+                progress.advance(1, || format!("database {db}"));
+            }
+            if changes_silently(&fetched) {
+                silent.insert(db, key);
+            }
+            fetched.report_dropped(db, key, &mut report);
+            match fetched.into_item(db, key) {
+                // The cut-over copies the source's key of this name.
+                _ if (db, key) == (0, IMPORT) => Ok(()),
+                Some(item) => loader.item(item, now, &mut unused, &mut report),
+                None => Ok(()),
+            }
+        })?;
+        loader.finish(&mut report)?;
+        (self.shard.report, self.silent) = (report, silent);
+        self.copy_libraries()?;
+        (self.synced, self.relies_on_feed) = (Some(mark), false);
+        self.shard.save(None)
+    }
+
+    /// Deletes the service's keys that belong to this shard and no longer exist there.
+    fn sweep(&mut self) -> anyhow::Result<()> {
+        let (topology, node) = (self.shard.session.topology, self.shard.node);
+        let source = &mut self.shard.control.conn;
+        session::sweep(&mut self.shard.loader.service, None, |db, keys| {
+            ensure!(!topology.is_stopped(), STOPPED);
+            keys.retain(|key| node.holds(key));
+            source.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+            for key in keys.iter() {
+                source.queue(&[b"PTTL", key]);
+            }
+            source.send()?;
+            for key in std::mem::take(keys) {
+                if optional_reply(source)?.is_ok_and(|ttl| ttl.as_int() == Some(-2)) {
+                    keys.push(key);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Copies or deletes keys, which are ordered by database.
+    fn copy(&mut self, mut names: Vec<Name>) -> anyhow::Result<()> {
+        names.retain(|(db, key)| (*db, &key[..]) != (0, IMPORT));
+        let (shard, silent) = (&mut self.shard, &mut self.silent);
+        let by_database = names.chunk_by(|a, b| a.0 == b.0);
+        for names in by_database.flat_map(|names| names.chunks(SCAN_KEYS)) {
+            ensure!(!shard.session.topology.is_stopped(), STOPPED);
+            let db = names[0].0;
+            let keys: Vec<Vec<u8>> = names.iter().map(|name| name.1.clone()).collect();
+            shard.control.fetch(db, &keys, &mut |key, fetched| {
+                if changes_silently(&fetched) {
+                    silent.insert(db, key);
+                }
+                shard.recent.add((db, key.to_vec()));
+                fetched.install(db, key, &mut shard.loader, &mut shard.report)
+            })?;
+        }
+        shard.loader.finish(&mut shard.report)
+    }
+
+    /// Copies the keys that notifications have named. Returns whether there were any.
+    fn copy_changed(&mut self) -> anyhow::Result<bool> {
+        let names = self.feed.as_ref().map(Feed::take).unwrap_or_default();
+        if names.is_empty() {
+            return Ok(false);
+        }
+        self.shard.report.changes += names.len() as u64;
+        self.copy(names).map(|()| true)
+    }
+
+    fn copy_libraries(&mut self) -> anyhow::Result<()> {
+        let libraries = fetch::libraries(&mut self.shard.control)?;
+        self.missing_libraries = libraries.as_ref().err().cloned();
+        let Ok(libraries) = libraries else {
+            return Ok(());
+        };
+        let (loader, report) = (&mut self.shard.loader, &mut self.shard.report);
+        let names: BTreeSet<String> = libraries.iter().map(|l| l.name.clone()).collect();
+        for name in self.libraries.difference(&names) {
+            // The reply is an error if another shard has already deleted it.
+            loader
+                .service
+                .queue(&[b"FUNCTION", b"DELETE", name.as_bytes()]);
+            loader.service.send()?;
+            loader.service.reply()?;
+        }
+        (self.libraries, report.functions) = (names, libraries.len() as u64);
+        for library in libraries {
+            loader.function(&library.code, report)?;
+        }
+        loader.finish(report)
+    }
+
+    fn current_calls(&mut self) -> anyhow::Result<Option<Calls>> {
+        Ok(Calls::of(&self.shard.control.info("commandstats")?))
+    }
+
+    /// Whether the feed and the silent keys cover every change since the last pass started.
+    fn is_feed_complete(&mut self) -> anyhow::Result<bool> {
+        Ok(self.coverage == Coverage::All
+            && self.feed.as_ref().is_some_and(|feed| feed.gap().is_none())
+            && !self.silent.has_overflowed()
+            && self.calls.is_some()
+            && self.current_calls()? == self.calls)
+    }
+
+    /// Starts another pass if the feed has missed changes. Returns whether it did.
+    fn repair(&mut self, poll: bool) -> anyhow::Result<bool> {
+        let mut gap = self.feed.as_ref().and_then(Feed::gap);
+        if poll {
+            self.polled = Instant::now();
+            self.shard.save(None)?;
+            let calls = self.current_calls()?;
+            let calls = calls.as_ref().zip(self.calls.as_ref());
+            if self.feed.is_some() && calls.is_some_and(|(new, old)| new.silent != old.silent) {
+                gap = Some("the source has run a command such as FLUSHDB or SWAPDB".into());
+            }
+        }
+        let Some(why) = gap else {
+            return Ok(false);
+        };
+        eprintln!(
+            "{why}; reading every key of {} again",
+            self.shard.node.uri.shown()
+        );
+        self.pass(None).map(|()| true)
+    }
+}
+
+/// Whether the value can change without a notification: a stream when a group reads or
+/// acknowledges entries, and a HyperLogLog when PFCOUNT caches its result.
+fn changes_silently(fetched: &Fetched) -> bool {
+    let Fetched::Present { value, .. } = fetched else {
+        return false;
+    };
+    match value {
+        Value::Str(string) => string.as_bytes().starts_with(b"HYLL"),
+        other => matches!(other, Value::Stream(_)),
+    }
+}
+
+impl<'a> Follow<'a> for Scanner<'a> {
+    // Managed services refuse CLIENT PAUSE too, and a failed cut-over could not be resumed.
+    const NEEDS_PAUSE: bool = false;
+
+    fn shard(&mut self) -> &mut Shard<'a> {
+        &mut self.shard
+    }
+
+    fn step(&mut self) -> anyhow::Result<bool> {
+        self.check_stop()?;
+        let poll = self.polled.elapsed() >= POLL_INTERVAL;
+        let worked = self.repair(poll)? || self.copy_changed()?;
+        // Also after work: a key that changes all the time is copied once a tick, not in a loop.
+        std::thread::sleep(TICK);
+        Ok(worked)
+    }
+
+    fn check_stop(&self) -> anyhow::Result<()> {
+        ensure!(!self.shard.session.topology.is_stopped(), STOPPED);
+        Ok(())
+    }
+
+    fn backlog(&self) -> String {
+        match &self.feed {
+            Some(feed) => format!("{} keys behind", grouped(feed.backlog() as u64)),
+            None => "not following".into(),
+        }
+    }
+
+    fn prepare(&mut self) -> anyhow::Result<()> {
+        self.repair(true)?;
+        self.copy_changed().map(drop)
+    }
+
+    fn settle(&mut self, round: usize) -> anyhow::Result<()> {
+        let mark = self.mark()?;
+        let is_current = matches!(mark, Mark::Counter(_)) && self.synced.as_ref() == Some(&mark);
+        // Without --follow the writers are expected to be stopped, so the first pass may be final.
+        let is_first = round == 0 && !self.shard.session.topology.args.follow;
+        if !is_current && !is_first {
+            if self.synced.is_some() && self.is_feed_complete()? {
+                self.copy_changed()?;
+                let silent = std::mem::take(&mut self.silent);
+                self.copy(silent.into_names())?;
+                self.copy_libraries()?;
+                (self.synced, self.relies_on_feed) = (Some(mark), true);
+            } else {
+                self.pass(None)?;
+            }
+        }
+        self.settled.clone_from(&self.synced);
+        self.shard.written = false;
+        Ok(())
+    }
+
+    fn was_written(&mut self) -> anyhow::Result<bool> {
+        Ok(Some(self.mark()?) != self.settled)
+    }
+
+    fn distrust(&mut self) -> bool {
+        if self.relies_on_feed {
+            self.synced = None;
+        }
+        self.relies_on_feed
+    }
+
+    fn conclude(&mut self) -> anyhow::Result<()> {
+        let args = self.shard.session.topology.args;
+        let report = &mut self.shard.report;
+        report.notes.extend(dump_note(&self.shard.control));
+        report.note(if self.relies_on_feed {
+            "the final pass read the keys that notifications had named, streams and HyperLogLogs"
+        } else {
+            "the final pass read every key"
+        });
+        match self.settled {
+            Some(Mark::Counter(_)) => {
+                report.note("the source's write counter was used to detect writes during it");
+            }
+            _ if args.live.writers_stopped => report.note(
+                "the source's INFO has no write counter; the result relies on --writers-stopped",
+            ),
+            _ => report.unverified.push(NO_COUNTER.into()),
+        }
+        if args.merge && self.passes > 1 {
+            let problem = "keys that the source deleted during the import may remain, because \
+                           --merge cannot tell them from the service's own; stop the writers first";
+            report.unverified.push(problem.into());
+        }
+        if let Some(what) = &self.missing_libraries {
+            report.leave_out(what);
+        }
+        self.shard.save(None)
+    }
+}
