@@ -8,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use pontoon_common::write_batch::RowOp;
 
-use super::load::{KeyLoader, Part, Recorded, build};
+use super::load::{Part, Recorded, build};
 use super::*;
 use crate::mutation::Mutation;
 use crate::mutation::codec::{Reader, Writer};
@@ -224,27 +224,18 @@ impl Rows {
         build(parts, &recorded, like.limits).expect("the digest that was recorded")
     }
 
-    fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let all = self.0.iter().map(|(key, value)| (&**key, &**value));
-        all.filter(move |(key, _)| key.starts_with(prefix))
-    }
-
-    /// Asserts that each key loads on its own, and that no element row is left without a key.
-    pub(crate) fn check_key_by_key(&self, ks: &Keyspace) {
-        let (mut sum, mut elements) = (0u128, 0);
-        for (key, value) in self.with_prefix(&[super::rows::KEY]) {
-            let mut loader = KeyLoader::new(key, value, ks.limits).expect("a key's row");
-            for prefix in loader.prefixes() {
-                for (key, value) in self.with_prefix(&prefix) {
-                    loader.row(key, value).expect("an element's row");
-                    elements += 1;
-                }
+    /// Whether every row belongs to this data. A load would ignore rows that have no key.
+    pub(crate) fn hold_only(&self, ks: &Keyspace) -> bool {
+        let (mut batch, mut expected) = (WriteBatch::default(), Rows::default());
+        for db in &ks.dbs {
+            for entry in db.table.iter() {
+                super::rows::put_all(db.slot, entry, &mut batch);
             }
-            sum = sum.wrapping_add(digest::key(&loader.finish()));
         }
-        let expected = ks.dbs.iter().fold(0u128, |s, db| s.wrapping_add(db.digest));
-        assert_eq!(sum, expected);
-        assert_eq!(elements, self.with_prefix(&[super::rows::ELEMENT]).count());
+        expected.write(batch);
+        let of_data = |row: &&[u8]| [super::rows::KEY, super::rows::ELEMENT].contains(&row[0]);
+        let mut found = self.0.keys().map(|row| &**row).filter(of_data);
+        found.all(|row| expected.0.contains_key(row))
     }
 }
 
@@ -339,7 +330,7 @@ fn digests_undos_followers_and_loads_agree() {
         );
         assert!(counts_generations(&loaded), "seed {seed}: the load");
         assert!(lists_expiring_hashes(&loaded), "seed {seed}: the load");
-        rows.check_key_by_key(&leader);
+        assert!(rows.hold_only(&leader), "seed {seed}: the rows");
     }
 }
 

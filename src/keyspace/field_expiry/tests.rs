@@ -69,7 +69,7 @@ fn every_change_of_a_hash_is_stored_and_undone_with_its_times() {
         ks.apply(&m, &mut fx).expect("fits");
         assert_ne!(ks.digest(), digest, "{m:?}");
         rows.write(fx.rows);
-        rows.check_key_by_key(&ks);
+        assert!(rows.hold_only(&ks), "{m:?}");
         for ks in [&ks, &rows.load(&ks)] {
             assert_eq!(times(ks, then_db, then_key), expected, "{m:?}");
             assert!(lists_expiring_hashes(ks), "{m:?}");

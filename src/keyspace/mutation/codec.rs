@@ -819,6 +819,37 @@ mod tests {
         assert_eq!(read, samples());
     }
 
+    /// The kinds of version 1 that the logs in `tests/e2e/releases/382cf59` may not contain, in
+    /// that release's encoding.
+    #[test]
+    fn the_rarer_kinds_of_version_1_keep_their_encoding() {
+        use Mutation::*;
+        let (db, key, group, consumer) = (3, &b"k"[..], &b"g"[..], &b"c"[..]);
+        let expected = [
+            StreamSet {
+                db,
+                key,
+                last: 5 << 64 | 1,
+                max_deleted: 2,
+                added: 9,
+            },
+            StreamConsumerDel {
+                db,
+                key,
+                group,
+                consumer,
+            },
+            StreamGroupDel { db, key, group },
+            SystemDel {
+                table: 2,
+                name: b"n",
+            },
+        ];
+        let bytes = b"\x17\x03\x01k\x05\x01\x00\x02\x09\x9b\x01g\x01c\x99\x01g\x65\x02\x01n";
+        let read: Vec<_> = Reader::new(bytes).map(Result::unwrap).collect();
+        assert_eq!(read, expected);
+    }
+
     #[test]
     fn every_cut_is_an_error_or_a_shorter_list() {
         let mut w = Writer::default();

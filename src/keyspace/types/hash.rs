@@ -1,8 +1,10 @@
 //! The value of a hash key: fields with values and, optionally, expiry times.
 //!
 //! A small hash is one vector ("listpack", `pack`). A large one is a hash table ("hashtable",
-//! `large`). An expiry time is in milliseconds since 1970, and 0 means none. A field whose time has
-//! passed stays until it is removed; callers hide it.
+//! `large`). A hash of a few long values stays one vector, but reports "hashtable" as in Redis.
+//!
+//! An expiry time is in milliseconds since 1970, and 0 means none. A field whose time has passed
+//! stays until it is removed; callers hide it.
 //!
 //! Invariants: fields are unique. A listpack respects the limits on entry count and length that
 //! applied when it last grew. A hash never converts back to a listpack. A hash in which no field
@@ -84,12 +86,14 @@ impl Hash {
 
     /// Sets a field and clears its expiry time. Returns its old value, or `None` if it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
-        // There may be more fields than the limit allows, where it was lowered.
-        if let Repr::Pack(pack) = &self.0
-            && (pack.len() > limits.hash_max_listpack_entries
-                || field.len().max(value.len()) > limits.hash_max_listpack_value)
-        {
-            self.enlarge(limits.seed);
+        if let Repr::Pack(pack) = &mut self.0 {
+            pack.oversized |= field.len().max(value.len()) > limits.hash_max_listpack_value;
+            // There may be more fields than the limit allows, where it was lowered.
+            if pack.len() > limits.hash_max_listpack_entries
+                || !pack.has_room(field.len() + value.len())
+            {
+                self.enlarge(limits.seed);
+            }
         }
         match &mut self.0 {
             Repr::Pack(pack) => {
@@ -250,6 +254,7 @@ impl Hash {
     /// Redis's name: "listpack", "listpackex" (with expiring fields) or "hashtable".
     pub fn encoding(&self) -> &'static str {
         match &self.0 {
+            Repr::Pack(pack) if pack.oversized => "hashtable",
             Repr::Pack(pack) if pack.expiring() == 0 => "listpack",
             Repr::Pack(_) => "listpackex",
             Repr::Table(_) => "hashtable",

@@ -133,3 +133,21 @@ fn the_index_is_small_and_a_bounded_count_stops_short() {
     assert!((DUE_COUNT_BUCKETS_MAX..25_000).contains(&hash.count_due_bounded(NOW + 24_999)));
     assert_eq!(hash.count_due_bounded(NOW + 50_000), 50_000);
 }
+
+#[test]
+fn a_few_long_values_need_no_table() {
+    let mut hash = Hash::new();
+    for n in 0..40 {
+        hash.set(&name(n), &[n as u8; 100], &LIMITS);
+        hash.set_expiry(&name(n), NOW + n);
+        assert_eq!(matches!(hash.0, Repr::Pack(_)), n < 16);
+        assert_eq!(hash.encoding(), "hashtable");
+    }
+    for n in 0..40 {
+        let expected = (&[n as u8; 100][..], NOW + n);
+        assert_eq!(hash.get_with_expiry(&name(n)), Some(expected));
+    }
+    let mut hash = Hash::new();
+    hash.set(b"f", &[0; 5000], &LIMITS);
+    assert!(matches!(hash.0, Repr::Table(_)));
+}

@@ -6,11 +6,18 @@
 use crate::types::packed;
 use crate::types::size::{reserve_class, vec_bytes};
 
+/// The limits of a vector that holds long fields or values. Beyond them it becomes a hash table.
+const OVERSIZED_FIELDS_MAX: u16 = 16;
+const OVERSIZED_BYTES_MAX: usize = 4096;
+
 #[derive(Clone, Debug, Default)]
 pub struct Pack {
     buf: Vec<u8>,
-    len: u32,
-    expiring: u32,
+    len: u16,
+    expiring: u16,
+    /// It has held a field or value that is too long for a listpack, so Redis would call it a hash
+    /// table.
+    pub oversized: bool,
 }
 
 /// The offsets of a field's parts in the vector, and its expiry time.
@@ -25,11 +32,21 @@ struct Place {
 
 impl Pack {
     pub fn len(&self) -> usize {
-        self.len as usize
+        self.len.into()
     }
 
     pub fn expiring(&self) -> usize {
-        self.expiring as usize
+        self.expiring.into()
+    }
+
+    /// Whether a field and value of `bytes` in all can be set without a move to a hash table. The
+    /// fixed cost of a table is about 500 bytes, which is too much for a few long values.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        if self.oversized {
+            self.len < OVERSIZED_FIELDS_MAX && self.buf.len() + bytes <= OVERSIZED_BYTES_MAX
+        } else {
+            self.len < u16::MAX
+        }
     }
 
     pub fn heap_bytes(&self) -> usize {
