@@ -371,7 +371,7 @@ impl Admin for Service {
     ) -> Result<Response<ChangeReply>, Status> {
         self.leading()?;
         let r = request.into_inner();
-        let Some((_, voter)) = self.member(r.id) else {
+        let Some((node, voter)) = self.member(r.id) else {
             return Err(refused(format!(
                 "node {} is not a member; add it as a learner first",
                 r.id
@@ -394,6 +394,8 @@ impl Admin for Service {
         if !self.answers(r.id).await {
             return Err(refused(format!("node {} is unreachable", r.id)));
         }
+        let held = witness::extent(&self.0.peers, r.id, &node.peer_addr).await;
+        self.0.knows_enough(r.id, held).await.map_err(refused)?;
         self.0.covered(0, r.id).await.map_err(refused)?;
         let index = self
             .change(ChangeMembers::AddVoterIds(BTreeSet::from([r.id])))

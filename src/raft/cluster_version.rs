@@ -1,6 +1,10 @@
 //! The cluster version, which is the log format version in use. The leader raises it once every
 //! member reports that it supports a newer one.
 //!
+//! A leader polls the members when it takes over and then every two seconds. The first leader of a
+//! new or restored service polls them before it opens its epoch, and raises the version with the
+//! epoch's first mutation, so that no client sees the old version.
+//!
 //! Invariants: an unreachable member counts as supporting no version, and no node joins between the
 //! poll and the change. Version 1 has no log entry, so releases that predate versioning never see
 //! one.
@@ -9,7 +13,9 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use openraft::rt::WatchReceiver as _;
+use tokio::sync::OwnedMutexGuard;
 
+use pontoon_engine::EngineState;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
 use pontoon_proto::ExtentReply;
@@ -23,13 +29,47 @@ fn knows(held: Option<ExtentReply>) -> u32 {
     held.map_or(0, |held| held.vocabulary.max(1))
 }
 
+/// The newest version that each member supports. No node can be added while this exists.
+pub(super) struct Poll {
+    pub known: Vec<(NodeId, u32)>,
+    _joining: OwnedMutexGuard<()>,
+}
+
+/// Whether this build supports a newer version than the one in use.
+pub(super) fn can_rise(core: &EngineState) -> bool {
+    core.ks.system.vocabulary() < version::known()
+}
+
+/// Raises the version to the newest that all members in `core.settings.known` support. That list
+/// must be empty, or come from a [`Poll`] that still exists.
+pub(super) fn raise(core: &mut EngineState) {
+    let all = core.settings.known.iter().map(|(_, knows)| *knows).min();
+    let all = all.unwrap_or(0).min(version::known());
+    if all <= core.ks.system.vocabulary() {
+        return;
+    }
+    let raised = core.ctx(0).apply(Mutation::SystemPut {
+        table: Table::Vocabulary as u8,
+        name: version::NAME,
+        value: version::entry(all).as_bytes(),
+    });
+    match raised {
+        Ok(()) => tracing::info!(version = all, "cluster version raised"),
+        Err(why) => tracing::warn!("cannot raise the cluster version: {}", why.as_str()),
+    }
+}
+
 impl Group {
     /// While this node leads: raises the version in force where it can.
     pub(super) async fn keep_vocabulary(self: Arc<Self>) {
         let mut every = tokio::time::interval(PURGE_EVERY);
         every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut role = self.engine.follow_role();
         loop {
-            every.tick().await;
+            tokio::select! {
+                _ = every.tick() => {}
+                Ok(()) = role.changed() => {}
+            }
             if self.engine.leading() && !self.engine.pause.active() {
                 self.raise_vocabulary().await;
             }
@@ -37,10 +77,25 @@ impl Group {
     }
 
     async fn raise_vocabulary(&self) {
-        let _joining = self.joining.lock().await;
-        if self.engine.locked().await.ks.system.vocabulary() >= version::known() {
+        let era = self.engine.era();
+        if !can_rise(&*self.engine.locked().await) {
             return;
         }
+        let poll = self.poll_versions().await;
+        let mut core = self.engine.locked().await;
+        // Another leader may have added a member since this node's epoch ended.
+        if self.engine.era() != era || !core.serves() {
+            return;
+        }
+        core.settings.known.clone_from(&poll.known);
+        if !self.engine.pause.active() {
+            raise(&mut core);
+        }
+    }
+
+    /// Asks every member, including learners and witnesses, which version it supports.
+    pub(super) async fn poll_versions(&self) -> Poll {
+        let joining = self.joining.clone().lock_owned().await;
         let members: Vec<_> = {
             let metrics = self.raft.metrics();
             let m = metrics.borrow_watched();
@@ -55,29 +110,19 @@ impl Group {
             };
             (*id, knows(held))
         });
-        let known = join_all(asked).await;
-        let all = known.iter().map(|(_, knows)| *knows).min().unwrap_or(0);
-        let all = all.min(version::known());
-        let mut core = self.engine.locked().await;
-        core.settings.known = known;
-        if all <= core.ks.system.vocabulary() || self.engine.pause.active() {
-            return;
-        }
-        let raised = core.ctx(0).apply(Mutation::SystemPut {
-            table: Table::Vocabulary as u8,
-            name: version::NAME,
-            value: version::entry(all).as_bytes(),
-        });
-        match raised {
-            Ok(()) => tracing::info!(version = all, "cluster version raised"),
-            Err(why) => tracing::warn!("cannot raise the cluster version: {}", why.as_str()),
+        Poll {
+            known: join_all(asked).await,
+            _joining: joining,
         }
     }
 
-    /// Whether a node that is to join knows the version in force.
+    /// Checks that a node which is to be added or promoted supports the version in use.
+    ///
+    /// A node may be added before it is started. If it then turns out to be too old, it stops at
+    /// the entry that raised the version, and is never promoted.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the node reports an older version.
     pub(super) async fn knows_enough(
         &self,
         id: NodeId,
@@ -90,14 +135,8 @@ impl Group {
             ));
         }
         let needed = self.engine.locked().await.ks.system.vocabulary();
-        // All builds know the first: such a node may as well begin later.
         match knows(held) {
-            _ if needed <= 1 => Ok(()),
-            0 => Err(format!(
-                "node {id} is unreachable and must confirm that it supports cluster version \
-                 {needed}; start it first"
-            )),
-            old if old < needed => Err(format!(
+            old if held.is_some() && old < needed => Err(format!(
                 "node {id} supports cluster version {old}, but the cluster uses version {needed}; \
                  start it with the same release as the other nodes"
             )),

@@ -23,6 +23,7 @@ use pontoon_engine::{Engine, Role};
 use pontoon_store::Store;
 use pontoon_wal::Log;
 
+use super::cluster_version::{Poll, can_rise};
 use super::lease::Lease;
 use super::log_retention::{Archive, RetentionBounds};
 use super::log_storage::LogStorage;
@@ -77,7 +78,7 @@ pub struct Group {
     /// The engine as the operator was last told of it.
     pub(super) seen: parking_lot::Mutex<EngineStatus>,
     /// Held while a member is added, and while it is asked which version of the mutations all know.
-    pub(super) joining: tokio::sync::Mutex<()>,
+    pub(super) joining: Arc<tokio::sync::Mutex<()>>,
     last_proposal_ms: AtomicU64,
     /// When the first certificate ends that should have been renewed, Unix seconds; 0: there is none.
     pub(super) certificate_ends_s: AtomicU64,
@@ -257,7 +258,7 @@ impl Group {
             reopen: Notify::new(),
             admitted: Notify::new(),
             seen: parking_lot::Mutex::new(EngineStatus::default()),
-            joining: tokio::sync::Mutex::default(),
+            joining: Arc::default(),
             last_proposal_ms: AtomicU64::new(0),
             certificate_ends_s: AtomicU64::new(0),
             clock,
@@ -274,6 +275,7 @@ impl Group {
         tokio::spawn(group.clone().stand(alone, led));
         tokio::spawn(group.clone().keep_role());
         tokio::spawn(group.clone().tick());
+        tokio::spawn(group.clone().expire_fields());
         tokio::spawn(group.clone().purge());
         tokio::spawn(group.clone().welcome());
         tokio::spawn(group.clone().keep_vocabulary());
@@ -331,20 +333,27 @@ impl Group {
     async fn keep_role(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         let mut opened_term = 0;
+        // Only a first leader polls the members before it opens an epoch. After a failover the poll
+        // would wait for the failed node, and could raise nothing.
+        let mut is_first = true;
+        let mut poll: Option<(u64, Poll)> = None;
         loop {
             let (term, leads, membership) = {
                 // A copy, so that Raft does not wait for the watch while a line is logged.
                 let m = metrics.borrow_watched().clone();
                 self.factory.events().observe(&m);
                 let leads = m.state == ServerState::Leader && m.current_leader == Some(self.id);
+                is_first &= m.current_leader.is_none_or(|id| id == self.id);
                 (m.vote.leader_id.term, leads, m.membership_config)
             };
+            poll.take_if(|(polled_in, _)| !leads || *polled_in != term);
             if leads && opened_term != term && !self.knows_time() {
                 self.learn_time(&membership).await;
                 // Who leads may have changed meanwhile.
                 self.reopen.notify_one();
             } else if leads {
                 self.lease.begin(term, &membership);
+                let must_poll;
                 let open = {
                     // Who leads may change while a script has the engine: that script is then to end.
                     let mut core = tokio::select! {
@@ -369,15 +378,28 @@ impl Group {
                             false
                         }
                     };
-                    // It may take back what the one before has executed.
-                    wanted.then(|| background::in_place(|| core.open_epoch(term)))
+                    must_poll = wanted && std::mem::take(&mut is_first) && can_rise(&core);
+                    (wanted && !must_poll).then(|| {
+                        let known = poll.as_ref().map(|(_, poll)| poll.known.clone());
+                        core.settings.known = known.unwrap_or_default();
+                        // It may take back what the one before has executed.
+                        background::in_place(|| core.open_epoch(term))
+                    })
                 };
+                if must_poll {
+                    poll = Some((term, self.poll_versions().await));
+                    continue;
+                }
                 if let Some(payload) = open {
                     opened_term = term;
                     let group = self.clone();
                     let left = left_joint(&membership, term);
+                    let poll = poll.take();
                     tokio::spawn(async move {
-                        if let Err(error) = group.raft.client_write(Payload(payload)).await {
+                        let opened = group.raft.client_write(Payload(payload)).await;
+                        // Applying the entry has raised the version.
+                        drop(poll);
+                        if let Err(error) = opened {
                             group.factory.events().epoch_rejected(term, &error);
                             return group.end_epoch().await;
                         }
@@ -604,6 +626,7 @@ impl Group {
             while self.log.space() != Space::Full {
                 let more = {
                     let mut core = self.engine.locked().await;
+                    core.serve_claims();
                     core.expire_due() | core.evict_more()
                 };
                 if !more {
@@ -618,6 +641,17 @@ impl Group {
             if idle >= TIME_HEARTBEAT_INTERVAL.as_millis() as u64 {
                 self.engine.locked().await.want_mark();
             }
+        }
+    }
+
+    /// Deletes due hash fields. This waits for commits, so it is not a part of `tick`.
+    async fn expire_fields(self: Arc<Self>) {
+        let mut every = tokio::time::interval(EXPIRE_EVERY);
+        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            every.tick().await;
+            let has_space = || self.log.space() != Space::Full;
+            self.engine.expire_fields(has_space).await;
         }
     }
 

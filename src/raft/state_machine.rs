@@ -332,6 +332,7 @@ impl RaftStateMachine<Config> for StateMachine {
             }
             let (garbage, at_once) = {
                 let mut core = self.engine.locked().await;
+                let served = core.serves();
                 let applied = match &entry.payload {
                     EntryPayload::Normal(Payload(payload)) => {
                         let large = payload.len() > LARGE
@@ -354,6 +355,10 @@ impl RaftStateMachine<Config> for StateMachine {
                 if applied.complete {
                     let position = self.position(&core, index, term, applied.digest);
                     self.store.submit(applied.rows, position);
+                }
+                if !served && core.serves() {
+                    // Under the same lock, so that it precedes every client's command.
+                    super::cluster_version::raise(&mut core);
                 }
                 (applied.garbage, at_once)
             };

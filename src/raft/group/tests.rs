@@ -780,15 +780,16 @@ fn a_version_is_in_force_once_every_member_knows_it_and_an_older_build_does_not_
     let in_force = |group: &Group| group.engine.lock().ks.system.vocabulary();
     runtime().block_on(async {
         let group = start(dir.path(), "one").await;
+        assert_eq!(in_force(&group), version::known(), "from the start");
         group.raft.add_learner(2, member(2), false).await.unwrap();
         // There is none before the first, so that the first is news to a member that says nothing.
         enforce(&group, b"0 0.0.1");
-        let asked = || group.engine.lock().settings.known == [(1, 1), (2, 0)];
+        let asked = || group.engine.lock().settings.known == [(1, version::known()), (2, 0)];
         until("a look at the members", asked).await;
         assert_eq!(in_force(&group), 0);
         let gone = ChangeMembers::RemoveNodes(BTreeSet::from([2]));
         group.raft.change_membership(gone, false).await.unwrap();
-        until("the first version", || in_force(&group) == 1).await;
+        until("a new version", || in_force(&group) == version::known()).await;
         enforce(&group, b"9 2.0.0");
         until("the commit", || group.engine.lock().unsettled().is_none()).await;
         group.store.flush().await.unwrap();
