@@ -15,8 +15,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
+use pontoon_engine::command::CommandError;
 use pontoon_resp::{Value, parse_value};
 
+use crate::hash_fields;
 use crate::invariants::{mark, marks};
 use crate::messages;
 use crate::model::{self, NEVER, Op, Operation, Reply};
@@ -44,6 +46,8 @@ enum Kind {
     List,
     /// A register whose values expire, long after the world has ended.
     Fading,
+    /// The same in a field of a hash.
+    FadingField,
 }
 
 struct Key {
@@ -76,6 +80,7 @@ pub struct Seen {
     pub messages: u64,
     /// What clients of keys that belong together saw.
     pub together: Together,
+    pub fields: hash_fields::Observed,
     /// Replies that no right server gives.
     pub wrong: Vec<String>,
 }
@@ -110,6 +115,7 @@ impl Clients {
             heard: Vec::new(),
             messages: 0,
             together: Together::default(),
+            fields: hash_fields::Observed::default(),
             wrong: Vec::new(),
         }));
         let client = |number| Client {
@@ -127,6 +133,10 @@ impl Clients {
             local.spawn_local(multi_key::run(client(CLIENTS + 1 + number), looks));
         }
         local.spawn_local(messages::listen(client(CLIENTS + 1 + multi_key::CLIENTS)));
+        for number in 0..hash_fields::CLIENTS {
+            let number = CLIENTS + 2 + multi_key::CLIENTS + number;
+            local.spawn_local(hash_fields::run(client(number)));
+        }
         Clients {
             runtime,
             local,
@@ -173,6 +183,12 @@ pub fn request(words: &[&[u8]]) -> Vec<u8> {
         bytes.extend_from_slice(b"\r\n");
     }
     bytes
+}
+
+/// Whether an error says that the cluster version is too old. It stays so for as long as a member
+/// has been unreachable at every poll.
+pub fn needs_newer_version(error: &str) -> bool {
+    CommandError::text(error.to_owned()).is_vocabulary()
 }
 
 /// What a request came to.
@@ -270,8 +286,17 @@ impl Client {
     }
 
     /// Service time never goes back: what lives has no longer to live than when it was written, however wrong a clock is.
-    async fn look_at_life(&mut self, key: &[u8]) -> io::Result<()> {
-        if let Value::Int(left) = self.exchange(&request(&[b"PTTL", key])).await?
+    async fn look_at_life(&mut self, key: &[u8], kind: Kind) -> io::Result<()> {
+        let words = match kind {
+            Kind::Fading => request(&[b"PTTL", key]),
+            Kind::FadingField => request(&[b"HPTTL", key, b"FIELDS", b"1", b"f"]),
+            _ => return Ok(()),
+        };
+        let left = match self.exchange(&words).await? {
+            Value::Array(mut one) => one.pop(),
+            other => Some(other),
+        };
+        if let Some(Value::Int(left)) = left
             && (left > LIFE_MS || left == -1)
         {
             let what = format!("expiry: a key that lives {LIFE_MS} ms has {left} ms left");
@@ -284,9 +309,14 @@ impl Client {
         let key = key.as_bytes();
         let words = match (op, kind) {
             (Op::Get, Kind::List) => request(&[b"LRANGE", key, b"0", b"-1"]),
+            (Op::Get, Kind::FadingField) => request(&[b"HGET", key, b"f"]),
             (Op::Get, _) => request(&[b"GET", key]),
             (Op::Set(v), Kind::Fading) => {
                 request(&[b"SET", key, v, b"PX", LIFE_MS.to_string().as_bytes()])
+            }
+            (Op::Set(v), Kind::FadingField) => {
+                let life = LIFE_MS.to_string().into_bytes();
+                request(&[b"HSETEX", key, b"PX", &life, b"FIELDS", b"1", b"f", v])
             }
             (Op::Set(v), _) => request(&[b"SET", key, v]),
             (Op::Add(by), _) => request(&[b"INCRBY", key, by.to_string().as_bytes()]),
@@ -300,6 +330,7 @@ impl Client {
                 return Ok(match text.split(' ').next().unwrap_or_default() {
                     "UNKNOWNOUTCOME" => Came::Unknown,
                     "CLUSTERDOWN" | "LOADING" => Came::Nothing,
+                    _ if needs_newer_version(&text) => Came::Nothing,
                     _ => {
                         let node = self.stream.as_ref().map_or(0, |s| s.0);
                         let what = format!("node {node} answered {op:?}: {text}");
@@ -310,8 +341,8 @@ impl Client {
             }
             other => other,
         };
-        if kind == Kind::Fading && matches!(op, Op::Get) {
-            self.look_at_life(key).await?;
+        if matches!(op, Op::Get) {
+            self.look_at_life(key, kind).await?;
         }
         let told = match (op, text) {
             (Op::Get, Value::Bulk(bytes)) => Some(Reply::Read(Some(bytes.to_vec()))),
@@ -325,7 +356,7 @@ impl Client {
                 }
                 Some(Reply::Read((!items.is_empty()).then_some(all)))
             }
-            (Op::Set(_), Value::Simple(_)) => Some(Reply::Done),
+            (Op::Set(_), Value::Simple(_) | Value::Int(1)) => Some(Reply::Done),
             (Op::Add(_) | Op::Push(_), Value::Int(n)) => Some(Reply::Number(*n)),
             _ => None,
         };
@@ -352,7 +383,8 @@ impl Seen {
 
     fn next(&mut self) -> (String, Kind, Op, Duration) {
         while self.keys.len() < KEYS {
-            let kind = [Kind::Register, Kind::Counter, Kind::List, Kind::Fading][self.made % 4];
+            use Kind::*;
+            let kind = [Register, Counter, List, Fading, FadingField][self.made % 5];
             self.made += 1;
             let name = format!("key-{}", self.made);
             self.kinds.insert(name.clone(), kind);
@@ -369,7 +401,7 @@ impl Seen {
         key.issued += 1;
         let op = match (key.kind, self.rng.random_range(0..5)) {
             (_, 0 | 1) => Op::Get,
-            (Kind::Register | Kind::Fading, _) => {
+            (Kind::Register | Kind::Fading | Kind::FadingField, _) => {
                 // Of some length, so that the log grows.
                 let mut value = mark.into_bytes();
                 value.resize(self.rng.random_range(12..3500), b'.');

@@ -9,6 +9,7 @@ mod disk;
 mod duplicates;
 mod durable;
 mod faults;
+mod hash_fields;
 mod invariants;
 mod messages;
 mod multi_key;

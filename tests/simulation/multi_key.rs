@@ -10,7 +10,7 @@ use rand::Rng;
 
 use pontoon_resp::Value;
 
-use crate::clients::{Client, PATIENCE, request};
+use crate::clients::{Client, PATIENCE, needs_newer_version, request};
 
 /// How many of them.
 pub const CLIENTS: usize = 3;
@@ -171,7 +171,7 @@ async fn act_once(
 
 impl Client {
     /// Asks, and fails on an error: an expected one where the service has no answer now.
-    async fn told(&mut self, words: &[u8]) -> io::Result<Value> {
+    pub async fn told(&mut self, words: &[u8]) -> io::Result<Value> {
         let reply = self.exchange(words).await?;
         if let Value::Error(text) = &reply {
             const EXPECTED: [&str; 5] = [
@@ -183,7 +183,7 @@ impl Client {
             ];
             let text = text.to_string();
             let kind = text.split(' ').next().unwrap_or_default();
-            if !EXPECTED.contains(&kind) {
+            if !EXPECTED.contains(&kind) && !needs_newer_version(&text) {
                 let what = format!("together: {}: {text}", String::from_utf8_lossy(words));
                 self.seen.lock().wrong.push(what);
             }

@@ -27,7 +27,7 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     }
 }
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 15] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -42,6 +42,7 @@ const CASES: [Case; 14] = [
         breaks: &["state equality"],
     },
     case("skip-undo", &["undo"]),
+    case("undo-forgets-field-expiry", &["undo"]),
     case("early-execution", &["state equality", "linearizable"]),
     case("stale-snapshot", &["state equality"]),
     case("purge-too-far", &["state equality"]),

@@ -64,19 +64,31 @@ pub struct Coverage {
     pub looks: u64,
     /// Messages that a subscriber heard.
     pub messages: u64,
+    /// Hash fields that were seen with an expiry time, and that were seen to have expired.
+    pub expiring: u64,
+    pub expired: u64,
 }
 
 /// What comes about in nine of ten seeds of full length.
-pub const NEEDED: [&str; 5] = ["leaders", "truncations", "snapshots", "undos", "losses"];
+pub const NEEDED: [&str; 6] = [
+    "leaders",
+    "truncations",
+    "snapshots",
+    "undos",
+    "losses",
+    "expired",
+];
 
 impl Coverage {
     /// The counters by name.
-    pub fn list(&self) -> [(&'static str, u64); 27] {
+    pub fn list(&self) -> [(&'static str, u64); 29] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),
             ("looks", self.looks),
             ("messages", self.messages),
+            ("expiring", self.expiring),
+            ("expired", self.expired),
             ("witness", self.witness),
             ("leaders", self.leaders),
             ("truncations", self.truncations),
@@ -183,6 +195,8 @@ impl World {
         [self.coverage.execs, self.coverage.scripts] = seen.together.transfers;
         self.coverage.looks = seen.together.looks.len() as u64;
         self.coverage.messages = seen.messages;
+        self.coverage.expiring = seen.fields.expiring;
+        self.coverage.expired = seen.fields.expired;
         [self.coverage.appends_again, self.coverage.votes_again] = self.net.repeated();
         [self.coverage.transfers, self.coverage.changes] = faults.done();
         for (lost, failed) in self.nodes.iter().map(|n| n.disk.losses()) {

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use openraft::rt::WatchReceiver as _;
 
 pub use self::gate::{mark, marks};
+use crate::hash_fields;
 use crate::node::Inside;
 use crate::world::World;
 
@@ -91,7 +92,15 @@ impl Invariants {
             let Some(inside) = node.inside() else {
                 return false;
             };
-            found.push(inside.server.engine.lock().committed_digest());
+            {
+                let core = inside.server.engine.lock();
+                found.push(core.committed_digest());
+                // Clients have stopped, so only active expiry can delete their short-lived fields.
+                let horizon = core.sequence.time_ms + hash_fields::LIFE_MS_MAX;
+                if !core.ks.due_hashes(horizon, 1).is_empty() {
+                    return false;
+                }
+            }
             let metrics = inside.group.raft.metrics();
             let membership = metrics.borrow_watched().membership_config.clone();
             if membership.membership().get_joint_config().len() > 1 {

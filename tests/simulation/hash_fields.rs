@@ -1,0 +1,118 @@
+//! Clients that give hash fields short lives, extend, persist and overwrite them, and watch them
+//! expire.
+//!
+//! Each field has a twin: a string key that the same script changes in the same way. Key expiry is
+//! thus the model for field expiry, and no client needs to know which of its writes took effect.
+//!
+//! Always: in any one script, a field and its twin have the same value and the same expiry time.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use rand::Rng;
+
+use pontoon_resp::Value;
+
+use crate::clients::{Client, PATIENCE, request};
+
+pub const CLIENTS: usize = 2;
+/// The longest life of a field, in milliseconds: long enough to span a failover.
+pub const LIFE_MS_MAX: u64 = 3000;
+const FIELDS: usize = 4;
+/// The length of the values of each hash. The second is too long for the compact encoding.
+const VALUE_LENS: [usize; 2] = [8, 80];
+
+/// Takes the hash and the twin as keys; the action, field, value and life as arguments. Returns
+/// the value and expiry time of the field and of the twin from before the action.
+const SCRIPT: &[u8] = b"
+local hash, twin, action, field, value, life = KEYS[1], KEYS[2], unpack(ARGV)
+local function time() return redis.call('HPEXPIRETIME', hash, 'FIELDS', 1, field)[1] end
+local before = {redis.call('HGET', hash, field), time(),
+                redis.call('GET', twin), redis.call('PEXPIRETIME', twin)}
+if action == 'set' then
+    redis.call('HSETEX', hash, 'PX', life, 'FIELDS', 1, field, value)
+    redis.call('SET', twin, value, 'PX', life)
+elseif action == 'expire' then
+    redis.call('HPEXPIRE', hash, life, 'FIELDS', 1, field)
+    redis.call('PEXPIRE', twin, life)
+elseif action == 'persist' then
+    redis.call('HPERSIST', hash, 'FIELDS', 1, field)
+    redis.call('PERSIST', twin)
+elseif action == 'overwrite' then
+    redis.call('HSET', hash, field, value)
+    redis.call('SET', twin, value)
+end
+return before";
+
+const ACTIONS: [&str; 7] = [
+    "set",
+    "set",
+    "expire",
+    "expire",
+    "persist",
+    "overwrite",
+    "read",
+];
+
+/// What these clients saw.
+#[derive(Default)]
+pub struct Observed {
+    /// Comparisons in which the field had an expiry time.
+    pub expiring: u64,
+    /// Fields that were found gone. No action deletes one, so they had expired.
+    pub expired: u64,
+    /// The twins of the fields that existed when they were last seen.
+    present: BTreeSet<String>,
+}
+
+/// Works until no more is asked.
+pub async fn run(mut client: Client) {
+    while !client.seen.lock().stop {
+        let pause = client.seen.lock().rng.random_range(0..40_000);
+        tokio::time::sleep(Duration::from_micros(pause)).await;
+        if client.stream.is_none() && client.connect().await.is_err() {
+            continue;
+        }
+        let done = tokio::time::timeout(PATIENCE, act(&mut client)).await;
+        if !matches!(done, Ok(Ok(()))) {
+            client.stream = None;
+        }
+    }
+}
+
+async fn act(client: &mut Client) -> io::Result<()> {
+    let (twin, words) = {
+        let seen = &mut *client.seen.lock();
+        let number = seen.number();
+        let rng = &mut seen.rng;
+        let width = VALUE_LENS[rng.random_range(0..VALUE_LENS.len())];
+        let field = rng.random_range(0..FIELDS).to_string();
+        let (hash, twin) = (format!("fields-{width}"), format!("twin-{width}-{field}"));
+        let action = ACTIONS[rng.random_range(0..ACTIONS.len())];
+        let value = format!("{number:0width$}");
+        let longest = [100, LIFE_MS_MAX][rng.random_range(0..2)];
+        let life = rng.random_range(1..=longest).to_string();
+        let mut words = vec![b"EVAL", SCRIPT, b"2"];
+        words.extend([&hash[..], &twin, action, &field, &value, &life].map(str::as_bytes));
+        let words = request(&words);
+        (twin, words)
+    };
+    let reply = client.told(&words).await?;
+    let seen = &mut *client.seen.lock();
+    let observed = &mut seen.fields;
+    match &reply {
+        Value::Array(items) if items.len() == 4 && items[..2] == items[2..] => {
+            observed.expiring += u64::from(matches!(items[1], Value::Int(1..)));
+            if matches!(items[0], Value::Null) {
+                observed.expired += u64::from(observed.present.remove(&twin));
+            } else {
+                observed.present.insert(twin);
+            }
+        }
+        _ => seen
+            .wrong
+            .push(format!("expiry: a field differs from {twin}: {reply:?}")),
+    }
+    Ok(())
+}
