@@ -4,6 +4,7 @@
 
 use pontoon_engine::command::table::{self, Flags};
 
+use super::grammar::Grammar;
 use super::wire::Request;
 
 const FULL: &str = "SET s v
@@ -68,9 +69,10 @@ fn lines(text: &str) -> impl Iterator<Item = Request> {
 }
 
 /// All of them.
-pub fn all() -> [Vec<Request>; 3] {
+pub fn all(grammar: &Grammar) -> [Vec<Request>; 3] {
     // Each command that may need memory is refused before its arguments are looked at.
     let grow = table::SPECS.iter().filter(|spec| spec.has(Flags::DENYOOM));
+    let grow = grow.filter(|spec| grammar.names().any(|name| name == spec.full_name));
     let grow = grow.map(|spec| {
         let mut request: Request = spec.full_name.split('|').map(Into::into).collect();
         let words = usize::from(spec.arity.unsigned_abs());

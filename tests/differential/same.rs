@@ -19,6 +19,9 @@ const OF_ITS_OWN: &[&str] = &[
     "command",
     "command|docs",
     "command|help",
+    "commandlog|get",
+    "commandlog|help",
+    "commandlog|len",
     "config|help",
     "dump",
     "function|dump",
@@ -176,9 +179,18 @@ fn apart(command: &str, reply: &Reply) -> Reply {
                 }
             }
         }
+        "xreadgroup" => clear_idle_times(&mut reply),
         _ => {}
     }
     reply
+}
+
+/// With CLAIM, an entry of XREADGROUP is an ID, fields, an idle time and a delivery count.
+fn clear_idle_times(reply: &mut Reply) {
+    match &mut reply.items[..] {
+        [_, _, idle, count] if idle.kind == b':' && count.kind == b':' => idle.text.clear(),
+        items => items.iter_mut().for_each(clear_idle_times),
+    }
 }
 
 /// Whether Pontoon says what its entry in docs/compatibility.md says, and Redis what that row stands in for.
@@ -236,6 +248,11 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
             }
             _ => pontoon == redis,
         },
+        "httl" | "hexpiretime" | "hpttl" | "hpexpiretime" if pontoon.kind == b'*' => {
+            let as_key = [&command.as_bytes()[1..], b"k"].map(<[u8]>::to_vec);
+            let mut fields = pontoon.items.iter().zip(&redis.items);
+            pontoon.items.len() == redis.items.len() && fields.all(|(a, b)| same(&as_key, a, b))
+        }
         // Notes are in our own words.
         "command|info" => sorted(&blurred(pontoon)) == sorted(&blurred(redis)),
         // SORT leaves a sorted set a skiplist in Redis, whose scores ZSCAN writes with 17 digits.

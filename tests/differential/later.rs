@@ -1,0 +1,305 @@
+//! The accepted differences from Redis 8.8 and Valkey 9.1, which docs/compatibility.md lists too.
+//!
+//! Pontoon keeps Redis 7.2's behavior for 7.2's commands, and follows Valkey where the two later
+//! servers disagree about an addition. A rule applies only to the servers that it names, so each
+//! reply is still compared exactly with its reference.
+
+use pontoon_testkit::ADDITIONS;
+
+use crate::peer::Peer;
+use crate::wire::Reply;
+use crate::{grammar, same};
+
+const REDIS: &[Peer] = &[Peer::Redis88];
+const VALKEY: &[Peer] = &[Peer::Valkey91];
+const BOTH: &[Peer] = &[Peer::Redis88, Peer::Valkey91];
+const OLDER: &[Peer] = &[Peer::Redis70, Peer::Redis72];
+
+/// One accepted difference.
+pub struct Rule {
+    /// What differs, for the summary of a run.
+    pub name: &'static str,
+    peers: &'static [Peer],
+    /// The commands concerned; empty for any.
+    commands: &'static [&'static str],
+    applies: fn(&Exchange<'_>) -> bool,
+}
+
+/// A request and its two replies.
+struct Exchange<'a> {
+    request: &'a [Vec<u8>],
+    ours: &'a Reply,
+    theirs: &'a Reply,
+}
+
+impl Exchange<'_> {
+    /// Whether the other server replied with an error that contains this text.
+    fn they_refuse(&self, text: &str) -> bool {
+        is_error(self.theirs, text)
+    }
+
+    /// Whether both replied with errors that contain these texts.
+    fn errors(&self, ours: &str, theirs: &str) -> bool {
+        is_error(self.ours, ours) && self.they_refuse(theirs)
+    }
+
+    /// Whether the replies agree once both are transformed.
+    fn agree_after(&self, change: impl Fn(&Reply) -> Reply) -> bool {
+        same::same(self.request, &change(self.ours), &change(self.theirs))
+    }
+
+    fn has_word(&self, word: &str) -> bool {
+        let is_it = |w: &Vec<u8>| w.eq_ignore_ascii_case(word.as_bytes());
+        self.request.iter().any(is_it)
+    }
+}
+
+fn text(reply: &Reply) -> String {
+    String::from_utf8_lossy(&reply.text).into_owned()
+}
+
+fn is_error(reply: &Reply, part: &str) -> bool {
+    reply.kind == b'-' && text(reply).contains(part)
+}
+
+/// The reply with each text changed, at any depth.
+fn map_text(reply: &Reply, change: &impl Fn(String) -> String) -> Reply {
+    Reply {
+        kind: reply.kind,
+        text: change(text(reply)).into_bytes(),
+        items: reply.items.iter().map(|r| map_text(r, change)).collect(),
+    }
+}
+
+/// The reply without these fields and their values, at any depth.
+fn without_fields(reply: &Reply, names: &[&str]) -> Reply {
+    let mut items = Vec::new();
+    let mut rest = reply.items.iter();
+    while let Some(item) = rest.next() {
+        if names.contains(&&*text(item)) {
+            rest.next();
+        } else {
+            items.push(without_fields(item, names));
+        }
+    }
+    Reply {
+        items,
+        ..reply.clone()
+    }
+}
+
+/// A list of commands, or of their descriptions, with only those whose name passes.
+fn only_commands(reply: &Reply, keep: &impl Fn(&str) -> bool) -> Reply {
+    let name = |item: &Reply| text(item.items.first().unwrap_or(item));
+    let mut reply = reply.clone();
+    reply.items.retain(|item| keep(&name(item)));
+    reply
+}
+
+fn is_in_7_2(command: &str) -> bool {
+    grammar::names().any(|name| name == command)
+}
+
+/// A coordinate to 14 decimals, however it is written.
+fn coordinate(text: String) -> String {
+    let number = text.parse::<f64>().ok().filter(|_| text.len() > 12);
+    number.map_or(text, |number| format!("{number:.14}"))
+}
+
+/// A score such as 6.8e+4 as 68000; every digit still counts.
+fn without_exponent(text: String) -> String {
+    let number = text.parse::<f64>().ok().filter(|_| text.contains('e'));
+    number.map_or(text, |number| number.to_string())
+}
+
+const GEO: &[&str] = &[
+    "geopos",
+    "georadius",
+    "georadius_ro",
+    "georadiusbymember",
+    "georadiusbymember_ro",
+    "geosearch",
+    "geosearchstore",
+];
+
+const FIELD_EXPIRY: &[&str] = &[
+    "hexpire",
+    "hexpireat",
+    "hexpiretime",
+    "hgetdel",
+    "hgetex",
+    "hpersist",
+    "hpexpire",
+    "hpexpireat",
+    "hpexpiretime",
+    "hpttl",
+    "hsetex",
+    "httl",
+];
+
+const RULES: &[Rule] = &[
+    Rule {
+        name: "Pontoon lists the additions",
+        peers: OLDER,
+        commands: &["acl|cat", "command|list"],
+        applies: |e| e.agree_after(|r| only_commands(r, &|name| !ADDITIONS.contains(&name))),
+    },
+    Rule {
+        name: "the servers have different sets of commands",
+        peers: BOTH,
+        commands: &["acl|cat", "command|list"],
+        applies: |e| e.agree_after(|r| only_commands(r, &is_in_7_2)),
+    },
+    Rule {
+        name: "the number and the descriptions of commands are each server's own",
+        peers: &[Peer::Redis72, Peer::Redis88, Peer::Valkey91],
+        commands: &["command|count", "command|info"],
+        applies: |e| e.ours.kind == e.theirs.kind,
+    },
+    Rule {
+        name: "built-in modules",
+        peers: BOTH,
+        commands: &["module|list"],
+        applies: |e| e.ours.kind == b'*' && e.ours.items.is_empty(),
+    },
+    Rule {
+        name: "Redis checks the arguments before it looks for the key",
+        peers: REDIS,
+        commands: &["bitcount", "bitpos"],
+        applies: |e| {
+            let is_missing = matches!(&*text(e.ours), "0" | "-1") || is_error(e.ours, "WRONGTYPE");
+            is_missing && (e.they_refuse("syntax error") || e.they_refuse("not an integer"))
+        },
+    },
+    Rule {
+        name: "Valkey writes some scores with an exponent",
+        peers: VALKEY,
+        commands: &[],
+        applies: |e| e.agree_after(|r| map_text(r, &without_exponent)),
+    },
+    Rule {
+        name: "Redis writes coordinates with fewer digits",
+        peers: REDIS,
+        commands: GEO,
+        applies: |e| e.agree_after(|r| map_text(r, &coordinate)),
+    },
+    Rule {
+        name: "Redis refuses the smallest integer as a count",
+        peers: REDIS,
+        commands: &["lrem"],
+        applies: |e| e.has_word("-9223372036854775808") && e.they_refuse("out of range"),
+    },
+    Rule {
+        name: "Redis reports idempotent producers and the count of released entries",
+        peers: REDIS,
+        commands: &["xinfo|stream"],
+        applies: |e| {
+            let added = [
+                "idmp-duration",
+                "idmp-maxsize",
+                "pids-tracked",
+                "iids-tracked",
+                "iids-added",
+                "iids-duplicates",
+                "nacked-count",
+            ];
+            e.agree_after(|r| without_fields(r, &added))
+        },
+    },
+    Rule {
+        name: "Redis words and orders the errors of field expiry differently",
+        peers: REDIS,
+        commands: FIELD_EXPIRY,
+        applies: |e| e.errors("", ""),
+    },
+    Rule {
+        name: "a hash keeps the encoding that its expiring fields gave it",
+        peers: BOTH,
+        commands: &["object|encoding"],
+        applies: |e| {
+            matches!(&*text(e.ours), "listpack" | "listpackex")
+                && matches!(&*text(e.theirs), "listpackex" | "hashtable")
+        },
+    },
+    Rule {
+        name: "Valkey's users have database permissions",
+        peers: VALKEY,
+        commands: &["acl|getuser", "acl|list"],
+        applies: |e| {
+            let plain = |text: String| text.replace(" alldbs", "");
+            e.agree_after(|r| map_text(&without_fields(r, &["databases"]), &plain))
+        },
+    },
+    Rule {
+        name: "Valkey reworded an error",
+        peers: VALKEY,
+        commands: &[],
+        applies: |e| {
+            [
+                (
+                    "not configured to use an ACL",
+                    "not configured to use an ACL",
+                ),
+                ("NOSCRIPT No matching script", "NOSCRIPT No matching script"),
+                ("could not decode requested zset member", "does not exist"),
+                ("not allowed inside a transaction", "not allowed inside a"),
+                ("'script|debug'", "No scripting engine found"),
+                ("Invalid client ID", "syntax error"),
+                ("client-id should be greater than 0", "syntax error"),
+                ("exactly one of BYRADIUS", "exactly one of BYRADIUS"),
+            ]
+            .iter()
+            .any(|(ours, theirs)| e.errors(ours, theirs))
+        },
+    },
+    Rule {
+        name: "Valkey leaves the digest out of a script's error",
+        peers: VALKEY,
+        commands: &["eval", "eval_ro", "evalsha", "evalsha_ro"],
+        applies: |e| {
+            let ours = text(e.ours);
+            ours.split_once(" script: ").is_some_and(|(error, rest)| {
+                let place = rest.split_once(", ").map_or(rest, |(_, place)| place);
+                text(e.theirs) == format!("{error} script: {place}")
+            })
+        },
+    },
+    Rule {
+        name: "Valkey answers CLUSTER KEYSLOT without a cluster",
+        peers: VALKEY,
+        commands: &["cluster|keyslot"],
+        applies: |e| is_error(e.ours, "cluster support disabled") && e.theirs.kind == b':',
+    },
+    Rule {
+        name: "Valkey queues a read while memory is full",
+        peers: VALKEY,
+        commands: &["get"],
+        applies: |e| is_error(e.ours, "OOM ") && text(e.theirs) == "QUEUED",
+    },
+];
+
+/// The rule that accepts this difference, if there is one.
+pub fn rule(
+    peer: Peer,
+    request: &[Vec<u8>],
+    ours: &Reply,
+    theirs: &Reply,
+) -> Option<&'static Rule> {
+    let command = grammar::command(request);
+    let exchange = Exchange {
+        request,
+        ours,
+        theirs,
+    };
+    RULES.iter().find(|rule| {
+        rule.peers.contains(&peer)
+            && (rule.commands.is_empty() || rule.commands.contains(&command))
+            && (rule.applies)(&exchange)
+    })
+}
+
+/// Whether only one server refused a write, so that their data or state may differ from here on.
+pub fn diverges(request: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+    let is_write = grammar::is_write(request) || theirs.text == b"QUEUED";
+    is_write && (ours.kind == b'-') != (theirs.kind == b'-')
+}

@@ -1,0 +1,369 @@
+//! Runs a sequence on both servers, compares every reply and the final data, and shortens a
+//! sequence that differs.
+//!
+//! Every sequence starts from flushed servers with the same settings.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::peer::Peer;
+use crate::planted::Plant;
+use crate::servers::{PATIENCE, Servers};
+use crate::wire::{Conn, Reply, Request, line};
+use crate::{grammar, known, later, same};
+
+/// A connection to each server.
+pub struct Pair<'a> {
+    pub servers: &'a Servers,
+    pub pontoon: Conn,
+    pub redis: Conn,
+    pub resp: u8,
+    pub peer: Peer,
+    /// Set once an accepted difference may have left the servers with different data.
+    pub diverged: Cell<bool>,
+    pub readers: known::Readers,
+}
+
+pub struct Difference {
+    pub at: usize,
+    pub request: Request,
+    pub pontoon: Reply,
+    pub redis: Reply,
+}
+
+#[derive(Default)]
+pub struct Tally {
+    pub commands: u64,
+    pub errors: u64,
+    pub by_name: BTreeMap<&'static str, u64>,
+    /// Those that were done at least once, not refused or queued.
+    pub done: BTreeSet<&'static str>,
+}
+
+impl Tally {
+    fn count(&mut self, request: &[Vec<u8>], replies: &[Reply]) {
+        let name = grammar::command(request);
+        self.commands += 1;
+        self.errors += u64::from(replies.iter().any(|r| r.kind == b'-'));
+        *self.by_name.entry(name).or_default() += 1;
+        let is_done = |r: &Reply| r.kind != b'-' && r.text != b"QUEUED";
+        if replies.iter().any(is_done) {
+            self.done.insert(name);
+        }
+    }
+}
+
+/// What is put back before a sequence, so that each begins alike.
+const FRESH: &[&str] = &[
+    "DISCARD",
+    "UNWATCH",
+    "FLUSHALL",
+    "SELECT 0",
+    "FUNCTION FLUSH",
+    "SCRIPT FLUSH",
+    "ACL DELUSER u1 u2",
+    "CLIENT TRACKING OFF",
+    "CLIENT SETNAME differential",
+    "CLIENT UNPAUSE",
+    "CONFIG SET hash-max-listpack-entries 128 hash-max-listpack-value 64 zset-max-listpack-entries 128",
+    "CONFIG SET set-max-intset-entries 512 list-max-listpack-size -2",
+    // By itself: a 7.0 does not have it, and sets none of those beside it.
+    "CONFIG SET set-max-listpack-entries 128",
+    "CONFIG SET maxmemory 0 maxmemory-policy noeviction",
+];
+
+impl Pair<'_> {
+    fn both(&mut self, words: &[&str]) -> anyhow::Result<(Reply, Reply)> {
+        Ok((self.pontoon.words(words)?, self.redis.words(words)?))
+    }
+
+    /// Runs the sequence on flushed servers up to the first difference, the final data included.
+    pub fn run(
+        &mut self,
+        sequence: &[Request],
+        plant: Option<&Plant>,
+        tally: &mut Tally,
+    ) -> anyhow::Result<Option<Difference>> {
+        for words in FRESH {
+            self.both(&words.split(' ').collect::<Vec<_>>())?;
+        }
+        let mut queued: Vec<Request> = Vec::new();
+        self.readers = known::Readers::default();
+        self.diverged.set(false);
+        for (at, request) in sequence.iter().enumerate() {
+            if self.diverged.get() {
+                return Ok(None);
+            }
+            self.readers.note(request);
+            if request[0] == b"@" {
+                if let Some(found) = self.talk(at, request, plant, tally)? {
+                    return Ok(Some(found));
+                }
+                continue;
+            }
+            let mut sent = request.clone();
+            if let Some(plant) = plant {
+                (plant.request)(&mut sent);
+            }
+            let waiting = || {
+                format!(
+                    "queued: {:?}",
+                    queued.iter().map(|q| line(q)).collect::<Vec<_>>()
+                )
+            };
+            let mut pontoon = self.pontoon.call(&sent).with_context(waiting)?;
+            if let Some(plant) = plant {
+                (plant.reply)(request, &mut pontoon);
+            }
+            let redis = self.redis.call(request).with_context(waiting)?;
+            tally.count(request, std::slice::from_ref(&redis));
+            if !self.agree(request, &queued, &pontoon, &redis) {
+                return Ok(Some(Difference {
+                    at,
+                    request: request.clone(),
+                    pontoon,
+                    redis,
+                }));
+            }
+            if known::parts_from_7_0(&pontoon, &redis) {
+                return Ok(None);
+            }
+            if redis.text == b"QUEUED" {
+                queued.push(request.clone());
+            } else if name(request) == "EXEC" || name(request) == "DISCARD" {
+                queued.clear();
+            }
+        }
+        if self.diverged.get() {
+            return Ok(None);
+        }
+        self.both(&["DISCARD"])?;
+        for db in ["1", "0"] {
+            self.both(&["SELECT", db])?;
+            let found = self.contents(sequence.len())?;
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    /// A talk on connections of their own. After each piece its replies are read up to that of a PING; one that may block
+    /// is waited for until it blocks or is served, and its replies come with the next piece or at the end.
+    fn talk(
+        &mut self,
+        at: usize,
+        request: &Request,
+        plant: Option<&Plant>,
+        tally: &mut Tally,
+    ) -> anyhow::Result<Option<Difference>> {
+        let mut other = self.servers.try_connect(self.resp)?;
+        let mut waits: Option<Vec<Vec<u8>>> = None;
+        let pieces: Vec<&[Vec<u8>]> = request[1..].split(|w| w == b";").collect();
+        for (i, piece) in pieces.iter().copied().enumerate() {
+            let how = &piece[0][..];
+            let piece = if [&b">"[..], b"~", b"!"].contains(&how) {
+                &piece[1..]
+            } else {
+                piece
+            };
+            let mut sent = piece.to_vec();
+            if let Some(plant) = plant {
+                (plant.request)(&mut sent);
+            }
+            let (mut ours, theirs) = match how {
+                b">" => (
+                    vec![self.pontoon.call(&sent)?],
+                    vec![self.redis.call(piece)?],
+                ),
+                b"!" => (
+                    vec![other.pontoon.call(&sent)?],
+                    vec![other.redis.call(piece)?],
+                ),
+                b"~" => {
+                    let id = |r: Reply| String::from_utf8_lossy(&r.text).into_owned();
+                    let ids = other.both(&["CLIENT", "ID"])?;
+                    other.pontoon.send(&sent)?;
+                    other.redis.send(piece)?;
+                    begun(&mut self.pontoon, &id(ids.0))?;
+                    begun(&mut self.redis, &id(ids.1))?;
+                    waits = Some(piece.to_vec());
+                    tally.count(piece, &[]);
+                    continue;
+                }
+                _ => (
+                    other.pontoon.upto_mark(&sent)?,
+                    other.redis.upto_mark(piece)?,
+                ),
+            };
+            if let Some(plant) = plant {
+                ours.iter_mut().for_each(|r| (plant.reply)(piece, r));
+            }
+            tally.count(piece, &theirs);
+            if let Some(found) = self.differs(at, piece, ours, theirs) {
+                return Ok(Some(found));
+            }
+            if how != b">" || i + 1 < pieces.len() {
+                continue;
+            }
+            // What the first connection did may have been told, or have served who waits.
+            let piece = waits.take().unwrap_or_else(|| piece.to_vec());
+            let (ours, theirs) = (other.pontoon.rest()?, other.redis.rest()?);
+            if let Some(found) = self.differs(at, &piece, ours, theirs) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    fn differs(
+        &self,
+        at: usize,
+        request: &[Vec<u8>],
+        ours: Vec<Reply>,
+        theirs: Vec<Reply>,
+    ) -> Option<Difference> {
+        let pairs = ours.iter().zip(&theirs);
+        if ours.len() == theirs.len() && pairs.clone().all(|(a, b)| self.agree(request, &[], a, b))
+        {
+            return None;
+        }
+        Some(Difference {
+            at,
+            request: request.to_vec(),
+            pontoon: Reply::of(ours),
+            redis: Reply::of(theirs),
+        })
+    }
+
+    fn contents(&mut self, at: usize) -> anyhow::Result<Option<Difference>> {
+        let keys = self.redis.words(&["KEYS", "*"])?;
+        let mut reads: Vec<Vec<String>> = vec![vec!["KEYS".into(), "*".into()]];
+        for key in &keys.items {
+            let key = String::from_utf8_lossy(&key.text).into_owned();
+            let kind = self.redis.words(&["TYPE", &key])?.text;
+            let read: &[&str] = match &kind[..] {
+                b"string" => &["GET"],
+                b"list" => &["LRANGE", "0", "-1"],
+                b"hash" => &["HGETALL"],
+                b"set" => &["SMEMBERS"],
+                b"zset" => &["ZRANGE", "0", "-1", "WITHSCORES"],
+                b"stream" => &["XRANGE", "-", "+"],
+                other => bail!("a key of type {}", other.escape_ascii()),
+            };
+            let mut words = vec![read[0].to_owned(), key.clone()];
+            words.extend(read[1..].iter().map(|w| (*w).to_owned()));
+            reads.extend([vec!["TYPE".into(), key.clone()], words]);
+            if kind == b"hash" && self.peer.is_later() {
+                let fields = self.redis.words(&["HKEYS", &key])?.items;
+                let count = fields.len().to_string();
+                let words = ["HPEXPIRETIME", &key, "FIELDS", &count].map(str::to_owned);
+                let names = fields.iter().map(|f| String::from_utf8_lossy(&f.text));
+                reads.push(words.into_iter().chain(names.map(Into::into)).collect());
+            }
+            if kind == b"stream" {
+                // Its groups, their consumers and all that is pending.
+                let words = ["XINFO", "STREAM", &key, "FULL", "COUNT", "0"];
+                reads.push(words.map(str::to_owned).into());
+            }
+            reads.push(vec!["OBJECT".into(), "ENCODING".into(), key.clone()]);
+            reads.push(vec!["TTL".into(), key]);
+        }
+        for words in reads {
+            let request: Request = words.into_iter().map(String::into_bytes).collect();
+            let (pontoon, redis) = (self.pontoon.call(&request)?, self.redis.call(&request)?);
+            if !self.agree(&request, &[], &pontoon, &redis) {
+                return Ok(Some(Difference {
+                    at,
+                    request,
+                    pontoon,
+                    redis,
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether the replies agree; those of EXEC each as its command's. What is new in the Redis that Pontoon follows is no difference.
+    fn agree(
+        &self,
+        request: &[Vec<u8>],
+        queued: &[Request],
+        pontoon: &Reply,
+        redis: &Reply,
+    ) -> bool {
+        if name(request) == "EXEC" && pontoon.kind == b'*' && redis.kind == b'*' {
+            let (ours, theirs) = (&pontoon.items, &redis.items);
+            return ours.len() == theirs.len()
+                && pontoon.text == redis.text
+                && queued
+                    .iter()
+                    .zip(ours.iter().zip(theirs))
+                    .all(|(q, (a, b))| self.agree(q, &[], a, b));
+        }
+        let is_7_0 = self.peer == Peer::Redis70;
+        if same::same(request, pontoon, redis)
+            || (is_7_0 && known::since_7_0(request, pontoon, redis, &self.readers))
+        {
+            return true;
+        }
+        let Some(rule) = later::rule(self.peer, request, pontoon, redis) else {
+            return false;
+        };
+        let mut accepted = self.servers.accepted.borrow_mut();
+        *accepted.entry(rule.name).or_default() += 1;
+        if later::diverges(request, pontoon, redis) {
+            self.diverged.set(true);
+        }
+        true
+    }
+
+    /// The shortest sequence found that still differs, by leaving out ever smaller pieces.
+    pub fn shrink(
+        &mut self,
+        mut sequence: Vec<Request>,
+        plant: Option<&Plant>,
+    ) -> anyhow::Result<(Vec<Request>, Option<Difference>)> {
+        let mut tally = Tally::default();
+        let mut size = sequence.len().div_ceil(2);
+        loop {
+            let mut from = 0;
+            while from < sequence.len() {
+                let mut fewer = sequence.clone();
+                fewer.drain(from..(from + size).min(sequence.len()));
+                match self.run(&fewer, plant, &mut tally)? {
+                    Some(_) => sequence = fewer,
+                    None => from += size,
+                }
+            }
+            if size <= 1 {
+                let found = self.run(&sequence, plant, &mut tally)?;
+                return Ok((sequence, found));
+            }
+            size = size.div_ceil(2);
+        }
+    }
+}
+
+/// The command's name.
+fn name(request: &[Vec<u8>]) -> String {
+    String::from_utf8_lossy(&request[0]).to_uppercase()
+}
+
+/// Waits until the client with that id has begun its command: it waits, or was served.
+fn begun(conn: &mut Conn, id: &str) -> anyhow::Result<()> {
+    let until = Instant::now() + PATIENCE;
+    loop {
+        let list = conn.words(&["CLIENT", "LIST", "ID", id])?.text;
+        if !String::from_utf8_lossy(&list).contains("cmd=client") {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < until,
+            "client {id} does not begin its command"
+        );
+    }
+}

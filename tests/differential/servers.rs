@@ -1,0 +1,200 @@
+//! Starts Pontoon and the other server, and connects to both.
+//!
+//! Both are real processes on loopback, and end when `Servers` is dropped.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rustls::{ClientConnection, StreamOwned};
+
+use pontoon_net::tls;
+
+use crate::known;
+use crate::pair::Pair;
+use crate::peer::Peer;
+use crate::wire::Conn;
+
+/// How long a server may take to start.
+const START: Duration = Duration::from_secs(60);
+/// How long a reply may take.
+pub const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Both processes; ended when dropped.
+pub struct Servers {
+    pontoon: Child,
+    redis: Child,
+    dir: tempfile::TempDir,
+    port: u16,
+    redis_port: u16,
+    /// Sessions go through a standby.
+    forwarded: bool,
+    /// How often each rule of `later.rs` accepted a difference.
+    pub accepted: RefCell<BTreeMap<&'static str, u64>>,
+}
+
+impl Drop for Servers {
+    fn drop(&mut self) {
+        let stop = ["dev", "stop", "--dir"];
+        let _ = Command::new(binary())
+            .args(stop)
+            .arg(self.dir.path().join("p"))
+            .output();
+        for child in [&mut self.redis, &mut self.pontoon] {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+fn binary() -> PathBuf {
+    let built = || {
+        let this = std::env::current_exe().unwrap_or_default();
+        this.with_file_name("pontoon")
+    };
+    std::env::var_os("PONTOON_BIN").map_or_else(built, PathBuf::from)
+}
+
+/// A port that neither the kernel gives to an outgoing connection nor `pontoon dev` to a node before it is used.
+fn free_port() -> anyhow::Result<u16> {
+    let mut any = std::iter::repeat_with(|| rand::random_range(3_650..7_000_u16)).take(1_000);
+    any.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .context("a free port")
+}
+
+/// The client port of the first standby in service.json.
+fn standby_port(service: &serde_json::Value) -> Option<u16> {
+    let mut nodes = service["nodes"].as_array()?.iter();
+    let standby = nodes.find(|node| node["role"] == "standby")?;
+    standby["client_addr"]
+        .as_str()?
+        .rsplit(':')
+        .next()?
+        .parse()
+        .ok()
+}
+
+impl Servers {
+    pub fn start(redis_server: &Path, nodes: u8, forwarded: bool) -> anyhow::Result<Servers> {
+        let dir = tempfile::tempdir()?;
+        let (port, redis_port) = (free_port()?, free_port()?);
+        let mut redis = Command::new(redis_server);
+        redis.args([
+            "--bind",
+            "127.0.0.1",
+            "--save",
+            "",
+            "--port",
+            &redis_port.to_string(),
+        ]);
+        // It looks for clients whose time to wait is over only so often.
+        redis.args(["--hz", "500"]);
+        for opened in ["--enable-debug-command", "--enable-module-command"] {
+            redis.args([opened, "local"]);
+        }
+        let mut pontoon = Command::new(binary());
+        pontoon.args([
+            "dev",
+            "--plan",
+            if nodes == 1 { "hobbyist" } else { "premium" },
+            "--unrestricted",
+            "--port",
+            &port.to_string(),
+        ]);
+        pontoon.arg("--dir").arg(dir.path().join("p"));
+        let quiet = |c: &mut Command| c.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let redis = quiet(redis.current_dir(dir.path())).context("redis-server")?;
+        let pontoon = quiet(&mut pontoon).context("pontoon");
+        let servers = Servers {
+            pontoon: pontoon?,
+            redis,
+            dir,
+            port,
+            redis_port,
+            forwarded,
+            accepted: RefCell::default(),
+        };
+        servers.connect(2).context("not started in time")?;
+        Ok(servers)
+    }
+
+    /// Like `try_connect`, but waits out a start or an election.
+    pub fn connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
+        let until = Instant::now() + START;
+        loop {
+            match self.try_connect(resp) {
+                Err(_) if Instant::now() < until => std::thread::sleep(Duration::from_millis(100)),
+                connected => return connected,
+            }
+        }
+    }
+
+    /// A connection to each, let in, in this protocol.
+    pub fn try_connect(&self, resp: u8) -> anyhow::Result<Pair<'_>> {
+        let tcp = |port| -> anyhow::Result<TcpStream> {
+            let tcp = TcpStream::connect(("127.0.0.1", port))?;
+            tcp.set_nodelay(true)?;
+            tcp.set_read_timeout(Some(PATIENCE))?;
+            Ok(tcp)
+        };
+        let home = self.dir.path().join("p");
+        let service: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(home.join("service.json"))?)?;
+        let password = service["password"].as_str().context("no password")?;
+        let config = tls::trusting(tls::files::roots(&home.join("ca.pem"))?)?;
+        let tls = ClientConnection::new(Arc::new(config), "localhost".try_into()?)?;
+        let port = if self.forwarded {
+            standby_port(&service).context("no standby")?
+        } else {
+            self.port
+        };
+        let mut pontoon = Conn::new("pontoon", Box::new(StreamOwned::new(tls, tcp(port)?)));
+        let reply = pontoon.words(&["AUTH", password])?;
+        ensure!(reply.kind == b'+', "not let in: {reply:?}");
+        let mut redis = Conn::new("redis", Box::new(tcp(self.redis_port)?));
+        for conn in [&mut pontoon, &mut redis] {
+            let reply = conn.words(&["HELLO", &resp.to_string()])?;
+            ensure!(reply.kind != b'-', "HELLO: {reply:?}");
+        }
+        if self.forwarded {
+            // The primary has no socket of a client that is forwarded to it.
+            let info = pontoon.words(&["CLIENT", "INFO"])?;
+            let is_forwarded = String::from_utf8_lossy(&info.text).contains(" fd=-1 ");
+            ensure!(is_forwarded, "the session is not forwarded: {info:?}");
+        }
+        let info = redis.words(&["INFO", "server"])?.text;
+        let peer = Peer::from_info(&String::from_utf8_lossy(&info))?;
+        Ok(Pair {
+            servers: self,
+            pontoon,
+            redis,
+            peer,
+            diverged: Cell::new(false),
+            readers: known::Readers::default(),
+            resp,
+        })
+    }
+
+    /// Whether all nodes have the same data.
+    pub fn digests_agree(&self) -> anyhow::Result<bool> {
+        let mut admin = Command::new(binary());
+        admin
+            .args(["admin", "digest", "--dir"])
+            .arg(self.dir.path().join("p"));
+        let until = Instant::now() + START;
+        loop {
+            let said = admin.output()?;
+            print!("  {}", String::from_utf8_lossy(&said.stdout));
+            // It says neither yes nor no where a node is behind, or does not answer yet.
+            if matches!(said.status.code(), Some(0 | 3)) || Instant::now() >= until {
+                return Ok(said.status.success());
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
