@@ -8,7 +8,7 @@ import pytest
 import redis
 
 import surface
-from harness import pontoon
+from harness import pontoon, wait_for
 from ports import free_port
 from release_data import (
     API_TOKEN,
@@ -54,6 +54,8 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
         assert read_rules(cluster) == expected["rules"]
         cluster.switch_over(cluster.standby())
 
+    wait_for("the cluster version to rise", lambda: cluster.admin("status")["vocabulary"] > 1)
+
     # The witness continues its log: with the primary it is a majority.
     standby = cluster.standby()
     os.kill(standby["pid"], signal.SIGSTOP)
@@ -73,7 +75,11 @@ def test_a_backup_restores(release, point, new_cluster, tmp_path):
 
     pontoon("backup", "prove", *source)
     pontoon("backup", "restore", *source, *target, "--to", restored, "--port", free_port())
-    assert read_data(new_cluster(directory=restored)) == expected[point]
+    cluster = new_cluster(directory=restored)
+    # The newest cluster version is in force before the first command.
+    assert cluster.client().execute_command("HSETEX", "new", "EX", 600, "FIELDS", 1, "f", "v") == 1
+    cluster.client().delete("new")
+    assert read_data(cluster) == expected[point]
 
 
 def test_a_console_database_opens(release, new_console, tmp_path):
