@@ -137,4 +137,5 @@ def test_memory_of_a_million_expiring_fields(
         f"MiB, Pontoon and Valkey: resident {ours:.0f} and {theirs:.0f} ({ours / theirs:.2f}), "
         f"empty {empty[0]:.0f} and {empty[1]:.0f}, used_memory {used[0]:.0f} and {used[1]:.0f}",
     )
-    assert used[0] <= 1.2 * used[1]
+    # The size of an empty process depends on the build profile, so only the growth is asserted.
+    assert ours - empty[0] <= 1.2 * (theirs - empty[1])
