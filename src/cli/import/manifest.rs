@@ -101,25 +101,25 @@ pub fn choose(directory: &Path, notes: &mut Vec<String>) -> anyhow::Result<PathB
     if logs.is_empty() {
         logs = named(&here, ".aof");
     }
-    let list = |paths: &[PathBuf]| {
-        let shown: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
-        shown.join(", ")
-    };
     match (&logs[..], &snapshots[..]) {
         ([], []) => bail!("the directory has no .rdb, .aof or .manifest file"),
         ([only], []) | ([], [only]) => Ok(only.clone()),
-        ([log], _) => {
+        ([log], [snapshot]) => {
             notes.push(format!(
                 "read {}, as a server with appendonly on does; if it was off, import {} instead",
                 log.display(),
-                list(&snapshots)
+                snapshot.display()
             ));
             Ok(log.clone())
         }
-        ([], several) | (several, _) => bail!(
-            "the directory has several sources; name the files to import: {}",
-            list(several)
-        ),
+        _ => {
+            let all = logs.iter().chain(&snapshots);
+            let names: Vec<_> = all.map(|path| path.to_string_lossy()).collect();
+            bail!(
+                "the directory has several sources; name the files to import: {}",
+                names.join(", ")
+            )
+        }
     }
 }
 

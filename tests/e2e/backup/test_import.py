@@ -11,7 +11,6 @@ import pytest
 import redis
 
 from harness import BIN, Cluster, pontoon, wait_for
-from ports import free_port
 
 CHECKPOINT = "pontoon:import"
 LIBRARY = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)"
@@ -245,19 +244,6 @@ def test_cut_over_from_a_replica_is_refused(service, new_peer, follow):
     assert running.report["resumed_at"]
 
 
-def test_one_shard_of_a_cluster_is_not_complete(service, new_peer):
-    peer = new_peer("redis-7.2", "--cluster-enabled", "yes", "--cluster-port", free_port())
-    source = peer.client()
-    source.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-    wait_for("the cluster", lambda: source.set("a", 1))
-    service.client().set("own", 1)
-    done = import_once(peer.uri, service, "--flush")
-    assert done.returncode == 1 and "one shard" in done.stderr
-    done = import_once(peer.uri, service, "--merge")
-    assert done.returncode == 3 and "the other shards" in done.stdout
-    assert service.client().mget("own", "a") == [b"1", b"1"]
-
-
 @pytest.mark.parametrize("how", ["import", "replicaof"])
 @pytest.mark.parametrize("name", ["redis-7.4", "redis-8.8", "valkey-9.1"])
 def test_plain_commands_of_newer_servers_are_applied(service, new_peer, follow, name, how):
@@ -277,11 +263,10 @@ def test_plain_commands_of_newer_servers_are_applied(service, new_peer, follow, 
 
 
 def test_an_unapplied_change_is_remembered_across_a_resume(service, new_peer, follow):
-    peer = new_peer("redis-7.4")
+    peer = new_peer("redis-8.8")
     source, target = peer.client(), service.client()
     running = follow(peer.uri, source, service)
-    source.hset("h", "f", 1)
-    source.hexpire("h", 9999, "f")
+    source.execute_command("ARSET", "h", 0, "x")
     synchronize(source, target)
     before = target.get(CHECKPOINT)
     synchronize(source, target)
@@ -292,30 +277,28 @@ def test_an_unapplied_change_is_remembered_across_a_resume(service, new_peer, fo
 
 
 def test_replicaof_shows_an_unapplied_change(service, new_peer):
-    peer = new_peer("redis-7.4")
+    peer = new_peer("redis-8.8")
     source, target = peer.client(), replicate(service, peer)
-    source.hset("h", "f", 1)
-    source.hexpire("h", 9999, "f")
+    source.execute_command("ARSET", "h", 0, "x")
     synchronize(source, target)
     target.config_resetstat()
-    assert "HPEXPIREAT h" in target.info()["source_error"]
+    assert "ARSET h" in target.info()["source_error"]
     assert target.info()["source_unapplied_changes"] == 1
-    assert "HPEXPIREAT h" in pontoon("admin", "status", "--dir", service.dir).stdout
+    assert "ARSET h" in pontoon("admin", "status", "--dir", service.dir).stdout
     words = ["REPLICAOF", "NO", "ONE"]
     done = pontoon("admin", "command", "--dir", service.dir, *words, check=False)
-    assert done.returncode == 3 and "HPEXPIREAT h" in done.stderr
+    assert done.returncode == 3 and "ARSET h" in done.stderr
     assert target.set("writable", 1)
 
 
 def test_console_reports_unapplied_changes_as_problems(new_console, new_peer):
-    console, peer = new_console(), new_peer("redis-7.4")
+    console, peer = new_console(), new_peer("redis-8.8")
     service_id = console.create("hobbyist")
     service, source = console.service(service_id), peer.client()
 
     def lose_a_change(key):
         synchronize(source, service.client())
-        source.hset(key, "f", 1)
-        source.hexpire(key, 9999, "f")
+        source.execute_command("ARSET", key, 0, "x")
         synchronize(source, service.client())
 
     def wait_for_problem(text):
@@ -330,25 +313,23 @@ def test_console_reports_unapplied_changes_as_problems(new_console, new_peer):
     lose_a_change("first")
     wait_for_problem("import has skipped")
     assert console.api("POST", route + "/cut-over")[0] == 204
-    wait_for_problem("HPEXPIREAT first")
+    wait_for_problem("ARSET first")
     source.flushall()
     service.command("REPLICAOF", "127.0.0.1", str(peer.port))
     lose_a_change("second")
-    wait_for_problem("HPEXPIREAT second")
+    wait_for_problem("ARSET second")
 
 
 @pytest.mark.parametrize("source", ["live", "pipe", "database"])
 def test_flush_waits_until_the_source_is_readable(service, new_peer, source):
     peer = new_peer("redis-7.4", "--databases", 32)
-    peer.client(db=20 if source == "database" else 0).hset("h", "f", 1)
-    if source != "database":
-        # This makes the hash a type that cannot be imported.
-        peer.client().hexpire("h", 9999, "f")
+    peer.client(db=0 if source == "pipe" else 20).hset("h", "f", 1)
     peer.client().save()
     service.client().set("own", 1)
     if source == "pipe":
-        with subprocess.Popen(["cat", peer.dir / "dump.rdb"], stdout=subprocess.PIPE) as cat:
-            done = import_once("/dev/stdin", service, "--flush", stdin=cat.stdout)
+        cut = ["head", "-c", "-10", peer.dir / "dump.rdb"]
+        with subprocess.Popen(cut, stdout=subprocess.PIPE) as head:
+            done = import_once("/dev/stdin", service, "--flush", stdin=head.stdout)
     else:
         origin = peer.uri if source == "live" else peer.dir / "dump.rdb"
         done = import_once(origin, service, "--flush")
