@@ -224,6 +224,7 @@ impl<R: Read> Reader<R> {
                 }
                 kind::IDLE => prefix.idle = Some(self.input.count()?),
                 kind::FREQ => prefix.freq = Some(self.input.byte()?),
+                kind::ENTERPRISE_RAM_LRU => self.input.skip_counts(1)?,
                 // A slot, and how many keys and expiring keys it has.
                 kind::SLOT_INFO => self.input.skip_counts(3)?,
                 kind::VALKEY_SLOT_IMPORT if self.family == Family::Valkey => {
@@ -265,6 +266,8 @@ impl<R: Read> Reader<R> {
             kind::FUNCTION => Item::Function(self.input.string()?),
             kind::FUNCTION_OLD => Item::Function(self.old_function()?),
             kind::MODULE_AUX => Item::ModuleAux(decode::module_aux(&mut self.input)?),
+            // What follows an unknown byte need not be a key's name.
+            _ if kind > kind::ARRAY => return Err(Error::Unknown(kind)),
             _ => self.key(kind, prefix)?,
         })
     }

@@ -74,6 +74,8 @@ pub mod kind {
     pub const ARRAY: u8 = 28;
     pub const VALKEY_HASH_EXPIRING: u8 = 22;
 
+    /// Redis Enterprise's hint for keeping the next key in memory rather than on flash.
+    pub const ENTERPRISE_RAM_LRU: u8 = 107;
     pub const VALKEY_SLOT_IMPORT: u8 = 243;
     pub const KEY_METADATA: u8 = 243;
     pub const SLOT_INFO: u8 = 244;

@@ -197,8 +197,8 @@ fn what_is_dropped_from_a_payload_is_named() {
 #[test]
 fn a_redis_file_continues_after_what_cannot_be_kept() {
     let parts = [
-        // A slot's sizes.
-        "f4 4dec 01 01",
+        // A slot's sizes, and a hint of Redis Enterprise.
+        "f4 4dec 01 01 6b 4043",
         "1c 0161",
         ARRAY,
         // A vector set.
@@ -245,6 +245,8 @@ fn numbers_have_the_meaning_of_the_files_family() {
         items("VALKEY080", &redis),
         Err(Error::Unknown(24))
     ));
+    let unknown = items("REDIS0015", &["f0 7fff"]);
+    assert!(matches!(unknown, Err(Error::Unknown(0xf0))));
     assert!(is_rdb(b"VALKEY") && is_rdb(b"REDIS0001") && !is_rdb(b"*2\r\n$6\r\n"));
     assert!(matches!(items("VALKEYabc", &[]), Err(Error::NotRdb)));
 }
