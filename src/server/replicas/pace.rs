@@ -5,8 +5,7 @@
 //! sleeps after each.
 //!
 //! Invariants: while clients are active, a copy takes at most a fifth of a core and sends at most
-//! one chunk per pause, about 30 MiB/s. It completes under any load, and does not pause on an idle
-//! node.
+//! about 30 MiB/s. It completes under any load, and does not sleep on an idle node.
 
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,10 @@ use pontoon_common::background;
 /// The longest turn, and the pause after it.
 const TURN: Duration = Duration::from_micros(250);
 const PAUSE: Duration = Duration::from_millis(1);
+/// On a saturated machine a pause lasts much longer than was asked for. Each such interval of it
+/// earns a turn without a pause, up to a limit, which keeps the copy at about 8 MiB/s.
+const SLOWEST_PAUSE: Duration = Duration::from_millis(4);
+const TURNS_OWED_MAX: u128 = 32;
 /// Clients count as active if they ran this many commands in the last interval. Monitoring and the
 /// replicas' acknowledgements stay below that.
 const ACTIVE_COMMANDS: u64 = 10;
@@ -23,6 +26,7 @@ const ACTIVITY_INTERVAL: Duration = Duration::from_millis(100);
 /// The pace of one copy.
 pub(super) struct Pace {
     turn_began: Instant,
+    turns_owed: u128,
     clients_active: bool,
     /// When the commands were last counted, and their count.
     counted: (Instant, u64),
@@ -33,6 +37,7 @@ impl Pace {
     pub fn new(now: Instant, commands: u64) -> Pace {
         Pace {
             turn_began: now,
+            turns_owed: 0,
             clients_active: true,
             counted: (now, commands),
         }
@@ -44,12 +49,19 @@ impl Pace {
 
     /// Leaves the core to others, and starts the next turn.
     pub fn rest(&mut self, commands: u64) {
-        if self.are_clients_active(Instant::now(), commands) {
+        let now = Instant::now();
+        if self.turns_owed > 0 {
+            (self.turns_owed, self.turn_began) = (self.turns_owed - 1, now);
+            return;
+        }
+        if self.are_clients_active(now, commands) {
             std::thread::sleep(PAUSE);
         } else {
             background::maybe_yield();
         }
         self.turn_began = Instant::now();
+        let paused = self.turn_began.duration_since(now);
+        self.turns_owed = (paused.as_micros() / SLOWEST_PAUSE.as_micros()).min(TURNS_OWED_MAX);
     }
 
     fn are_clients_active(&mut self, now: Instant, commands: u64) -> bool {
