@@ -27,11 +27,11 @@ const ROUNDS_MAX: usize = 3;
 pub fn run<'a, F: Follow<'a>>(
     session: &Session<'a>,
     asked: &Asked,
-    mut followers: Vec<F>,
+    mut all: Vec<F>,
     mut report: Report,
 ) -> anyhow::Result<Report> {
     let (topology, args) = (session.topology, session.topology.args);
-    let followers = &mut followers[..];
+    let followers = &mut all[..];
     let mut pauses = Vec::new();
     if args.follow {
         let progress = Progress::new("changes");
@@ -71,7 +71,7 @@ pub fn run<'a, F: Follow<'a>>(
     remove_checkpoint(followers[owner.unwrap_or(0)].shard(), owner.is_some())?;
     // Every shard has its own copy of the same libraries.
     let mut functions = 0;
-    for follower in followers {
+    for mut follower in all {
         let part = std::mem::replace(&mut follower.shard().report, Report::new(String::new()));
         functions = functions.max(part.functions);
         report.absorb(part);
@@ -79,6 +79,8 @@ pub fn run<'a, F: Follow<'a>>(
     report.functions = functions;
     report.unverified.sort();
     report.unverified.dedup();
+    // First, so that all of the pause is left for the operator.
+    session.lease.release();
     if report.is_clean() && !pauses.is_empty() {
         pauses.into_iter().for_each(Pause::keep);
         report.paused_s = args.pause;

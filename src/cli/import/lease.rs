@@ -4,6 +4,7 @@
 //! the service releases it.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
@@ -22,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A lease, or its absence at a service that grants none.
 pub struct Lease {
     id: String,
-    heartbeat: Option<Heartbeat>,
+    heartbeat: Mutex<Option<Heartbeat>>,
     suspends_expiry: bool,
     unapplied: AtomicU64,
 }
@@ -32,7 +33,7 @@ impl Lease {
     pub fn acquire(mut conn: Conn, suspend_expiry: bool) -> anyhow::Result<Lease> {
         let mut lease = Lease {
             id: rand::random::<u32>().to_string(),
-            heartbeat: None,
+            heartbeat: Mutex::new(None),
             suspends_expiry: false,
             unapplied: AtomicU64::new(0),
         };
@@ -63,13 +64,19 @@ impl Lease {
             std::thread::sleep(RETRY_INTERVAL);
         }
         let renew = ["REPLCONF", "IMPORT", "RENEW", &lease.id, "0"].map(String::from);
-        lease.heartbeat = Some(Heartbeat::start(conn, renew.into(), RENEW_INTERVAL));
+        *lease.heartbeat() = Some(Heartbeat::start(conn, renew.into(), RENEW_INTERVAL));
         lease.suspends_expiry = suspend_expiry;
         Ok(lease)
     }
 
+    fn heartbeat(&self) -> MutexGuard<'_, Option<Heartbeat>> {
+        self.heartbeat
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn is_granted(&self) -> bool {
-        self.heartbeat.is_some()
+        self.heartbeat().is_some()
     }
 
     pub fn suspends_expiry(&self) -> bool {
@@ -85,13 +92,17 @@ impl Lease {
         }
         Ok(())
     }
+
+    pub fn release(&self) {
+        if let Some(heartbeat) = self.heartbeat().take() {
+            let (id, count) = (self.id.as_bytes(), self.unapplied.load(Relaxed).to_string());
+            heartbeat.finish(&[b"REPLCONF", b"IMPORT", b"END", id, count.as_bytes()]);
+        }
+    }
 }
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if let Some(heartbeat) = self.heartbeat.take() {
-            let (id, count) = (self.id.as_bytes(), self.unapplied.load(Relaxed).to_string());
-            heartbeat.finish(&[b"REPLCONF", b"IMPORT", b"END", id, count.as_bytes()]);
-        }
+        self.release();
     }
 }

@@ -242,3 +242,21 @@ pub fn libraries(control: &mut Control) -> anyhow::Result<Result<Vec<Library>, S
         None => bail!("unexpected reply to FUNCTION LIST at the source"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_keyspace::types::Str;
+
+    use super::*;
+
+    #[test]
+    fn a_payload_in_an_unknown_format_is_left_to_plain_commands() {
+        let value = Value::Str(Str::new(b"text"));
+        let mut dump = payload::encode(value.view(), &Limits::default());
+        assert!(matches!(decode(&dump, None), Some(Fetched::Present { .. })));
+        dump[2] ^= 1;
+        assert!(decode(&dump, None).is_none());
+        // An intact payload with a type byte that no known server uses.
+        assert!(decode(&payload::seal(vec![200, 0]), None).is_none());
+    }
+}

@@ -70,7 +70,7 @@ pub fn request_one(topology: &Topology<'_>, node: &Node) -> anyhow::Result<Resul
     if method == Method::Psync || topology.is_stopped() || is_transient(&cause) {
         return Err(error);
     }
-    let cause = without_arguments(&cause);
+    let cause = without_arguments(&cause).trim_start_matches('-');
     Ok(Err(format!(
         "the source does not allow PSYNC ({cause:.200})"
     )))

@@ -456,7 +456,7 @@ impl<'a> Follow<'a> for Scanner<'a> {
         });
         match self.settled {
             Some(Mark::Counter(_)) => {
-                report.note("the source's write counter was used to detect writes during it");
+                report.note("the final pass was checked against the source's write counter");
             }
             _ if args.live.writers_stopped => report.note(
                 "the source's INFO has no write counter; the result relies on --writers-stopped",
