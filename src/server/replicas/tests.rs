@@ -387,9 +387,9 @@ fn the_rows_of_every_type_become_the_same_values() {
     }
 
     primary.run(&[
-        "hpexpireat hash:1 99999999999000 fields 2 f1 f661",
-        "hpexpireat hash:1 88888888888000 fields 1 f31",
-        "hpexpireat hash:20 99999999999000 fields 1 f20",
+        "hpexpireat hash:1 9999999999000 fields 2 f1 f661",
+        "hpexpireat hash:1 8888888888000 fields 1 f31",
+        "hpexpireat hash:20 9999999999000 fields 1 f20",
     ]);
     for dialect in [Dialect::Redis74, Dialect::Valkey9] {
         let (file, additions) = dump(&primary, dialect, false);
