@@ -3,6 +3,7 @@
 
 use std::task::Waker;
 
+use pontoon_engine::command::settings::notify;
 use pontoon_resp::{Value, parse_value};
 
 use crate::testing::{Shell, server};
@@ -202,6 +203,23 @@ fn the_slow_command_log_is_the_slow_log() {
             "-ERR count should be greater than or equal to -1",
         ),
     ]);
+}
+
+#[test]
+fn the_event_class_for_new_keys_works_beside_all_classes() {
+    let mut s = Shell::new();
+    for (classes, reports_new) in [("EAn", true), ("EA", false)] {
+        let set = format!("config set notify-keyspace-events {classes}");
+        s.check(&[
+            (&set, "OK"),
+            (
+                "config get notify-keyspace-events",
+                "[\"notify-keyspace-events\", \"AE\"]",
+            ),
+        ]);
+        let flags = s.server.engine.lock().settings.notify;
+        assert_eq!(flags & notify::NEW != 0, reports_new);
+    }
 }
 
 #[test]

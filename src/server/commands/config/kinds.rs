@@ -1,7 +1,7 @@
 //! The kinds of CONFIG parameters: the values that each accepts, how it shows them, and its errors.
 //!
-//! Invariants: `parse` returns what CONFIG GET shows, and that text parses to itself. Error texts
-//! are Redis's.
+//! Invariants: `parse` returns the text that is stored, and that text parses to itself. CONFIG GET
+//! shows it through `shown`. Error texts are Redis's.
 
 use std::borrow::Cow;
 
@@ -54,7 +54,15 @@ pub enum Kind {
 pub type Refusal = Cow<'static, str>;
 
 impl Kind {
-    /// The value as it will be shown; `current` is what is shown now.
+    /// A stored value as CONFIG GET shows it. Redis hides the event class `n` beside `A`.
+    pub fn shown(&self, stored: String) -> String {
+        match self {
+            Kind::Events if stored.starts_with('A') => stored.replace('n', ""),
+            _ => stored,
+        }
+    }
+
+    /// The value as it will be stored; `current` is what is shown now.
     pub fn parse(&self, value: &[u8], current: &str) -> Result<String, Refusal> {
         let text = String::from_utf8_lossy(value).into_owned();
         match self {
@@ -295,12 +303,12 @@ pub fn events(text: &[u8]) -> Option<u32> {
     })
 }
 
-/// How flags are shown: all classes as `A`.
+/// The flags as they are stored, with all classes as `A`.
 pub fn events_text(flags: u32) -> String {
     let all = flags & notify::ALL == notify::ALL;
     let mut text = String::from(if all { "A" } else { "" });
     for (byte, flag) in EVENTS {
-        let in_all = notify::ALL & flag != 0 || flag == notify::NEW;
+        let in_all = notify::ALL & flag != 0;
         if flags & flag != 0 && !(all && in_all) {
             text.push(char::from(byte));
         }

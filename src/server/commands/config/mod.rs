@@ -150,7 +150,7 @@ fn get(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
     out.map(found.len());
     for (name, parameter) in found {
         out.bulk(name.as_bytes());
-        out.bulk(value(x, parameter).as_bytes());
+        out.bulk(parameter.kind.shown(value(x, parameter)).as_bytes());
     }
     Ok(())
 }
