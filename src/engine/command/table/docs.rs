@@ -378,9 +378,9 @@ pub(super) static DOCS: [(&str, &str, &str); COUNT] = [
     ("zdiff", "Lists the members of the first sorted set that are in none of the others.", "numkeys key... [WITHSCORES]"),
     ("zdiffstore", "Like ZDIFF, but stores the result in a key.", "destination numkeys key..."),
     ("zincrby", "Adds a number to the score of a member.", "key increment member"),
-    ("zinter", "Lists the members that are in every sorted set.", "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX)] [WITHSCORES]"),
+    ("zinter", "Lists the members that are in every sorted set.", "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)] [WITHSCORES]"),
     ("zintercard", "Counts the members that are in every sorted set.", "numkeys key... [LIMIT limit]"),
-    ("zinterstore", "Like ZINTER, but stores the result in a key.", "destination numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX)]"),
+    ("zinterstore", "Like ZINTER, but stores the result in a key.", "destination numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)]"),
     ("zlexcount", "Counts the members within a lexicographic range, if all scores are equal.", "key min max"),
     ("zmpop", "Pops the lowest- or highest-scored members of the first non-empty sorted set.", "numkeys key... (MIN | MAX) [COUNT count]"),
     ("zmscore", "Returns the scores of several members.", "key member..."),
@@ -402,8 +402,8 @@ pub(super) static DOCS: [(&str, &str, &str); COUNT] = [
     ("zrevrank", "Returns a member's rank, counted from the highest score.", "key member [WITHSCORE]"),
     ("zscan", "Scans a sorted set with a cursor.", "key cursor [MATCH pattern] [COUNT count] [NOSCORES]"),
     ("zscore", "Returns a member's score.", "key member"),
-    ("zunion", "Lists the members that are in any of the sorted sets.", "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX)] [WITHSCORES]"),
-    ("zunionstore", "Like ZUNION, but stores the result in a key.", "destination numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX)]"),
+    ("zunion", "Lists the members that are in any of the sorted sets.", "numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)] [WITHSCORES]"),
+    ("zunionstore", "Like ZUNION, but stores the result in a key.", "destination numkeys key... [WEIGHTS weight...] [AGGREGATE (SUM | MIN | MAX | COUNT)]"),
 ];
 
 #[cfg(test)]
