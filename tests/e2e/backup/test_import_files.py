@@ -78,7 +78,12 @@ def log(*lines):
     return b"".join(encode(*line.split()) for line in lines)
 
 
-@pytest.mark.parametrize("name", PEERS)
+def each_server():
+    usual = ("redis-8.8", "valkey-9.1")
+    return [pytest.param(n, marks=[] if n in usual else [pytest.mark.long]) for n in PEERS]
+
+
+@pytest.mark.parametrize("name", each_server())
 def test_an_rdb_file_of_each_server(service, new_peer, name):
     peer = new_peer(name)
     fill(peer.client())
@@ -90,8 +95,8 @@ def test_an_rdb_file_of_each_server(service, new_peer, name):
 
 
 def each_log():
-    """Every server with both kinds of base. One of each kind is in the default run."""
-    usual = {("redis-6.2", "yes"), ("valkey-9.1", "no")}
+    """Every server with both kinds of base. One of them is in the default run."""
+    usual = {("redis-8.8", "yes")}
     for case in ((name, preamble) for name in PEERS for preamble in ("yes", "no")):
         yield pytest.param(*case, marks=[] if case in usual else [pytest.mark.long])
 
@@ -157,6 +162,7 @@ def test_nothing_expires_while_a_log_is_replayed(service, new_peer):
     assert (target.mget("kept", "gone"), target.hgetall("h")) == ([b"6", None], {b"kept": b"6"})
 
 
+@pytest.mark.long
 def test_scripts_in_a_log(service, new_peer):
     peer = new_peer("redis-6.2", *AOF, "--lua-replicate-commands", "no")
     source = peer.client()
@@ -275,6 +281,14 @@ def test_a_log_that_is_replayed_in_parts(service, new_peer):
     assert_same(peer, service)
 
 
+@pytest.mark.long
+def test_a_service_that_refuses_commands_across_slots(new_cluster, tmp_path):
+    cluster = new_cluster("hobbyist", "--set=redirect=true")
+    assert cluster.client().info()["cluster_enabled"]
+    (tmp_path / "log").write_bytes(log("MSET a 1 b 2 c 3"))
+    assert imported(cluster, tmp_path / "log")["keys"] == {"0": 3}
+
+
 def test_passwords_with_odd_characters(new_peer, tmp_path):
     password = "p@ss: /w#rd?100%"
     peer = new_peer("valkey-9.1", "--requirepass", password)
@@ -346,3 +360,18 @@ def test_certificates(new_peer, tmp_path, protocol):
     peer.client().config_set("tls-ca-cert-file", str(ca), "tls-auth-clients", "yes")
     assert "--source-cert" in advice(*trust)
     connects(*trust, "--source-cert", certificate(tmp_path / "client.pem", "client", ca))
+
+
+@pytest.mark.long
+def test_the_console_imports_from_an_unverified_source(new_console, new_peer, tmp_path):
+    own, port = certificate(tmp_path / "own.pem", "other"), free_port()
+    tls = ["--tls-port", port, "--tls-auth-clients", "no", "--requirepass", "a/b@c"]
+    peer = new_peer("valkey-9.1", *tls, "--tls-cert-file", own, "--tls-key-file", own)
+    peer.client(password="a/b@c").set("key", 1)
+    console = new_console()
+    name = console.create("hobbyist")
+    source = ["--source", f"valkeys://:a/b@c@localhost:{port}", "--source-insecure"]
+    where = ["--dir", console.dir, "--url", f"https://localhost:{console.port}"]
+    done = pontoon("service", "import", name, *source, *where)
+    assert "a/b" not in done.stdout
+    wait_for("the key", lambda: console.service(name).client().get("key"))
