@@ -1,5 +1,6 @@
 """XNACK and XREADGROUP CLAIM with blocked readers, across a restart, and at a Redis replica."""
 
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -65,9 +66,14 @@ def test_the_release_order_survives_a_failover_and_a_restart(new_cluster):
 
 @pytest.mark.long
 def test_a_redis_7_2_replica_follows_the_new_commands(new_cluster, new_peer):
-    service, replica = new_cluster("hobbyist", "--unrestricted"), new_peer("redis-7.2")
+    service = new_cluster()
+    status, own = service.status(), service.dir.parent / "replica.pem"
+    certificate = ["-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=replica"]
+    subprocess.run(["openssl", "req", *certificate, "-keyout", own, "-out", own], check=True)
+    flags = ["--tls-replication", "yes", "--tls-ca-cert-file", status["ca"]]
+    flags += ["--tls-cert-file", own, "--tls-key-file", own, "--masterauth", status["password"]]
+    replica = new_peer("redis-7.2", *flags, "--replicaof", "localhost", status["port"])
     run, copy = plain(service), plain(replica)
-    copy(f"REPLICAOF 127.0.0.1 {service.plain_port()}")
     wait_for("the copy", lambda: replica.client().info()["master_link_status"] == "up")
     fill(run, 9)
     for line in [
