@@ -174,6 +174,13 @@ if OLD_BIN:
             service.admin("remove", "--id", learner)
             wait_for("HEXPIRE", lambda: service.client().hexpire("probe", 3600, "field") == [1])
 
+            use_program(service, "hobbyist", OLD_BIN)
+            late, add = add_node(service)
+            # A node that does not answer yet could be added.
+            log = service.dir / f"node-{late}/log/node.log"
+            wait_for("the node to start", lambda: "the node serves" in log.read_text())
+            assert "supports cluster version 1, but" in pontoon(*add, check=False).stderr
+
     @pytest.mark.long
     def test_the_old_release_refuses_newer_data(new_cluster, tmp_path):
         cluster = new_cluster("premium")
