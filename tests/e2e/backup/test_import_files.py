@@ -239,14 +239,15 @@ def test_a_dry_run_writes_nothing_and_estimates_the_memory(service, new_peer):
     peer, target = new_peer("valkey-9.1"), service.client()
     fill(peer.client())
     target.set("own", 1)
-    alone = imported(None, saved(peer), "--dry-run")
+    file = saved(peer)
+    alone = imported(None, file, "--dry-run")
     assert (alone["fits"], alone["expiring_keys"], alone["expiring_fields"]) == (None, 3, 6)
     assert alone["keys"] == {"0": peer.client().dbsize()} and alone["types"]["stream"] == 3
-    assert not imported(None, saved(peer), "--dry-run", "--maxmemory", "600kb", code=3)["fits"]
+    assert not imported(None, file, "--dry-run", "--maxmemory", "600kb", code=3)["fits"]
     running = imported(service, peer.uri, "--dry-run", "--flush")
     assert running["fits"] and running["types"] == alone["types"]
     assert target.keys() == [b"own"]
-    imported(service, saved(peer), "--flush")
+    imported(service, file, "--flush")
     assert alone["estimated_memory_bytes"] == pytest.approx(target.info()["used_memory"], rel=0.1)
 
 
