@@ -262,7 +262,17 @@ impl<'a> Follower<'a> {
         let count = change.words.len().saturating_sub(2).to_string();
         let request: Vec<&[u8]> = match &change.words[..] {
             [name, ..] if is(name, "publish") || is(name, "spublish") => return Ok(false),
-            [name, key] if is(name, "del") || is(name, "unlink") => vec![b"PTTL", key],
+            [name, key] if is(name, "del") || is(name, "unlink") => {
+                // When a hash's last field expires, Valkey sends HDEL and UNLINK in a transaction.
+                // That HDEL has been judged already.
+                let ends_hash = self.batch.last().is_some_and(|last| {
+                    last.within && is(&last.words[0], "hdel") && last.words.get(1) == Some(key)
+                });
+                if change.within && ends_hash {
+                    return Ok(false);
+                }
+                vec![b"PTTL", key]
+            }
             [name, key, fields @ ..] if is(name, "hdel") && fields.len() < ARGS_MAX / 2 => {
                 let head: [&[u8]; 4] = [b"HPTTL", key, b"FIELDS", count.as_bytes()];
                 head.into_iter()
