@@ -163,8 +163,8 @@ const RULES: &[Rule] = &[
         applies: |e| e.ours.kind == b'*' && e.ours.items.is_empty(),
     },
     Rule {
-        name: "Redis checks the arguments before it looks for the key",
-        peers: REDIS,
+        name: "the arguments are checked before the key is looked for",
+        peers: BOTH,
         commands: &["bitcount", "bitpos"],
         applies: |e| {
             let is_missing = matches!(&*text(e.ours), "0" | "-1") || is_error(e.ours, "WRONGTYPE");
@@ -184,17 +184,17 @@ const RULES: &[Rule] = &[
         applies: |e| e.agree_after(|r| map_text(r, &coordinate)),
     },
     Rule {
-        name: "Redis refuses the smallest integer as a count",
-        peers: REDIS,
+        name: "the smallest integer is refused as a count",
+        peers: BOTH,
         commands: &["lrem"],
         applies: |e| e.has_word("-9223372036854775808") && e.they_refuse("out of range"),
     },
     Rule {
-        name: "Redis reports idempotent producers and the count of released entries",
-        peers: REDIS,
-        commands: &["xinfo|stream"],
+        name: "a group's lag is estimated differently, and Redis reports more about a stream",
+        peers: BOTH,
+        commands: &["xinfo|stream", "xinfo|groups"],
         applies: |e| {
-            let added = [
+            let fields = [
                 "idmp-duration",
                 "idmp-maxsize",
                 "pids-tracked",
@@ -202,8 +202,10 @@ const RULES: &[Rule] = &[
                 "iids-added",
                 "iids-duplicates",
                 "nacked-count",
+                "entries-read",
+                "lag",
             ];
-            e.agree_after(|r| without_fields(r, &added))
+            e.agree_after(|r| without_fields(r, &fields))
         },
     },
     Rule {
@@ -211,6 +213,53 @@ const RULES: &[Rule] = &[
         peers: REDIS,
         commands: FIELD_EXPIRY,
         applies: |e| e.errors("", ""),
+    },
+    Rule {
+        name: "Redis reworded an error",
+        peers: REDIS,
+        commands: &["msetex", "xread"],
+        applies: |e| {
+            ["invalid numkeys value", "Unbalanced 'xread'"]
+                .iter()
+                .any(|text| e.errors(text, text))
+        },
+    },
+    Rule {
+        name: "Valkey checks the expiry time before it looks for the key",
+        peers: VALKEY,
+        commands: &["getex"],
+        applies: |e| {
+            let is_missing =
+                e.ours.kind == b'_' || text(e.ours) == "-1" || is_error(e.ours, "WRONGTYPE");
+            is_missing && (e.they_refuse("invalid expire time") || e.they_refuse("not an integer"))
+        },
+    },
+    Rule {
+        name: "an empty string is not sorted as a number",
+        peers: BOTH,
+        commands: &["sort", "sort_ro"],
+        applies: |e| {
+            e.ours.items.iter().any(|item| item.text.is_empty())
+                && e.they_refuse("can't be converted into double")
+        },
+    },
+    Rule {
+        name: "each server draws its own picture",
+        peers: BOTH,
+        commands: &["lolwut"],
+        applies: |e| e.ours.kind != e.theirs.kind,
+    },
+    Rule {
+        name: "Valkey takes BITCOUNT with a start and no end",
+        peers: VALKEY,
+        commands: &["bitcount"],
+        applies: |e| e.request.len() == 3 && is_error(e.ours, "syntax error"),
+    },
+    Rule {
+        name: "Valkey ignores a surplus argument",
+        peers: VALKEY,
+        commands: &["client|unblock"],
+        applies: |e| e.request.len() > 4 && is_error(e.ours, "wrong number of arguments"),
     },
     Rule {
         name: "a hash keeps the encoding that its expiring fields gave it",
@@ -244,6 +293,9 @@ const RULES: &[Rule] = &[
                 ("could not decode requested zset member", "does not exist"),
                 ("not allowed inside a transaction", "not allowed inside a"),
                 ("'script|debug'", "No scripting engine found"),
+                ("'cluster|replicate'", "cluster support disabled"),
+                ("inside MULTI is not allowed", "not allowed inside a"),
+                ("MULTI calls can not be nested", "not allowed inside a"),
                 ("Invalid client ID", "syntax error"),
                 ("client-id should be greater than 0", "syntax error"),
                 ("exactly one of BYRADIUS", "exactly one of BYRADIUS"),
@@ -271,8 +323,8 @@ const RULES: &[Rule] = &[
         applies: |e| is_error(e.ours, "cluster support disabled") && e.theirs.kind == b':',
     },
     Rule {
-        name: "Valkey queues a read while memory is full",
-        peers: VALKEY,
+        name: "a read is queued while memory is full",
+        peers: BOTH,
         commands: &["get"],
         applies: |e| is_error(e.ours, "OOM ") && text(e.theirs) == "QUEUED",
     },
