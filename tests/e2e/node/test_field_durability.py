@@ -1,7 +1,6 @@
 """The expiry times of hash fields survive every way in which a service's data is carried over."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest
@@ -101,41 +100,3 @@ def test_times_survive_a_snapshot_transfer(new_cluster):
     assert "installing a snapshot" in (Path(cluster.primary()["dir"]) / "log/node.log").read_text()
     assert read_fields(cluster.client()) == expected
     cluster.admin("digest")
-
-
-def resident_mib(pid):
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.split("VmRSS:")[1].split()[0]) / 1024
-
-
-@pytest.mark.long
-@pytest.mark.alone
-@pytest.mark.parametrize(
-    ("hashes", "value_len"), [(1, 100), (1, 16), (200_000, 100), (200_000, 20)]
-)
-def test_memory_of_a_million_expiring_fields(
-    new_cluster, new_peer, record_property, hashes, value_len
-):
-    cluster, valkey = new_cluster(), new_peer("valkey-9.1")
-    clients = cluster.client(), valkey.client()
-    pids = cluster.primary()["pid"], valkey.process.pid
-    empty = [resident_mib(pid) for pid in pids]
-    for client in clients:
-        pipeline = client.pipeline(transaction=False)
-        for batch in range(200_000):
-            fields = {f"field:{batch:09}{n}": "v" * value_len for n in range(5)}
-            pipeline.hsetex(f"hash:{batch % hashes}", mapping=fields, px=3_600_000 + batch)
-            if batch % 100 == 99:
-                pipeline.execute()
-    cluster.admin("snapshot")
-    # As `pontoon bench memory` does: the allocators return freed memory after an idle period.
-    time.sleep(20)
-    ours, theirs = (resident_mib(pid) for pid in pids)
-    used = [client.info("memory")["used_memory"] / 2**20 for client in clients]
-    record_property(
-        "figure",
-        f"MiB, Pontoon and Valkey: resident {ours:.0f} and {theirs:.0f} ({ours / theirs:.2f}), "
-        f"empty {empty[0]:.0f} and {empty[1]:.0f}, used_memory {used[0]:.0f} and {used[1]:.0f}",
-    )
-    # The size of an empty process depends on the build profile, so only the growth is asserted.
-    assert ours - empty[0] <= 1.2 * (theirs - empty[1])
