@@ -102,7 +102,9 @@ fn is_in_7_2(command: &str) -> bool {
 
 /// A coordinate to 14 decimals, however it is written.
 fn coordinate(text: String) -> String {
-    let number = text.parse::<f64>().ok().filter(|_| text.len() > 12);
+    // A distance has four decimals and a geohash none. Both must match as text.
+    let decimals = text.split_once('.').map_or(0, |(_, digits)| digits.len());
+    let number = text.parse::<f64>().ok().filter(|_| decimals > 4);
     number.map_or(text, |number| format!("{number:.14}"))
 }
 
@@ -110,6 +112,14 @@ fn coordinate(text: String) -> String {
 fn without_exponent(text: String) -> String {
     let number = text.parse::<f64>().ok().filter(|_| text.contains('e'));
     number.map_or(text, |number| number.to_string())
+}
+
+/// Whether Valkey refused a command inside MULTI, which fails the EXEC, where Redis 7.2 goes on.
+fn aborts_only_theirs(ours: &Reply, theirs: &Reply) -> bool {
+    let goes_on = ours.text == b"QUEUED"
+        || is_error(ours, "inside MULTI is not allowed")
+        || is_error(ours, "MULTI calls can not be nested");
+    goes_on && is_error(theirs, "not allowed inside a transaction")
 }
 
 const GEO: &[&str] = &[
@@ -219,10 +229,36 @@ const RULES: &[Rule] = &[
         peers: REDIS,
         commands: &["msetex", "xread"],
         applies: |e| {
-            ["invalid numkeys value", "Unbalanced 'xread'"]
-                .iter()
-                .any(|text| e.errors(text, text))
+            [
+                ("invalid numkeys value", "invalid numkeys value"),
+                ("syntax error", "wrong number of key-value pairs"),
+                ("Unbalanced 'xread'", "Unbalanced 'xread'"),
+            ]
+            .iter()
+            .any(|(ours, theirs)| e.errors(ours, theirs))
         },
+    },
+    Rule {
+        name: "Redis counts the arguments of CLIENT LIST before it checks the type",
+        peers: REDIS,
+        commands: &["client|list"],
+        applies: |e| e.request.len() > 4 && e.errors("Unknown client type", "syntax error"),
+    },
+    Rule {
+        name: "Valkey takes a further argument in DEBUG OBJECT",
+        peers: VALKEY,
+        commands: &["debug"],
+        applies: |e| {
+            e.has_word("object")
+                && e.request.len() == 4
+                && e.errors("wrong number of arguments", "no such key")
+        },
+    },
+    Rule {
+        name: "Valkey aborts a transaction over CLIENT REPLY, MULTI or WATCH",
+        peers: VALKEY,
+        commands: &["client|reply", "multi", "watch"],
+        applies: |e| aborts_only_theirs(e.ours, e.theirs),
     },
     Rule {
         name: "Valkey checks the expiry time before it looks for the key",
@@ -294,8 +330,6 @@ const RULES: &[Rule] = &[
                 ("not allowed inside a transaction", "not allowed inside a"),
                 ("'script|debug'", "No scripting engine found"),
                 ("'cluster|replicate'", "cluster support disabled"),
-                ("inside MULTI is not allowed", "not allowed inside a"),
-                ("MULTI calls can not be nested", "not allowed inside a"),
                 ("Invalid client ID", "syntax error"),
                 ("client-id should be greater than 0", "syntax error"),
                 ("exactly one of BYRADIUS", "exactly one of BYRADIUS"),
@@ -353,5 +387,5 @@ pub fn rule(
 /// Whether only one server refused a write, so that their data or state may differ from here on.
 pub fn diverges(request: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     let is_write = grammar::is_write(request) || theirs.text == b"QUEUED";
-    is_write && (ours.kind == b'-') != (theirs.kind == b'-')
+    aborts_only_theirs(ours, theirs) || is_write && (ours.kind == b'-') != (theirs.kind == b'-')
 }

@@ -151,8 +151,10 @@ impl Pair<'_> {
         Ok(None)
     }
 
-    /// A talk on connections of their own. After each piece its replies are read up to that of a PING; one that may block
-    /// is waited for until it blocks or is served, and its replies come with the next piece or at the end.
+    /// Runs a multi-step exchange on a second pair of connections.
+    ///
+    /// A blocking command is awaited until it blocks or is served. If it is still blocked after the
+    /// last step, CLIENT UNBLOCK times it out, so no reply depends on the machine's speed.
     fn talk(
         &mut self,
         at: usize,
@@ -161,7 +163,7 @@ impl Pair<'_> {
         tally: &mut Tally,
     ) -> anyhow::Result<Option<Difference>> {
         let mut other = self.servers.try_connect(self.resp)?;
-        let mut waits: Option<Vec<Vec<u8>>> = None;
+        let mut blocked: Option<(Request, [String; 2])> = None;
         let pieces: Vec<&[Vec<u8>]> = request[1..].split(|w| w == b";").collect();
         for (i, piece) in pieces.iter().copied().enumerate() {
             let how = &piece[0][..];
@@ -185,12 +187,12 @@ impl Pair<'_> {
                 ),
                 b"~" => {
                     let id = |r: Reply| String::from_utf8_lossy(&r.text).into_owned();
-                    let ids = other.both(&["CLIENT", "ID"])?;
+                    let ids = <[Reply; 2]>::from(other.both(&["CLIENT", "ID"])?).map(id);
                     other.pontoon.send(&sent)?;
                     other.redis.send(piece)?;
-                    begun(&mut self.pontoon, &id(ids.0))?;
-                    begun(&mut self.redis, &id(ids.1))?;
-                    waits = Some(piece.to_vec());
+                    begun(&mut self.pontoon, &ids[0])?;
+                    begun(&mut self.redis, &ids[1])?;
+                    blocked = Some((piece.to_vec(), ids));
                     tally.count(piece, &[]);
                     continue;
                 }
@@ -210,7 +212,14 @@ impl Pair<'_> {
                 continue;
             }
             // What the first connection did may have been told, or have served who waits.
-            let piece = waits.take().unwrap_or_else(|| piece.to_vec());
+            let piece = match blocked.take() {
+                Some((request, [ours, theirs])) => {
+                    self.pontoon.words(&["CLIENT", "UNBLOCK", &ours])?;
+                    self.redis.words(&["CLIENT", "UNBLOCK", &theirs])?;
+                    request
+                }
+                None => piece.to_vec(),
+            };
             let (ours, theirs) = (other.pontoon.rest()?, other.redis.rest()?);
             if let Some(found) = self.differs(at, &piece, ours, theirs) {
                 return Ok(Some(found));
