@@ -189,17 +189,23 @@ impl<'a> Link<'a> {
         Ok(last)
     }
 
-    /// Sends the stream that was held back, after which the replica gets each write directly. This
-    /// is not paced, because it must be faster than the writes.
+    /// Sends the stream that was held back, after which the replica gets each write directly. It is
+    /// paced like the copy only while the backlog shrinks by a third of what is sent, so it ends at
+    /// any write rate that the link can exceed.
     pub fn catch_up(&mut self) -> io::Result<()> {
+        let mut backlog_max = self.replica.spilled.load(Relaxed) + REPLICA_HELD_MAX as u64;
         while let Some((path, len)) = self.files.pop_front() {
             let mut file = File::open(&path)?;
             for from in (0..len).step_by(CHUNK) {
                 let mut chunk = vec![0; (len - from).min(CHUNK as u64) as usize];
                 file.read_exact(&mut chunk)?;
-                self.replica.spilled.fetch_sub(chunk.len() as u64, Relaxed);
+                let backlog = self.replica.spilled.fetch_sub(chunk.len() as u64, Relaxed);
+                backlog_max = backlog_max.saturating_sub(chunk.len() as u64 / 3);
                 self.send(chunk);
                 self.drain(WINDOW)?;
+                if backlog <= backlog_max {
+                    self.end_turn()?;
+                }
             }
             delete_scheduler::remove_file(&path)?;
             self.attend()?;
