@@ -1,67 +1,86 @@
-//! Replies to Lua values and Lua values to replies, by Redis's tables of conversion.
+//! Converts replies to Lua values and Lua values to replies, by Redis's rules.
 
-use mlua::{Lua, Table, Value};
+use pontoon_resp::ReplyBuffer;
+use pontoon_resp::number::parse_i64;
 
-use pontoon_resp::{ReplyBuffer, Value as Reply};
-
-use super::error::err_table;
-use super::interrupt::spend;
+use crate::error::{self, Error, Result};
+use crate::interrupt::spend;
 use crate::limits::{SCRIPT_REPLY_DEPTH_MAX, SCRIPT_REPLY_LEN_MAX};
+use crate::lua::{Lua, Table, Value};
 
-/// The Lua value of a reply.
-pub fn to_lua(lua: &Lua, reply: &Reply, resp3: bool) -> mlua::Result<Value> {
-    let string = |bytes: &[u8]| lua.create_string(bytes).map(Value::String);
-    let one = |name: &str, value: Value| {
-        let table = lua.create_table_with_capacity(0, 1)?;
-        table.raw_set(name, value)?;
-        Ok(Value::Table(table))
+fn malformed() -> Error {
+    error::table("internal error: the reply cannot be read")
+}
+
+/// Takes `len` bytes and the line ending after them.
+fn take<'a>(input: &mut &'a [u8], len: usize) -> Result<&'a [u8]> {
+    Ok(&input.split_off(..len + 2).ok_or_else(malformed)?[..len])
+}
+
+/// Takes one encoded reply from `input` and pushes its Lua value.
+pub fn push_reply(lua: &Lua, input: &mut &[u8], resp3: bool) -> Result<()> {
+    let kind = *input.split_off_first().ok_or_else(malformed)?;
+    let end = input.iter().position(|byte| *byte == b'\r');
+    let line = take(input, end.ok_or_else(malformed)?)?;
+    let integer = || parse_i64(line).ok_or_else(malformed);
+    let left = input.len();
+    let count = || {
+        usize::try_from(integer()?)
+            .ok()
+            .filter(|n| *n <= left)
+            .ok_or_else(malformed)
     };
-    match reply {
-        Reply::Simple(text) => one("ok", string(text.as_bytes())?),
-        Reply::Error(text) => Ok(Value::Table(err_table(
-            lua,
-            &error_text(text.as_bytes()),
-            true,
-        )?)),
-        Reply::Int(n) => Ok(Value::Number(*n as f64)),
-        Reply::Bulk(bytes) => string(bytes),
-        Reply::Null if resp3 => Ok(Value::Nil),
-        Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-        Reply::Array(items) | Reply::Push(items) => {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            for (i, item) in items.iter().enumerate() {
-                table.raw_set(i + 1, to_lua(lua, item, resp3)?)?;
+    match (kind, line) {
+        (b'_', _) | (b'$', b"-1") if resp3 => lua.push_nil(),
+        (b'_', _) | (b'$' | b'*', b"-1") => lua.push_boolean(false),
+        (b'$', _) => lua.push_string(take(input, count()?)?),
+        (b':', _) => lua.push_number(integer()? as f64),
+        (b'+', _) => lua.push_record("ok", || lua.push_string(line)),
+        (b'-', _) => error::push_table(lua, &error_text(line), true),
+        (b'!', _) => error::push_table(lua, &error_text(take(input, count()?)?), true),
+        (b'*' | b'>', _) => {
+            lua.push_table(count()?, 0)?;
+            (1..=count()?).try_for_each(|i| {
+                push_reply(lua, input, resp3)?;
+                lua.set_index(i)
+            })
+        }
+        (b'%' | b'~', _) => lua.push_record(if kind == b'%' { "map" } else { "set" }, || {
+            lua.push_table(0, count()?)?;
+            (0..count()?).try_for_each(|_| {
+                push_reply(lua, input, resp3)?;
+                match kind {
+                    b'%' => push_reply(lua, input, resp3)?,
+                    _ => lua.push_boolean(true)?,
+                }
+                lua.set()
+            })
+        }),
+        (b',', _) => {
+            let n = str::from_utf8(line).ok().and_then(|text| text.parse().ok());
+            lua.push_record("double", || lua.push_number(n.ok_or_else(malformed)?))
+        }
+        (b'#', _) => lua.push_boolean(line == b"t"),
+        (b'(', _) => lua.push_record("big_number", || lua.push_string(line)),
+        (b'=', _) => lua.push_record("verbatim_string", || {
+            let parts = take(input, count()?)?.split_at_checked(4);
+            let (format, text) = parts.ok_or_else(malformed)?;
+            lua.push_record("string", || lua.push_string(text))?;
+            lua.set_field("format", || lua.push_string(&format[..3]))
+        }),
+        // Scripts do not see attributes.
+        (b'|', _) => {
+            for _ in 0..2 * count()? {
+                push_reply(lua, input, resp3)?;
+                lua.pop(|_| Ok(()))?;
             }
-            Ok(Value::Table(table))
+            push_reply(lua, input, resp3)
         }
-        Reply::Map(pairs) => {
-            let table = lua.create_table_with_capacity(0, pairs.len())?;
-            for (key, value) in pairs {
-                table.raw_set(to_lua(lua, key, resp3)?, to_lua(lua, value, resp3)?)?;
-            }
-            one("map", Value::Table(table))
-        }
-        Reply::Set(items) => {
-            let table = lua.create_table_with_capacity(0, items.len())?;
-            for item in items {
-                table.raw_set(to_lua(lua, item, resp3)?, true)?;
-            }
-            one("set", Value::Table(table))
-        }
-        Reply::Double(value) => one("double", Value::Number(*value)),
-        Reply::Bool(value) => Ok(Value::Boolean(*value)),
-        Reply::BigNumber(digits) => one("big_number", string(digits.as_bytes())?),
-        Reply::Verbatim(format, text) => {
-            let table = lua.create_table_with_capacity(0, 2)?;
-            table.raw_set("string", string(text)?)?;
-            table.raw_set("format", string(format)?)?;
-            one("verbatim_string", Value::Table(table))
-        }
-        Reply::Attribute(_, reply) => to_lua(lua, reply, resp3),
+        _ => Err(malformed()),
     }
 }
 
-/// The text of an error: a code, a space, the rest; where there is one word only, `ERR` is its code.
+/// An error's text as a code, a space and a message. A single word gets the code `ERR`.
 pub fn error_text(mut text: &[u8]) -> Vec<u8> {
     while let [b'\r' | b'\n', rest @ ..] | [rest @ .., b'\r' | b'\n'] = text {
         text = rest;
@@ -73,37 +92,20 @@ pub fn error_text(mut text: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Writes a Lua value as a reply. `resp3`: what the script chose with redis.setresp.
-///
-/// # Errors
-/// Lua's, from reading a table.
-pub fn to_reply(lua: &Lua, value: &Value, resp3: bool, out: &mut ReplyBuffer) -> mlua::Result<()> {
-    write(lua, value, resp3, out, 0)
-}
-
-fn write(
-    lua: &Lua,
-    value: &Value,
-    resp3: bool,
-    out: &mut ReplyBuffer,
-    depth: usize,
-) -> mlua::Result<()> {
-    // A table may stand at many places in itself.
+/// Writes a Lua value as a reply. `depth` is the number of tables around it.
+pub fn write_reply(lua: &Lua, value: Value<'_>, out: &mut ReplyBuffer, depth: usize) -> Result<()> {
+    // A table can contain itself many times.
     spend(lua, 1)?;
     if out.len() > SCRIPT_REPLY_LEN_MAX {
-        return Err(mlua::Error::MemoryError("not enough memory".into()));
-    }
-    if depth > SCRIPT_REPLY_DEPTH_MAX {
-        out.error("ERR reached lua stack limit");
-        return Ok(());
+        return Err(error::out_of_memory());
     }
     match value {
-        Value::String(text) => out.bulk(&text.as_bytes()),
-        Value::Boolean(value) if resp3 => out.bool(*value),
+        _ if depth > SCRIPT_REPLY_DEPTH_MAX => out.error("ERR reached lua stack limit"),
+        Value::String(text) => out.bulk(text),
+        Value::Boolean(value) if lua.context().resp3.get() => out.bool(value),
         Value::Boolean(true) => out.int(1),
-        Value::Integer(n) => out.int(*n),
-        Value::Number(n) => out.int(truncated(*n)),
-        Value::Table(table) => write_table(lua, table, resp3, out, depth)?,
+        Value::Number(n) => out.int(truncated(n)),
+        Value::Table(table) => write_table(lua, table, out, depth + 1)?,
         _ => out.null(),
     }
     Ok(())
@@ -118,87 +120,76 @@ fn truncated(n: f64) -> i64 {
     }
 }
 
-fn write_table(
-    lua: &Lua,
-    table: &Table,
-    resp3: bool,
-    out: &mut ReplyBuffer,
-    depth: usize,
-) -> mlua::Result<()> {
-    if let Some(err) = text(&table.raw_get("err")?) {
-        out.error_bytes(&err);
-        return Ok(());
-    }
-    if let Some(mut ok) = text(&table.raw_get("ok")?) {
-        for byte in ok.iter_mut().filter(|b| matches!(b, b'\r' | b'\n')) {
-            *byte = b' ';
-        }
-        out.simple_bytes(&ok);
-        return Ok(());
-    }
-    match table.raw_get("double")? {
-        Value::Number(n) => {
-            out.double(n);
+/// The fields that make a table something other than an array, in order of precedence.
+const TYPE_FIELDS: [&str; 7] = [
+    "err",
+    "ok",
+    "double",
+    "big_number",
+    "verbatim_string",
+    "map",
+    "set",
+];
+
+fn write_table(lua: &Lua, table: Table<'_>, out: &mut ReplyBuffer, depth: usize) -> Result<()> {
+    for name in TYPE_FIELDS {
+        if table.field(name, |value| write_typed(lua, name, value, out, depth))? {
             return Ok(());
         }
-        Value::Integer(n) => {
-            out.double(n as f64);
-            return Ok(());
-        }
-        _ => {}
     }
-    if let Some(digits) = text(&table.raw_get("big_number")?) {
-        out.big_number(&String::from_utf8_lossy(&digits).replace(['\r', '\n'], " "));
-        return Ok(());
-    }
-    if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
-        && let Some(format) = text(&verbatim.raw_get("format")?)
-        && let Some(body) = text(&verbatim.raw_get("string")?)
-    {
-        let mut three = *b"   ";
-        for (to, from) in three.iter_mut().zip(&format) {
-            *to = *from;
-        }
-        out.verbatim(three, &body);
-        return Ok(());
-    }
-    if let Value::Table(map) = table.raw_get("map")? {
-        let (begun, mut pairs) = (out.deferred(), 0);
-        for pair in map.pairs::<Value, Value>() {
-            let (key, value) = pair?;
-            write(lua, &key, resp3, out, depth + 1)?;
-            write(lua, &value, resp3, out, depth + 1)?;
-            pairs += 1;
-        }
-        out.end_map(begun, pairs);
-        return Ok(());
-    }
-    if let Value::Table(set) = table.raw_get("set")? {
-        let (begun, mut members) = (out.deferred(), 0);
-        for pair in set.pairs::<Value, Value>() {
-            write(lua, &pair?.0, resp3, out, depth + 1)?;
-            members += 1;
-        }
-        out.end_set(begun, members);
-        return Ok(());
-    }
-    let (begun, mut length) = (out.deferred(), 0);
-    loop {
-        let item: Value = table.raw_get(length + 1)?;
-        if item.is_nil() {
-            break;
-        }
-        write(lua, &item, resp3, out, depth + 1)?;
+    let (start, mut length) = (out.deferred(), 0);
+    while table.index(length as i64 + 1, |item| match item {
+        Value::Nil => Ok(false),
+        item => write_reply(lua, item, out, depth).map(|()| true),
+    })? {
         length += 1;
     }
-    out.end_array(begun, length);
+    out.end_array(start, length);
     Ok(())
 }
 
-/// The bytes of a string value.
-pub fn text(value: &Value) -> Option<Vec<u8>> {
-    match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        _ => None,
+/// Writes the reply that one of the `TYPE_FIELDS` stands for. Returns false if its value has the
+/// wrong type.
+fn write_typed(
+    lua: &Lua,
+    name: &str,
+    value: Value<'_>,
+    out: &mut ReplyBuffer,
+    depth: usize,
+) -> Result<bool> {
+    match (value, name) {
+        (Value::String(text), "err") => out.error_bytes(text),
+        (Value::String(text), "ok") => {
+            let blank = |&byte: &u8| if b"\r\n".contains(&byte) { b' ' } else { byte };
+            out.simple_bytes(&text.iter().map(blank).collect::<Vec<_>>());
+        }
+        (Value::Number(n), "double") => out.double(n),
+        (Value::String(digits), "big_number") => {
+            out.big_number(&String::from_utf8_lossy(digits).replace(['\r', '\n'], " "));
+        }
+        (Value::Table(verbatim), "verbatim_string") => {
+            let Some((format, body)) = verbatim.text("format")?.zip(verbatim.text("string")?)
+            else {
+                return Ok(false);
+            };
+            out.verbatim([0, 1, 2].map(|i| *format.get(i).unwrap_or(&b' ')), &body);
+        }
+        (Value::Table(items), "map" | "set") => {
+            let (start, mut count) = (out.deferred(), 0);
+            items.all(|key, value| {
+                write_reply(lua, key, out, depth)?;
+                if name == "map" {
+                    write_reply(lua, value, out, depth)?;
+                }
+                count += 1;
+                Ok(true)
+            })?;
+            match name {
+                "map" => out.end_map(start, count),
+                _ => out.end_set(start, count),
+            }
+        }
+        _ => return Ok(false),
     }
+    Ok(true)
 }

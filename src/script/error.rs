@@ -1,108 +1,106 @@
-//! Errors that Rust functions raise in a script. They travel as mlua errors, and the script sees
-//! the Lua value that each represents.
+//! The errors of native functions, and the Lua values that a script sees for them.
 
-use std::fmt;
+use crate::lua::Lua;
 
-use mlua::{Lua, Value};
+/// The chunk name of `sandbox.lua`, whose frames no error names.
+pub const SANDBOX: &str = "@sandbox";
+/// The field of an error table which says that the error statistics already have it.
+pub const COUNTED: &str = "ignore_error_stats_update";
 
-use super::vm::SANDBOX;
+/// Boxed, so that a result fits in a register.
+pub type Error = Box<Raised>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What a script is to see of a failure.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub enum Raised {
-    /// A text, with the place where it was raised before it, as Lua's own errors have it.
+    /// A string, like Lua's own errors.
     Text(String),
-    /// A table `{err = ...}`, as redis.call raises it; `counted`: it was counted where it arose.
+    /// A table `{err = ...}`, as `redis.call` raises it.
     Table { err: Vec<u8>, counted: bool },
+    /// The value on top of the stack, which Lua code has thrown.
+    OnStack,
 }
 
-impl fmt::Display for Raised {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Raised::Text(text) => f.write_str(text),
-            Raised::Table { err, .. } => f.write_str(&String::from_utf8_lossy(err)),
-        }
+/// A message that starts with the position of the call in the script.
+#[cold]
+pub fn text(lua: &Lua, text: impl Into<String>) -> Error {
+    // If the caller is a C function such as pcall, there is no position.
+    let mut frames = (1..4).map_while(|level| lua.frame(level));
+    let caller = frames.find(|frame| frame.source != SANDBOX);
+    let place = caller.and_then(|frame| Some(format!("{}:{}: ", frame.short_source, frame.line?)));
+    Box::new(Raised::Text(place.unwrap_or_default() + &text.into()))
+}
+
+/// An invalid argument, counted from 1. As in Lua, a method's receiver is not counted, and the
+/// function has the name that its caller uses.
+#[cold]
+pub fn argument(lua: &Lua, at: usize, why: &str) -> Error {
+    let (name, is_method) = lua
+        .frame(0)
+        .map_or((None, false), |f| (f.name, f.is_method));
+    let name = name.as_deref().unwrap_or("?");
+    match at.saturating_sub(is_method.into()) {
+        0 if is_method => text(lua, format!("calling '{name}' on bad self ({why})")),
+        at => text(lua, format!("bad argument #{at} to '{name}' ({why})")),
     }
 }
 
-impl std::error::Error for Raised {}
-
-/// A failure with a text, raised at the line of the script that called the function which is running.
-pub fn text(lua: &Lua, text: impl Into<String>) -> mlua::Error {
-    // What stands between in the sandbox is no place of the script's. Where pcall, or another function of C, is the caller,
-    // there is none.
-    let place = (1..4).find_map(|level| {
-        lua.inspect_stack(level, |frame| {
-            let (line, source) = (frame.current_line(), frame.source());
-            let own = source.source.as_deref() != Some(SANDBOX);
-            own.then(|| Some(format!("{}:{}: ", source.short_src.as_deref()?, line?)))
-        })
-        .flatten()
-    });
-    let place = place.flatten().unwrap_or_default();
-    mlua::Error::external(Raised::Text(place + &text.into()))
-}
-
-/// A failure for an argument, counted from 1, of the function that is running. As Lua has it: a method's own value does not
-/// count, and the function is named as its caller names it. `name` is for one that the sandbox stands before.
-pub fn argument(lua: &Lua, at: usize, name: &str, why: &str) -> mlua::Error {
-    let wrapped = lua.inspect_stack(1, |caller| {
-        caller.source().source.as_deref() == Some(SANDBOX)
-    });
-    let called = lua.inspect_stack(0, |running| {
-        let names = running.names();
-        let called = names.name.map_or_else(|| "?".into(), |n| n.into_owned());
-        (called, names.name_what == Some("method"))
-    });
-    let (name, method) = match called {
-        Some(called) if wrapped != Some(true) => called,
-        _ => (name.into(), false),
-    };
-    let at = at.saturating_sub(method.into());
-    text(
-        lua,
-        if method && at == 0 {
-            format!("calling '{name}' on bad self ({why})")
-        } else {
-            format!("bad argument #{at} to '{name}' ({why})")
-        },
-    )
-}
-
-/// A failure as a table with `ERR` before the text.
-pub fn table(text: &str) -> mlua::Error {
-    mlua::Error::external(Raised::Table {
+/// An error table with the code `ERR`.
+#[cold]
+pub fn table(text: &str) -> Error {
+    Box::new(Raised::Table {
         err: format!("ERR {text}").into_bytes(),
         counted: false,
     })
 }
 
-/// The Lua value of an error.
-pub fn plain(lua: &Lua, error: &mlua::Error) -> mlua::Result<Value> {
-    match error {
-        mlua::Error::CallbackError { cause, .. } => return plain(lua, cause),
-        mlua::Error::WithContext { cause, .. } => return plain(lua, cause),
-        _ => {}
-    }
-    Ok(match error.downcast_ref::<Raised>() {
-        Some(Raised::Text(text)) => Value::String(lua.create_string(text)?),
-        Some(Raised::Table { err, counted }) => Value::Table(err_table(lua, err, *counted)?),
-        None => {
-            let text = match error {
-                mlua::Error::RuntimeError(text) | mlua::Error::MemoryError(text) => text.clone(),
-                other => other.to_string(),
-            };
-            Value::String(lua.create_string(text)?)
-        }
-    })
+#[cold]
+pub fn out_of_memory() -> Error {
+    Box::new(Raised::Text("not enough memory".into()))
 }
 
-/// The table that stands for an error reply.
-pub fn err_table(lua: &Lua, err: &[u8], counted: bool) -> mlua::Result<mlua::Table> {
-    let table = lua.create_table()?;
-    table.raw_set("err", lua.create_string(err)?)?;
-    if counted {
-        table.raw_set("ignore_error_stats_update", true)?;
+/// Puts an error's value on top of the stack.
+pub fn push(lua: &Lua, error: &Raised) -> Result<()> {
+    if !matches!(error, Raised::OnStack) {
+        lua.clear();
     }
-    Ok(table)
+    match error {
+        Raised::Text(text) => lua.push_string(text.as_bytes()),
+        Raised::Table { err, counted } => push_table(lua, err, *counted),
+        Raised::OnStack => Ok(()),
+    }
+}
+
+/// Pushes the table that stands for an error reply.
+pub fn push_table(lua: &Lua, err: &[u8], counted: bool) -> Result<()> {
+    lua.push_record("err", || lua.push_string(err))?;
+    if counted {
+        lua.set_field(COUNTED, || lua.push_boolean(true))?;
+    }
+    Ok(())
+}
+
+/// An error's text, for callers outside Lua.
+pub fn message(lua: &Lua, error: &Raised) -> String {
+    let lossy = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
+    match error {
+        Raised::Text(text) => text.clone(),
+        Raised::Table { err, .. } => lossy(err),
+        Raised::OnStack => match lua.pop(|value| Ok(value.as_bytes().map(lossy))) {
+            Ok(Some(text)) => text,
+            _ => "execution failure".into(),
+        },
+    }
+}
+
+/// Pushes the chunk and the line of the innermost frame that belongs to a script.
+pub fn push_place(lua: &Lua) -> Result<()> {
+    // Level 0 is this function, and level 1 the error handler.
+    for frame in (2..u16::MAX).map_while(|level| lua.frame(level)) {
+        if let Some(line) = frame.line.filter(|_| frame.source != SANDBOX) {
+            lua.push_string(frame.source.as_bytes())?;
+            return lua.push_number(line.into());
+        }
+    }
+    Ok(())
 }

@@ -3,140 +3,114 @@
 //! Invariant: no native function runs for long without checking here. Functions whose work depends
 //! on the script's data report it with [`spend`], and the interpreter checks between instructions.
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use mlua::Lua;
-use parking_lot::Mutex;
-
+use crate::error::{self, Result};
 use crate::limits::SCRIPT_STRING_MAX;
+use crate::lua::Lua;
 
-use super::error;
-
-/// What a script that was killed is told.
 const KILLED: &str = "Script killed by user with SCRIPT KILL...";
-/// Bytes or items that native functions work on between two looks.
+/// Bytes or items that native functions process between two checks.
 const STEPS: usize = 16 * 1024;
-/// Items that are spent together by [`spend_each`].
-pub const SPEND_BATCH: usize = 4096;
-/// Values that a function returns to Lua at most, as C's stack has room for.
-pub const RESULTS_MAX: usize = 7999;
-/// Spent by what may take long and cannot say how long: each time is looked at.
+/// Spending this much forces a check. For work whose size is unknown.
 pub const FORCE_CHECK: usize = STEPS;
+/// Instructions between two checks.
+const INSTRUCTIONS: u16 = 1000;
+/// The same once two checks were `SLOW_GAP` apart. One instruction can join two large strings.
+const SLOW_INSTRUCTIONS: u16 = 20;
+const SLOW_GAP: Duration = Duration::from_millis(5);
 
-/// What ends the script that runs.
-#[derive(Debug)]
+/// Decides when the running script must stop.
 pub struct Watch {
-    state: Mutex<State>,
-    spent: AtomicUsize,
     kill: Arc<AtomicBool>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    until: Option<Instant>,
-    /// What a script that is out of time is told.
-    late: &'static str,
-    /// It is being ended, with this error.
-    ending: Option<&'static str>,
-    /// When the interpreter last looked, and whether it looks more often since its instructions took long.
-    looked: Option<Instant>,
-    slow: bool,
+    /// The deadline, and the error for missing it. `None` between runs.
+    deadline: Cell<Option<(Instant, &'static str)>>,
+    /// The error with which the script is being stopped.
+    stopping: Cell<Option<&'static str>>,
+    checked_at: Cell<Instant>,
+    interval: Cell<u16>,
+    spent: Cell<usize>,
 }
 
 impl Watch {
-    /// Watches over one machine's scripts, which end soon after `kill` is raised.
-    pub fn new(kill: Arc<AtomicBool>) -> Arc<Watch> {
-        Arc::new(Watch {
-            state: Mutex::default(),
-            spent: AtomicUsize::new(0),
+    /// Scripts stop soon after `kill` is raised.
+    pub fn new(kill: Arc<AtomicBool>) -> Watch {
+        Watch {
             kill,
-        })
+            deadline: Cell::new(None),
+            stopping: Cell::new(None),
+            checked_at: Cell::new(Instant::now()),
+            interval: Cell::new(INSTRUCTIONS),
+            spent: Cell::new(0),
+        }
     }
 
-    /// A run begins, which is ended at a time with that error.
-    pub fn begin(&self, until: Instant, late: &'static str) {
-        *self.state.lock() = State {
-            until: Some(until),
-            late,
-            looked: Some(Instant::now()),
-            ..State::default()
-        };
+    /// Starts a run, which fails with `late` after `until`.
+    pub fn start(&self, until: Instant, late: &'static str) {
+        self.finish();
+        self.deadline.set(Some((until, late)));
+        self.checked_at.set(Instant::now());
     }
 
-    /// Whoever was killed, it was not what begins now.
-    pub fn spare(&self) {
+    /// Discards a kill that was meant for an earlier run.
+    pub fn clear_kill(&self) {
         self.kill.store(false, Relaxed);
     }
 
-    /// The run has ended; with which error it was made to, if it was, and whether it was a slow one.
-    pub fn finish(&self) -> (Option<&'static str>, bool) {
-        let state = std::mem::take(&mut *self.state.lock());
-        (state.ending, state.slow)
+    /// Ends a run. Returns the error with which it was stopped, if it was.
+    pub fn finish(&self) -> Option<&'static str> {
+        self.deadline.set(None);
+        self.interval.set(INSTRUCTIONS);
+        self.stopping.take()
     }
 
-    /// The interpreter looks. True: now for the first time more than `long` has gone by since it last did.
-    pub fn slows(&self, long: Duration) -> bool {
-        let mut state = self.state.lock();
+    /// The number of instructions until the next check.
+    pub fn interval(&self) -> u16 {
+        self.interval.get()
+    }
+
+    pub fn between_instructions(&self) -> Result<()> {
         let now = Instant::now();
-        let before = state.looked.replace(now);
-        let slow = !state.slow && before.is_some_and(|b| now.duration_since(b) > long);
-        state.slow |= slow;
-        slow
-    }
-
-    /// The error with which what runs now is to end.
-    pub fn ending(&self) -> Option<&'static str> {
-        let mut state = self.state.lock();
-        if state.ending.is_none() {
-            if self.kill.load(Relaxed) {
-                state.ending = Some(KILLED);
-            } else if state.until.is_some_and(|until| Instant::now() >= until) {
-                state.ending = Some(state.late);
-            }
+        if now.duration_since(self.checked_at.replace(now)) > SLOW_GAP {
+            self.interval.set(SLOW_INSTRUCTIONS);
         }
-        state.ending
+        self.check(now)
+    }
+
+    fn check(&self, now: Instant) -> Result<()> {
+        let why = match (self.stopping.get(), self.deadline.get()) {
+            (Some(why), _) => why,
+            (_, Some(_)) if self.kill.load(Relaxed) => KILLED,
+            (_, Some((until, late))) if now >= until => late,
+            _ => return Ok(()),
+        };
+        self.stopping.set(Some(why));
+        // If the script catches the error, its next instruction raises it again.
+        self.interval.set(1);
+        Err(error::table(why))
     }
 }
 
-/// A native function has worked on so many bytes or items.
-///
-/// # Errors
-/// The script is to end.
-pub fn spend(lua: &Lua, steps: usize) -> mlua::Result<()> {
-    let Some(watch) = lua.app_data_ref::<Arc<Watch>>() else {
+/// Reports work on `steps` bytes or items. Fails if the script must stop.
+#[inline]
+pub fn spend(lua: &Lua, steps: usize) -> Result<()> {
+    let watch = &lua.context().watch;
+    watch.spent.set(watch.spent.get().saturating_add(steps));
+    if watch.spent.get() < STEPS {
         return Ok(());
-    };
-    if watch.spent.fetch_add(steps, Relaxed).saturating_add(steps) < STEPS {
-        return Ok(());
     }
-    watch.spent.store(0, Relaxed);
-    match watch.ending() {
-        Some(text) => Err(error::table(text)),
-        None => Ok(()),
-    }
+    watch.spent.set(0);
+    watch.check(Instant::now())
 }
 
-/// As [`spend`], once for many items: to be called for each, with its number.
-///
-/// # Errors
-/// The same.
-pub fn spend_each(lua: &Lua, number: usize) -> mlua::Result<()> {
-    if number.is_multiple_of(SPEND_BATCH) {
-        spend(lua, SPEND_BATCH)
-    } else {
-        Ok(())
-    }
-}
-
-/// Whether a library may make a string of that many bytes.
-///
-/// # Errors
-/// It is longer than any may be: what Lua says where memory ends.
-pub fn may_hold(bytes: usize) -> mlua::Result<()> {
+/// Fails if a library may not make a string of that many bytes.
+#[inline]
+pub fn may_hold(bytes: usize) -> Result<()> {
     if bytes > SCRIPT_STRING_MAX {
-        return Err(mlua::Error::MemoryError("not enough memory".into()));
+        return Err(error::out_of_memory());
     }
     Ok(())
 }

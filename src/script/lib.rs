@@ -6,6 +6,7 @@
 
 mod api;
 mod bits;
+mod context;
 mod convert;
 mod error;
 mod flags;
@@ -13,6 +14,7 @@ mod interrupt;
 mod json;
 mod library;
 pub mod limits;
+mod lua;
 mod memory;
 mod msgpack;
 mod patterns;
@@ -21,6 +23,7 @@ mod structs;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod values;
 mod vm;
 
 pub use flags::ScriptFlags;

@@ -1,14 +1,10 @@
 //! Libraries of functions: `redis.register_function`, and what a library registered.
 
-use mlua::{Function, Lua, MultiValue, Table, Value};
-
+use crate::ScriptFlags;
+use crate::error::{self, Result};
 use crate::limits::LIBRARY_FUNCTIONS_MAX;
-
-use super::ScriptFlags;
-use super::api::Shared;
-use super::convert::text;
-use super::error;
-use super::vm::Script;
+use crate::lua::{Function, Lua, Table, Value};
+use crate::vm::Script;
 
 /// A function as its library registered it.
 #[derive(Clone)]
@@ -28,48 +24,47 @@ pub fn is_name(name: &[u8]) -> bool {
 }
 
 /// `redis.register_function`, which adds to what the library that is being loaded has registered.
-pub fn register_function(lua: &Lua, shared: &Shared) -> mlua::Result<Function> {
-    let shared = shared.clone();
-    lua.create_function(move |lua, args: MultiValue| {
-        if shared.lock().loading.is_none() {
+pub fn register_function(lua: &Lua) -> Result<()> {
+    let mut loading = lua.context().loading.borrow_mut();
+    let Some(known) = &mut *loading else {
+        return Err(error::table(
+            "redis.register_function can only be called on FUNCTION LOAD command",
+        ));
+    };
+    let new = match lua.count() {
+        1 => named(lua, lua.argument(0))?,
+        2 => positional(lua, lua.argument(0), lua.argument(1))?,
+        _ => {
             return Err(error::table(
-                "redis.register_function can only be called on FUNCTION LOAD command",
+                "wrong number of arguments to redis.register_function",
             ));
         }
-        let new = match args.len() {
-            1 => named(lua, &args[0])?,
-            2 => positional(lua, &args[0], &args[1])?,
-            _ => {
-                return Err(error::table(
-                    "wrong number of arguments to redis.register_function",
-                ));
-            }
-        };
-        if !is_name(&new.name) {
-            return Err(error::table(BAD_NAME));
-        }
-        let mut shared = shared.lock();
-        let known = shared.loading.get_or_insert_default();
-        if known.iter().any(|f| f.name == new.name) {
-            return Err(error::table("Function already exists in the library"));
-        }
-        if known.len() >= LIBRARY_FUNCTIONS_MAX {
-            return Err(error::table("too many functions in the library"));
-        }
-        known.push(new);
-        Ok(())
-    })
+    };
+    if !is_name(&new.name) {
+        return Err(error::table(BAD_NAME));
+    }
+    if known.iter().any(|f| f.name == new.name) {
+        return Err(error::table("Function already exists in the library"));
+    }
+    if known.len() >= LIBRARY_FUNCTIONS_MAX {
+        return Err(error::table("too many functions in the library"));
+    }
+    known.push(new);
+    Ok(())
 }
 
-fn string(lua: &Lua, value: &Value, otherwise: &str) -> mlua::Result<Vec<u8>> {
-    let text = lua.coerce_string(value.clone())?;
-    text.map(|t| t.as_bytes().to_vec())
-        .ok_or_else(|| error::table(otherwise))
+fn string(value: Value<'_>, otherwise: &str) -> Result<Vec<u8>> {
+    let text = value.to_text().ok_or_else(|| error::table(otherwise))?;
+    Ok(text.into_owned())
 }
 
-fn positional(lua: &Lua, name: &Value, callback: &Value) -> mlua::Result<Registered> {
+fn script(lua: &Lua, function: Function<'_>) -> Result<Script> {
+    function.push()?;
+    Script::pop(lua)
+}
+
+fn positional(lua: &Lua, name: Value<'_>, callback: Value<'_>) -> Result<Registered> {
     let name = string(
-        lua,
         name,
         "first argument to redis.register_function must be a string",
     )?;
@@ -82,11 +77,11 @@ fn positional(lua: &Lua, name: &Value, callback: &Value) -> mlua::Result<Registe
         name,
         description: None,
         marks: ScriptFlags::default(),
-        callback: Script::new(lua, callback)?,
+        callback: script(lua, callback)?,
     })
 }
 
-fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
+fn named(lua: &Lua, table: Value<'_>) -> Result<Registered> {
     let Value::Table(table) = table else {
         return Err(error::table(
             "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).",
@@ -94,23 +89,20 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
     };
     let (mut name, mut description, mut callback, mut marks) =
         (None, None, None, ScriptFlags::default());
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        let key = string(
-            lua,
-            &key,
+    table.all(|key, value| {
+        let key = string(key,
             "named argument key given to redis.register_function is not a string",
         )?;
         match &key.to_ascii_lowercase()[..] {
             b"function_name" => {
                 let wrong =
                     "function_name argument given to redis.register_function must be a string";
-                name = Some(string(lua, &value, wrong)?);
+                name = Some(string(value, wrong)?);
             }
             b"description" => {
                 let wrong =
                     "description argument given to redis.register_function must be a string";
-                description = Some(string(lua, &value, wrong)?);
+                description = Some(string(value, wrong)?);
             }
             b"callback" => {
                 let Value::Function(f) = value else {
@@ -118,7 +110,7 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
                         "callback argument given to redis.register_function must be a function",
                     ));
                 };
-                callback = Some(Script::new(lua, &f)?);
+                callback = Some(script(lua, f)?);
             }
             b"flags" => {
                 let Value::Table(flags) = value else {
@@ -126,7 +118,7 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
                         "flags argument to redis.register_function must be a table representing function flags",
                     ));
                 };
-                marks = marks_of(&flags)?;
+                marks = marks_of(flags)?;
             }
             _ => {
                 return Err(error::table(
@@ -134,7 +126,8 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
                 ));
             }
         }
-    }
+        Ok(true)
+    })?;
     let name = name
         .ok_or_else(|| error::table("redis.register_function must get a function name argument"))?;
     let callback = callback
@@ -147,18 +140,17 @@ fn named(lua: &Lua, table: &Value) -> mlua::Result<Registered> {
     })
 }
 
-fn marks_of(flags: &Table) -> mlua::Result<ScriptFlags> {
+fn marks_of(flags: Table<'_>) -> Result<ScriptFlags> {
     let mut marks = ScriptFlags::default();
-    for at in 1.. {
-        let flag: Value = flags.get(at)?;
-        if flag.is_nil() {
-            break;
+    let mut at = 1;
+    while flags.index(at, |flag| match flag {
+        Value::Nil => Ok(false),
+        Value::String(name) if marks.add(&String::from_utf8_lossy(name).to_ascii_lowercase()) => {
+            Ok(true)
         }
-        let known = text(&flag)
-            .is_some_and(|f| marks.add(&String::from_utf8_lossy(&f).to_ascii_lowercase()));
-        if !known {
-            return Err(error::table("unknown flag given"));
-        }
+        _ => Err(error::table("unknown flag given")),
+    })? {
+        at += 1;
     }
     Ok(marks)
 }

@@ -1,6 +1,6 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// Bytes allocated for a script at a time without checking `SCRIPT_MEMORY_MAX`.
+/// Unused, because every allocation respects `SCRIPT_MEMORY_MAX`. Kept for programs that name it.
 pub const SCRIPT_UNBOUNDED_MAX: usize = 256 * 1024;
 /// The longest string that a function of Lua's libraries makes in one call, bytes. Beyond: "not
 /// enough memory".

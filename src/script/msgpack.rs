@@ -1,119 +1,72 @@
 //! The library `cmsgpack`: MessagePack as lua-cmsgpack 0.4 reads and writes it.
 
-use mlua::{Lua, MultiValue, Table, Value};
-
-use super::error;
-use super::interrupt::{RESULTS_MAX, may_hold, spend};
-use super::strings::{number, optional, string};
+use crate::error::{self, Result};
+use crate::interrupt::{may_hold, spend};
+use crate::lua::{Lua, Native, Table, Value};
+use crate::values::integer;
 
 /// Tables nested deeper are packed as nil.
 const NESTING_MAX: usize = 16;
 /// How deep packed data may nest. Beyond: "reached lua stack limit".
 const UNPACK_DEPTH_MAX: usize = 200;
 
-/// The table `cmsgpack`.
-pub fn library(lua: &Lua) -> mlua::Result<Table> {
-    let library = lua.create_table()?;
-    library.raw_set(
-        "pack",
-        lua.create_function(|lua, args: MultiValue| {
-            if args.is_empty() {
-                let why = "MessagePack pack needs input.";
-                return Err(error::argument(lua, 0, "pack", why));
-            }
-            let mut out = Vec::new();
-            for value in &args {
-                pack(lua, value, &mut out, 0)?;
-            }
-            lua.create_string(out)
-        })?,
-    )?;
-    library.raw_set(
-        "unpack",
-        lua.create_function(|lua, args: MultiValue| {
-            let bytes = bytes(lua, &args, "unpack")?;
-            let mut values = MultiValue::new();
-            let mut reader = Reader {
-                lua,
-                bytes: &bytes,
-                at: 0,
-            };
-            while reader.at < bytes.len() {
-                values.push_back(reader.value(0)?);
-                room(lua, &values)?;
-            }
-            Ok(values)
-        })?,
-    )?;
-    for (name, one) in [("unpack_one", true), ("unpack_limit", false)] {
-        library.raw_set(
-            name,
-            lua.create_function(move |lua, args: MultiValue| {
-                let (limit, offset) = if one {
-                    (1, optional(lua, &args, 1, name, 0)?)
-                } else {
-                    let limit = number(lua, &args, 1, name)? as i64;
-                    (limit, optional(lua, &args, 2, name, 0)?)
-                };
-                let bytes = bytes(lua, &args, name)?;
-                if limit < 0 || offset < 0 {
-                    let text = format!(
-                        "Invalid request to unpack with offset of {offset} and limit of {}.",
-                        bytes.len()
-                    );
-                    return Err(error::text(lua, text));
-                }
-                if offset as usize > bytes.len() {
-                    let text = format!(
-                        "Start offset {offset} greater than input length {}.",
-                        bytes.len()
-                    );
-                    return Err(error::text(lua, text));
-                }
-                let mut reader = Reader {
-                    lua,
-                    bytes: &bytes,
-                    at: offset as usize,
-                };
-                let mut values = MultiValue::new();
-                // With neither limit nor offset it is as `unpack`.
-                let all = limit == 0 && offset == 0;
-                while reader.at < bytes.len() && (all || (values.len() as i64) < limit) {
-                    values.push_back(reader.value(0)?);
-                    room(lua, &values)?;
-                }
-                let next = if reader.at == bytes.len() {
-                    -1
-                } else {
-                    reader.at as i64
-                };
-                if !all {
-                    values.push_front(Value::Integer(next));
-                }
-                Ok(values)
-            })?,
-        )?;
-    }
-    library.raw_set("_NAME", "cmsgpack")?;
-    library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
-    library.raw_set("_COPYRIGHT", "")?;
-    library.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    Ok(library)
+const FUNCTIONS: &[(&str, Native)] = &[
+    ("pack", pack_arguments),
+    ("unpack", |lua| unpack(lua, 0, 0)),
+    ("unpack_one", |lua| unpack(lua, 1, lua.integer_or(1, 0)?)),
+    ("unpack_limit", |lua| {
+        unpack(lua, lua.number(1)? as i64, lua.integer_or(2, 0)?)
+    }),
+];
+
+/// Pushes the table `cmsgpack`.
+pub fn push_library(lua: &Lua) -> Result<()> {
+    lua.push_library(FUNCTIONS)?;
+    lua.set_strings(&[
+        ("_NAME", "cmsgpack"),
+        ("_VERSION", "lua-cmsgpack 0.4.0"),
+        ("_COPYRIGHT", ""),
+        ("_DESCRIPTION", "MessagePack C implementation for Lua"),
+    ])
 }
 
-fn bytes(lua: &Lua, args: &MultiValue, name: &str) -> mlua::Result<Vec<u8>> {
-    Ok(string(lua, args, 0, name)?.as_bytes().to_vec())
+fn pack_arguments(lua: &Lua) -> Result<()> {
+    if lua.count() == 0 {
+        return Err(error::argument(lua, 0, "MessagePack pack needs input."));
+    }
+    lua.push_written(|out| (0..lua.count()).try_for_each(|at| pack(lua, lua.argument(at), out, 0)))
 }
 
-fn room(lua: &Lua, values: &MultiValue) -> mlua::Result<()> {
-    if values.len() > RESULTS_MAX {
-        Err(error::text(
-            lua,
-            "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
-        ))
-    } else {
-        Ok(())
+/// Pushes the next offset and up to `limit` values. If both numbers are 0, it pushes all values and
+/// no offset.
+fn unpack(lua: &Lua, limit: i64, offset: i64) -> Result<()> {
+    let bytes = &*lua.string(0)?;
+    let length = bytes.len();
+    if limit < 0 || offset < 0 {
+        let text =
+            format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
+        return Err(error::text(lua, text));
     }
+    let at = offset as usize;
+    if at > length {
+        let text = format!("Start offset {offset} greater than input length {length}.");
+        return Err(error::text(lua, text));
+    }
+    let mut reader = Reader { lua, bytes, at };
+    let all = limit == 0 && offset == 0;
+    while reader.at < length && (all || (lua.pushed() as i64) < limit) {
+        if lua.reserve(1).is_err() {
+            let why = "too many return values at once; use unpack_one or unpack_limit instead.";
+            return Err(error::text(lua, format!("stack overflow ({why})")));
+        }
+        reader.value(0)?;
+    }
+    if !all {
+        let is_done = reader.at == length;
+        lua.push_number(if is_done { -1.0 } else { reader.at as f64 })?;
+        lua.sink(lua.pushed() - 1);
+    }
+    Ok(())
 }
 
 /// A length with the shortest of the headers that can hold it: fix (up to `fix_max`), 8 bits where there is such, 16, 32.
@@ -163,63 +116,57 @@ fn pack_int(n: i64, out: &mut Vec<u8>) {
     }
 }
 
-fn pack(lua: &Lua, value: &Value, out: &mut Vec<u8>, level: usize) -> mlua::Result<()> {
-    // A table may stand at many places in itself.
+fn pack_number(n: f64, out: &mut Vec<u8>) {
+    if let Some(n) = integer(n) {
+        pack_int(n, out);
+    } else if f64::from(n as f32) == n {
+        out.push(0xca);
+        out.extend_from_slice(&(n as f32).to_be_bytes());
+    } else {
+        out.push(0xcb);
+        out.extend_from_slice(&n.to_be_bytes());
+    }
+}
+
+fn pack(lua: &Lua, value: Value<'_>, out: &mut Vec<u8>, level: usize) -> Result<()> {
+    // A table can contain itself many times.
     may_hold(out.len())?;
     spend(lua, 1)?;
     match value {
-        Value::Boolean(b) => out.push(if *b { 0xc3 } else { 0xc2 }),
-        Value::Integer(n) => pack_int(*n, out),
-        Value::Number(n) if n.trunc() == *n && n.abs() < 9e18 => pack_int(*n as i64, out),
-        Value::Number(n) if f64::from(*n as f32) == *n => {
-            out.push(0xca);
-            out.extend_from_slice(&(*n as f32).to_be_bytes());
-        }
-        Value::Number(n) => {
-            out.push(0xcb);
-            out.extend_from_slice(&n.to_be_bytes());
-        }
+        Value::Boolean(b) => out.push(if b { 0xc3 } else { 0xc2 }),
+        Value::Number(n) => pack_number(n, out),
         Value::String(text) => {
-            let text = text.as_bytes();
             spend(lua, text.len())?;
             header(out, text.len(), (0xa0, 31), Some(0xd9), 0xda);
-            out.extend_from_slice(&text);
+            out.extend_from_slice(text);
         }
-        Value::Table(_) if level == NESTING_MAX => out.push(0xc0),
-        Value::Table(table) => pack_table(lua, table, out, level)?,
+        Value::Table(table) if level < NESTING_MAX => pack_table(lua, table, out, level + 1)?,
         _ => out.push(0xc0),
     }
     Ok(())
 }
 
-fn pack_table(lua: &Lua, table: &Table, out: &mut Vec<u8>, level: usize) -> mlua::Result<()> {
+fn pack_table(lua: &Lua, table: Table<'_>, out: &mut Vec<u8>, level: usize) -> Result<()> {
     // An array has the keys 1 to its count, and no other.
-    let (mut count, mut max, mut other) = (0usize, 0i64, false);
-    for pair in table.pairs::<Value, Value>() {
-        match pair?.0 {
-            Value::Integer(n) if n > 0 => max = max.max(n),
-            _ => other = true,
-        }
+    let (mut count, mut max) = (0, 0);
+    table.all(|key, _| {
+        max = key
+            .as_integer()
+            .filter(|n| *n > 0)
+            .unwrap_or(i64::MAX)
+            .max(max);
         count += 1;
-        spend(lua, 1)?;
-    }
-    if !other && max == count as i64 && count > 0 {
+        spend(lua, 1).map(|()| true)
+    })?;
+    if max == count as i64 {
         header(out, count, (0x90, 15), None, 0xdc);
-        for i in 1..=count {
-            pack(lua, &table.raw_get(i)?, out, level + 1)?;
-        }
-        return Ok(());
-    }
-    if count == 0 {
-        out.push(0x90);
-        return Ok(());
+        return (1..=max).try_for_each(|i| table.index(i, |item| pack(lua, item, out, level)));
     }
     header(out, count, (0x80, 15), None, 0xde);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        pack(lua, &key, out, level + 1)?;
-        pack(lua, &value, out, level + 1)?;
-    }
+    table.all(|key, value| {
+        pack(lua, key, out, level)?;
+        pack(lua, value, out, level).map(|()| true)
+    })?;
     Ok(())
 }
 
@@ -230,7 +177,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn take(&mut self, n: usize) -> mlua::Result<&[u8]> {
+    fn take(&mut self, n: usize) -> Result<&[u8]> {
         let end = self
             .at
             .checked_add(n)
@@ -244,18 +191,20 @@ impl Reader<'_> {
     }
 
     /// A big-endian number of `n` bytes.
-    fn uint(&mut self, n: usize) -> mlua::Result<u64> {
+    fn uint(&mut self, n: usize) -> Result<u64> {
         Ok(self
             .take(n)?
             .iter()
             .fold(0, |all, &b| all << 8 | u64::from(b)))
     }
 
-    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+    fn value(&mut self, depth: usize) -> Result<()> {
         if depth > UNPACK_DEPTH_MAX {
             return Err(error::text(self.lua, "reached lua stack limit"));
         }
-        let number = |n: f64| Ok(Value::Number(n));
+        let lua = self.lua;
+        spend(lua, 1)?;
+        let number = |n: f64| lua.push_number(n);
         let kind = self.take(1)?[0];
         match kind {
             0x00..=0x7f => number(f64::from(kind)),
@@ -263,9 +212,9 @@ impl Reader<'_> {
             0x80..=0x8f => self.map(usize::from(kind & 15), depth),
             0x90..=0x9f => self.array(usize::from(kind & 15), depth),
             0xa0..=0xbf => self.string(usize::from(kind & 31)),
-            0xc0 => Ok(Value::Nil),
-            0xc2 => Ok(Value::Boolean(false)),
-            0xc3 => Ok(Value::Boolean(true)),
+            0xc0 => lua.push_nil(),
+            0xc2 => lua.push_boolean(false),
+            0xc3 => lua.push_boolean(true),
             0xca => number(f64::from(f32::from_bits(self.uint(4)? as u32))),
             0xcb => number(f64::from_bits(self.uint(8)?)),
             // The largest are negative to Redis, too.
@@ -290,29 +239,26 @@ impl Reader<'_> {
         }
     }
 
-    fn string(&mut self, n: usize) -> mlua::Result<Value> {
+    fn string(&mut self, n: usize) -> Result<()> {
         let lua = self.lua;
-        Ok(Value::String(lua.create_string(self.take(n)?)?))
+        lua.push_string(self.take(n)?)
     }
 
-    fn array(&mut self, n: usize, depth: usize) -> mlua::Result<Value> {
-        let table = self.lua.create_table()?;
-        for i in 1..=n {
-            table.raw_set(i, self.value(depth + 1)?)?;
-        }
-        Ok(Value::Table(table))
+    fn array(&mut self, n: usize, depth: usize) -> Result<()> {
+        self.lua.push_table(0, 0)?;
+        (1..=n).try_for_each(|i| {
+            self.value(depth + 1)?;
+            self.lua.set_index(i)
+        })
     }
 
-    fn map(&mut self, n: usize, depth: usize) -> mlua::Result<Value> {
-        let table = self.lua.create_table()?;
-        for _ in 0..n {
-            let key = self.value(depth + 1)?;
-            let value = self.value(depth + 1)?;
-            if key.is_nil() || matches!(key, Value::Number(n) if n.is_nan()) {
-                return Err(error::text(self.lua, "Bad data format in input."));
-            }
-            table.raw_set(key, value)?;
-        }
-        Ok(Value::Table(table))
+    fn map(&mut self, n: usize, depth: usize) -> Result<()> {
+        // Sizing the table here would give its keys another order than in Redis.
+        self.lua.push_table(0, 0)?;
+        (0..n).try_for_each(|_| {
+            self.value(depth + 1)?;
+            self.value(depth + 1)?;
+            self.lua.set()
+        })
     }
 }

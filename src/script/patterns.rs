@@ -3,27 +3,26 @@
 //! Invariant: backtracking checks the script's deadline, and recursion is bounded. Lua's own
 //! matcher could run forever in C or overflow the thread's stack.
 
-use mlua::{Lua, Value};
+use smallvec::SmallVec;
 
+use crate::error::{self, Error, Result};
+use crate::interrupt::spend;
 use crate::limits::SCRIPT_PATTERN_DEPTH_MAX;
-
-use super::error;
-use super::interrupt::spend;
+use crate::lua::{Lua, Value};
 
 /// Parts of a match that a pattern may capture.
 const CAPTURES_MAX: usize = 32;
 /// Steps between two looks at the script's time.
 const DEADLINE_CHECK_STEPS: usize = 4096;
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct Capture {
     from: usize,
     end: End,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 enum End {
-    #[default]
     Open,
     /// `()`: its place alone is wanted.
     Position,
@@ -35,13 +34,12 @@ pub struct Matcher<'a> {
     lua: &'a Lua,
     text: &'a [u8],
     pattern: &'a [u8],
-    captures: [Capture; CAPTURES_MAX],
-    level: usize,
+    captures: SmallVec<[Capture; 4]>,
     depth: usize,
     steps: usize,
 }
 
-type Found = mlua::Result<Option<usize>>;
+type Found = Result<Option<usize>>;
 
 impl<'a> Matcher<'a> {
     /// A pattern without its anchor; as in C it ends at its first zero byte.
@@ -51,8 +49,7 @@ impl<'a> Matcher<'a> {
             lua,
             text,
             pattern: &pattern[..end.unwrap_or(pattern.len())],
-            captures: [Capture::default(); CAPTURES_MAX],
-            level: 0,
+            captures: SmallVec::new(),
             depth: 0,
             steps: 0,
         }
@@ -62,60 +59,80 @@ impl<'a> Matcher<'a> {
     ///
     /// # Errors
     /// The pattern is malformed or too deep, or the script is to end.
-    pub fn at(&mut self, from: usize) -> Found {
-        self.level = 0;
+    fn at(&mut self, from: usize) -> Found {
+        self.captures.clear();
         self.depth = 0;
         self.run(from, 0)
     }
 
-    /// What the match captured: everything where the pattern has no parts and `whole` asks for it.
-    ///
-    /// # Errors
-    /// A part was not ended.
-    pub fn captured(&self, whole: Option<(usize, usize)>) -> mlua::Result<Vec<Value>> {
-        let count = match whole {
-            Some(_) if self.level == 0 => 1,
-            _ => self.level,
-        };
-        (0..count)
-            .map(|i| self.capture(i, whole.unwrap_or_default()))
-            .collect()
+    /// The first match that starts at `from`, or later unless `anchor` is set.
+    pub fn search(&mut self, from: usize, anchor: bool) -> Result<Option<(usize, usize)>> {
+        // Most positions fail at the first item, which is cheap to test alone.
+        let first = if anchor { None } else { self.required_item() };
+        for at in from..self.text.len() + 1 {
+            if first.is_some_and(|(p, end)| !self.single(at, p, end)) {
+                self.step()?;
+            } else if let Some(end) = self.at(at)? {
+                return Ok(Some((at, end)));
+            } else if anchor {
+                break;
+            }
+        }
+        Ok(None)
     }
 
-    /// One part of the match, which was from `whole.0` to `whole.1`.
-    ///
-    /// # Errors
-    /// There is no such part, or it was not ended.
-    pub fn capture(&self, i: usize, whole: (usize, usize)) -> mlua::Result<Value> {
-        if i >= self.level {
+    /// The bounds of an item that the first byte of every match must satisfy, if there is one.
+    fn required_item(&self) -> Option<(usize, usize)> {
+        let p = usize::from(self.byte(0) == b'(');
+        match (self.byte(p), self.byte(p + 1)) {
+            (0 | b'(' | b')' | b'$', _) | (b'%', b'b' | b'f' | b'0'..=b'9') => None,
+            _ => {
+                let end = self.item_end(p).ok()?;
+                (!matches!(self.byte(end), b'?' | b'*' | b'-')).then_some((p, end))
+            }
+        }
+    }
+
+    /// Pushes the captures and returns their number. A pattern without any captures `whole`, if
+    /// that is given.
+    pub fn push_captures(&self, whole: Option<(usize, usize)>) -> Result<usize> {
+        let count = self.captures.len().max(whole.is_some().into());
+        (0..count).try_for_each(|i| self.push_capture(i, whole.unwrap_or_default()))?;
+        Ok(count)
+    }
+
+    pub fn push_capture(&self, i: usize, whole: (usize, usize)) -> Result<()> {
+        match self.capture(i, whole)? {
+            Value::Number(position) => self.lua.push_number(position),
+            text => self.lua.push_string(text.as_bytes().unwrap_or_default()),
+        }
+    }
+
+    /// One capture of the match `whole`: a string or a position.
+    pub fn capture(&self, i: usize, whole: (usize, usize)) -> Result<Value<'a>> {
+        let Some(&Capture { from, end }) = self.captures.get(i) else {
             return match i {
-                0 => self.whole(whole),
+                0 => Ok(Value::String(self.slice(whole))),
                 _ => Err(self.error("invalid capture index")),
             };
-        }
-        let Capture { from, end } = self.captures[i];
+        };
         match end {
             End::Open => Err(self.error("unfinished capture")),
-            End::Position => Ok(Value::Integer(from as i64 + 1)),
-            End::At(end) => self.whole((from, end)),
+            End::Position => Ok(Value::Number((from + 1) as f64)),
+            End::At(end) => Ok(Value::String(self.slice((from, end)))),
         }
     }
 
-    /// All of a match.
-    ///
-    /// # Errors
-    /// There is no memory for it.
-    pub fn whole(&self, (from, end): (usize, usize)) -> mlua::Result<Value> {
-        self.lua
-            .create_string(&self.text[from..end])
-            .map(Value::String)
+    pub fn slice(&self, (from, end): (usize, usize)) -> &'a [u8] {
+        &self.text[from..end]
     }
 
-    fn error(&self, text: &str) -> mlua::Error {
+    fn error(&self, text: &str) -> Error {
         error::text(self.lua, text)
     }
 
-    fn step(&mut self) -> mlua::Result<()> {
+    #[inline]
+    fn step(&mut self) -> Result<()> {
         self.steps += 1;
         if self.steps.is_multiple_of(DEADLINE_CHECK_STEPS) {
             spend(self.lua, DEADLINE_CHECK_STEPS)
@@ -130,7 +147,8 @@ impl<'a> Matcher<'a> {
     }
 
     /// Where the item that begins at `p` ends.
-    fn item_end(&self, p: usize) -> mlua::Result<usize> {
+    #[inline]
+    fn item_end(&self, p: usize) -> Result<usize> {
         match self.byte(p) {
             b'%' if self.byte(p + 1) == 0 => Err(self.error("malformed pattern (ends with '%')")),
             b'%' => Ok(p + 2),
@@ -158,6 +176,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Whether the text's byte at `s` is of the item from `p` to `end`.
+    #[inline]
     fn single(&self, s: usize, p: usize, end: usize) -> bool {
         let Some(&byte) = self.text.get(s) else {
             return false;
@@ -289,21 +308,20 @@ impl<'a> Matcher<'a> {
     }
 
     fn open(&mut self, s: usize, p: usize, end: End) -> Found {
-        if self.level >= CAPTURES_MAX {
+        if self.captures.len() >= CAPTURES_MAX {
             return Err(self.error("too many captures"));
         }
-        self.captures[self.level] = Capture { from: s, end };
-        self.level += 1;
+        self.captures.push(Capture { from: s, end });
         let found = self.run(s, p)?;
         if found.is_none() {
-            self.level -= 1;
+            self.captures.pop();
         }
         Ok(found)
     }
 
     fn close(&mut self, s: usize, p: usize) -> Found {
         let open = |c: &Capture| matches!(c.end, End::Open);
-        let Some(i) = self.captures[..self.level].iter().rposition(open) else {
+        let Some(i) = self.captures.iter().rposition(open) else {
             return Err(self.error("invalid pattern capture"));
         };
         self.captures[i].end = End::At(s);
@@ -317,7 +335,7 @@ impl<'a> Matcher<'a> {
     /// What an earlier part captured, once more.
     fn again(&mut self, s: usize, digit: u8) -> Found {
         let i = usize::from(digit).wrapping_sub(usize::from(b'1'));
-        let length = match self.captures[..self.level].get(i) {
+        let length = match self.captures.get(i) {
             None | Some(Capture { end: End::Open, .. }) => {
                 return Err(self.error("invalid capture index"));
             }

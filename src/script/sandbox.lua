@@ -5,18 +5,18 @@
 local native, libraries, redis, load_redis = ...
 
 local error, getfenv, getmetatable, loadstring, next, pcall, rawget, rawset, select, setfenv, setmetatable, tonumber,
-    tostring, type, unpack, xpcall, collectgarbage =
+    tostring, type, collectgarbage =
     error, getfenv, getmetatable, loadstring, next, pcall, rawget, rawset, select, setfenv, setmetatable, tonumber,
-    tostring, type, unpack, xpcall, collectgarbage
+    tostring, type, collectgarbage
 local sort, foreach, maxn, concat = table.sort, table.foreach, table.maxn, table.concat
-local resume, byte = coroutine.resume, string.byte
+local byte = string.byte
 local look, sort_plain, is_native = native.look, native.sort_plain, native.is_native
 
 local READONLY = "Attempt to modify a readonly table"
-local real = setmetatable({}, { __mode = "k" })
+local real = setmetatable(native.real, { __mode = "k" })
 local env, function_env = {}, {}
 local shared = {
-    assert = assert, tonumber = tonumber, tostring = tostring, type = type, select = select,
+    assert = assert, tonumber = tonumber, tostring = tostring, type = type, select = select, unpack = native.unpack,
     rawequal = rawequal, ipairs = ipairs, error = error, gcinfo = gcinfo, _VERSION = _VERSION,
 }
 local kept = { string = string, math = math, table = table, coroutine = coroutine }
@@ -44,41 +44,26 @@ local function protect_strict(t)
     return protect(setmetatable(t, { __index = nonexistent }))
 end
 
--- Errors of Rust functions travel as userdata; a script sees the text or the table that they stand for.
-local function plain(e)
-    if type(e) == "userdata" then
-        return native.plain(e)
-    end
-    return e
-end
-
-local function settle(ok, e, ...)
+local function settle(ok, ...)
     if ok then
-        return ok, e, ...
+        return ok, ...
     end
-    e = plain(e)
+    local e = ...
     if type(e) == "table" and type(e.err) == "string" then
         e = e.err
     end
     return false, e
 end
 
-local function settle_resume(ok, e, ...)
-    if ok then
-        return ok, e, ...
-    end
-    return false, plain(e)
-end
-
 function shared.pcall(...)
     return settle(pcall(...))
 end
 
-local function settle_handled(handler, ok, e, ...)
+local function settle_handled(handler, ok, ...)
     if ok then
-        return ok, e, ...
+        return ok, ...
     end
-    local handled, result = pcall(handler, plain(e))
+    local handled, result = pcall(handler, (...))
     return false, handled and result or not handled and "error in error handling" or result
 end
 
@@ -96,33 +81,6 @@ function shared.getmetatable(t)
         return nil
     end
     return getmetatable(t)
-end
-
--- What lies between the bounds is counted here: in C, between -2^31 and 2^31 - 1 the count overflows.
-function shared.unpack(t, first, last)
-    local kind = type(t)
-    if kind ~= "table" then
-        error("bad argument #1 to 'unpack' (table expected, got " .. (t == nil and "no value" or kind) .. ")", 2)
-    end
-    local i, e = first == nil and 1 or tonumber(first), last == nil and #t or tonumber(last)
-    if not i or not e then
-        local at, got = i and 3 or 2, type(i and last or first)
-        error("bad argument #" .. at .. " to 'unpack' (number expected, got " .. got .. ")", 2)
-    end
-    if i > e then
-        return
-    end
-    -- What C's function is given takes from the 8,000 places that it has for what it returns.
-    local given = last ~= nil and 3 or first ~= nil and 2 or 1
-    if e - i + given >= 8000 or e ~= e or i ~= i then
-        error("too many results to unpack", 2)
-    end
-    if given == 1 then
-        return unpack(t)
-    elseif given == 2 then
-        return unpack(t, i)
-    end
-    return unpack(t, i, e)
 end
 
 function shared.setmetatable(t, m)
@@ -259,15 +217,6 @@ function shared.collectgarbage(what, ...)
     return 0
 end
 
--- Functions of the table library that write past metatables.
-local function writes(f)
-    return function(...)
-        if real[(...)] then
-            error(READONLY, 2)
-        end
-        return f(...)
-    end
-end
 local function expect(at, name, wanted, value)
     if type(value) ~= wanted then
         local got = value == nil and "no value" or type(value)
@@ -278,7 +227,6 @@ local function settle_sort(ok, e)
     if ok then
         return
     end
-    e = plain(e)
     if type(e) == "string" then
         e = native.gsub(e, "^sandbox:%d+: ", "")
     end
@@ -310,8 +258,7 @@ local function copy(t)
     return c
 end
 local tables, coroutines, maths, strings = copy(kept.table), copy(kept.coroutine), copy(kept.math), copy(kept.string)
-tables.insert, tables.remove, tables.sort, tables.concat = writes(native.insert), writes(native.remove), sorted,
-    native.concat
+tables.insert, tables.remove, tables.sort, tables.concat = native.insert, native.remove, sorted, native.concat
 tables.maxn = function(t)
     look()
     return maxn(t)
@@ -320,9 +267,6 @@ tables.foreach = function(t, f)
     return foreach(real[t] and copy(real[t]) or t, f)
 end
 tables.setn = nil
-coroutines.resume = function(...)
-    return settle_resume(resume(...))
-end
 strings.gfind = native.gmatch
 for _, name in next, { "rep", "find", "match", "gmatch", "gsub", "lower", "upper", "reverse" } do
     strings[name] = native[name]
@@ -331,7 +275,7 @@ maths.random, maths.randomseed = native.random, native.randomseed
 
 shared.table, shared.coroutine, shared.math = protect(tables), protect(coroutines), protect(maths)
 shared.string = protect(strings)
-string_metatable.__index = shared.string
+string_metatable.__index = strings
 string_metatable.__metatable = protect({ __index = shared.string })
 for name, library in next, libraries do
     shared[name] = protect(library)
@@ -359,7 +303,6 @@ local load_globals = setmetatable({ redis = protect_strict(load_redis) }, { __in
 
 -- Gives every error that ends a script its place.
 local function handler(e)
-    e = plain(e)
     if type(e) ~= "table" or real[e] then
         e = { err = "ERR " .. tostring(e) }
     end
@@ -370,29 +313,16 @@ local function handler(e)
     return e
 end
 
-local function run(f, keys, args)
-    if keys then
-        return xpcall(function()
-            return f(keys, args)
-        end, handler)
-    end
-    return xpcall(f, handler)
+-- The code of a library sees only what it needs to register functions.
+local function start_loading(f)
+    function_metatable.__index, real[function_env] = load_globals, load_globals
+    return setfenv(f, function_env)
 end
 
-local function settle_load(ok, e)
-    rawset(function_metatable, "__index", function_globals)
-    real[function_env] = function_globals
-    if ok then
-        return ok
-    end
-    return false, plain(e)
+local function finish_loading()
+    function_metatable.__index, real[function_env] = function_globals, function_globals
 end
 
--- Runs the code of a library, which sees nothing but what it needs to register functions.
-local function load_library(f)
-    rawset(function_metatable, "__index", load_globals)
-    real[function_env] = load_globals
-    return settle_load(pcall(f))
-end
-
-return env, globals, function_env, run, load_library
+-- Every chunk that is compiled from here on starts with the globals of scripts.
+setfenv(0, env)
+return { globals, handler, start_loading, finish_loading }

@@ -1,111 +1,41 @@
 //! Replacements for the functions of Lua's `string` library whose time or stack use in C is
 //! unbounded. These versions are bounded and can be interrupted.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use crate::error::{self, Result};
+use crate::interrupt::{may_hold, spend};
+use crate::lua::{Lua, Native, Value};
+use crate::patterns::Matcher;
 
-use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
+pub const FUNCTIONS: &[(&str, Native)] = &[
+    ("rep", rep),
+    ("gsub", gsub),
+    ("gmatch", gmatch),
+    ("find", |lua| search(lua, true)),
+    ("match", |lua| search(lua, false)),
+    ("lower", |lua| map(lua, <[u8]>::make_ascii_lowercase)),
+    ("upper", |lua| map(lua, <[u8]>::make_ascii_uppercase)),
+    ("reverse", |lua| map(lua, <[u8]>::reverse)),
+];
 
-use super::error;
-use super::interrupt::{may_hold, spend};
-use super::patterns::Matcher;
-
-/// What makes another string of the same length.
-type Map = fn(&mut [u8]);
-
-/// Adds them to a table, by the names that `string` has them under.
-pub fn add(lua: &Lua, to: &Table) -> mlua::Result<()> {
-    to.raw_set("rep", lua.create_function(rep)?)?;
-    to.raw_set("gsub", lua.create_function(gsub)?)?;
-    to.raw_set("gmatch", lua.create_function(gmatch)?)?;
-    for (name, find) in [("find", true), ("match", false)] {
-        let f = lua.create_function(move |lua, args| search(lua, &args, name, find))?;
-        to.raw_set(name, f)?;
-    }
-    let maps: [(&str, Map); 3] = [
-        ("lower", <[u8]>::make_ascii_lowercase),
-        ("upper", <[u8]>::make_ascii_uppercase),
-        ("reverse", <[u8]>::reverse),
-    ];
-    for (name, map) in maps {
-        let f = lua.create_function(move |lua, args: MultiValue| {
-            let mut bytes = string(lua, &args, 0, name)?.as_bytes().to_vec();
-            spend(lua, bytes.len())?;
-            map(&mut bytes);
-            lua.create_string(bytes)
-        })?;
-        to.raw_set(name, f)?;
-    }
-    Ok(())
+fn map(lua: &Lua, change: fn(&mut [u8])) -> Result<()> {
+    lua.push_written(|out| {
+        out.extend_from_slice(&lua.string(0)?);
+        change(out);
+        spend(lua, out.len())
+    })
 }
 
-/// The argument at a place, counted from 0, as a string.
-///
-/// # Errors
-/// It is none.
-pub fn string(lua: &Lua, args: &MultiValue, at: usize, name: &str) -> mlua::Result<LuaString> {
-    if let Some(Value::String(text)) = args.get(at) {
-        return Ok(text.clone());
-    }
-    let text = lua.coerce_string(args.get(at).cloned().unwrap_or(Value::Nil))?;
-    text.ok_or_else(|| wrong(lua, args, at, name, "string"))
-}
-
-/// The argument at a place, counted from 0, as a number.
-///
-/// # Errors
-/// It is none.
-pub fn number(lua: &Lua, args: &MultiValue, at: usize, name: &str) -> mlua::Result<f64> {
-    let number = lua.coerce_number(args.get(at).cloned().unwrap_or(Value::Nil))?;
-    number.ok_or_else(|| wrong(lua, args, at, name, "number"))
-}
-
-/// A number that may be left out.
-///
-/// # Errors
-/// It is there, and none.
-pub fn optional(
-    lua: &Lua,
-    args: &MultiValue,
-    at: usize,
-    name: &str,
-    otherwise: i64,
-) -> mlua::Result<i64> {
-    match args.get(at) {
-        None | Some(Value::Nil) => Ok(otherwise),
-        Some(_) => Ok(number(lua, args, at, name)? as i64),
-    }
-}
-
-/// A failure for the argument at a place, counted from 0, that is not of the type which is wanted.
-pub fn wrong(lua: &Lua, args: &MultiValue, at: usize, name: &str, wanted: &str) -> mlua::Error {
-    let got = args.get(at).map_or("no value", type_name);
-    error::argument(lua, at + 1, name, &format!("{wanted} expected, got {got}"))
-}
-
-/// The type of a value as Lua 5.1 names it.
-pub fn type_name(value: &Value) -> &'static str {
-    match value {
-        Value::Integer(_) => "number",
-        Value::LightUserData(_) => "userdata",
-        other => other.type_name(),
-    }
-}
-
-fn rep(lua: &Lua, args: MultiValue) -> mlua::Result<LuaString> {
-    let text = string(lua, &args, 0, "rep")?;
-    let times = usize::try_from(number(lua, &args, 1, "rep")? as i64).unwrap_or(0);
-    let bytes = text.as_bytes();
-    let length = bytes.len().saturating_mul(times);
+fn rep(lua: &Lua) -> Result<()> {
+    let text = lua.string(0)?;
+    let times = lua.number(1)? as usize;
+    let length = text.len().saturating_mul(times);
     may_hold(length)?;
     spend(lua, length)?;
-    if bytes.is_empty() {
-        return lua.create_string("");
-    }
-    lua.create_string(bytes.repeat(times))
+    lua.push_string(&text.repeat(times.min(length)))
 }
 
 /// Where a text has another, which is not a pattern.
-fn plain(lua: &Lua, text: &[u8], wanted: &[u8]) -> mlua::Result<Option<usize>> {
+fn plain(lua: &Lua, text: &[u8], wanted: &[u8]) -> Result<Option<usize>> {
     let Some((&first, rest)) = wanted.split_first() else {
         return Ok(Some(0));
     };
@@ -135,143 +65,129 @@ fn anchored(pattern: &[u8]) -> (&[u8], bool) {
     }
 }
 
-fn search(lua: &Lua, args: &MultiValue, name: &str, find: bool) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (string(lua, args, 0, name)?, string(lua, args, 1, name)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let mut from = optional(lua, args, 2, name, 1)?;
+fn search(lua: &Lua, find: bool) -> Result<()> {
+    let (text, pattern) = (lua.string(0)?, lua.string(1)?);
+    let mut from = lua.integer_or(2, 1)?;
     if from < 0 {
         from = from.saturating_add(text.len() as i64 + 1);
     }
     let from = usize::try_from(from.saturating_sub(1))
         .unwrap_or(0)
         .min(text.len());
-    let truth = |v: &Value| !matches!(v, Value::Nil | Value::Boolean(false));
     let special = || {
         let mut seen = pattern.iter().take_while(|&&b| b != 0);
         seen.any(|b| b"^$*+?.([%-".contains(b))
     };
-    if find && (args.get(3).is_some_and(truth) || !special()) {
-        return Ok(match plain(lua, &text[from..], &pattern)? {
-            None => MultiValue::from_iter([Value::Nil]),
-            Some(at) => {
-                let (first, last) = (from + at + 1, from + at + pattern.len());
-                [first, last]
-                    .map(|n| Value::Integer(n as i64))
-                    .into_iter()
-                    .collect()
-            }
-        });
+    let push_bounds = |start: usize, end: usize| {
+        lua.push_number((start + 1) as f64)?;
+        lua.push_number(end as f64)
+    };
+    if find && (lua.argument(3).is_true() || !special()) {
+        return match plain(lua, &text[from..], &pattern)? {
+            None => lua.push_nil(),
+            Some(at) => push_bounds(from + at, from + at + pattern.len()),
+        };
     }
     let (pattern, anchor) = anchored(&pattern);
     let mut matcher = Matcher::new(lua, &text, pattern);
-    for at in from..=text.len() {
-        if let Some(end) = matcher.at(at)? {
-            if !find {
-                return Ok(matcher.captured(Some((at, end)))?.into_iter().collect());
-            }
-            let bounds = [at + 1, end].map(|n| Value::Integer(n as i64));
-            return Ok(bounds.into_iter().chain(matcher.captured(None)?).collect());
-        }
-        if anchor {
-            break;
-        }
+    let Some(found) = matcher.search(from, anchor)? else {
+        return lua.push_nil();
+    };
+    if find {
+        push_bounds(found.0, found.1)?;
     }
-    Ok(MultiValue::from_iter([Value::Nil]))
+    matcher.push_captures((!find).then_some(found)).map(drop)
 }
 
-fn gmatch(lua: &Lua, args: MultiValue) -> mlua::Result<Function> {
-    let text = string(lua, &args, 0, "gmatch")?;
-    let pattern = string(lua, &args, 1, "gmatch")?;
-    let next = AtomicUsize::new(0);
-    lua.create_function(move |lua, _: MultiValue| {
-        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-        let mut matcher = Matcher::new(lua, &text, &pattern);
-        for at in next.load(Relaxed)..=text.len() {
-            if let Some(end) = matcher.at(at)? {
-                // An empty match goes on by one.
-                next.store(end + usize::from(end == at), Relaxed);
-                return Ok(matcher.captured(Some((at, end)))?.into_iter().collect());
-            }
-        }
-        Ok(MultiValue::new())
+/// Returns an iterator whose upvalue holds the text, the pattern and the next position.
+fn gmatch(lua: &Lua) -> Result<()> {
+    lua.push_table(3, 0)?;
+    for at in 0..2 {
+        lua.string(at)?;
+        lua.push_argument(at)?;
+        lua.set_index(at + 1)?;
+    }
+    lua.push_native(|lua| {
+        lua.upvalue().push_index(1)?;
+        lua.replace(|text| {
+            lua.upvalue().push_index(2)?;
+            lua.replace(|pattern| next_match(lua, text, pattern))
+        })
     })
 }
 
-fn gsub(lua: &Lua, args: MultiValue) -> mlua::Result<(LuaString, i64)> {
-    let (text, pattern) = (
-        string(lua, &args, 0, "gsub")?,
-        string(lua, &args, 1, "gsub")?,
-    );
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let by = args.get(2).cloned().unwrap_or(Value::Nil);
-    let by = match lua.coerce_string(by.clone())? {
-        Some(template) => Value::String(template),
-        None => by,
-    };
-    let most = optional(lua, &args, 3, "gsub", text.len() as i64 + 1)?;
-    if !matches!(by, Value::String(_) | Value::Function(_) | Value::Table(_)) {
-        let why = "string/function/table expected";
-        return Err(error::argument(lua, 3, "gsub", why));
+fn next_match(lua: &Lua, text: Value<'_>, pattern: Value<'_>) -> Result<()> {
+    let [text, pattern] = [text, pattern].map(|value| value.to_text().unwrap_or_default());
+    let from = lua.upvalue().index(3, |from| Ok(from.as_integer()))?;
+    let mut matcher = Matcher::new(lua, &text, &pattern);
+    if let Some((start, end)) = matcher.search(from.unwrap_or(0) as usize, false)? {
+        // An empty match advances by one.
+        lua.push_number(end.max(start + 1) as f64)?;
+        lua.upvalue().set_index(3)?;
+        matcher.push_captures(Some((start, end)))?;
     }
-    let (pattern, anchor) = anchored(&pattern);
-    let mut matcher = Matcher::new(lua, &text, pattern);
-    let (mut out, mut at, mut count) = (Vec::new(), 0, 0);
-    while count < most {
-        let found = matcher.at(at)?;
-        if let Some(end) = found {
-            count += 1;
-            replace(lua, &matcher, &text, (at, end), &by, &mut out)?;
-            may_hold(out.len())?;
-        }
-        match found {
-            Some(end) if end > at => at = end,
-            _ if at < text.len() => {
-                out.push(text[at]);
-                at += 1;
-            }
-            _ => break,
-        }
-        if anchor {
-            break;
-        }
-    }
-    out.extend_from_slice(&text[at..]);
-    Ok((lua.create_string(out)?, count))
+    Ok(())
 }
 
-/// Appends what stands for a match in `gsub`.
+fn gsub(lua: &Lua) -> Result<()> {
+    let (text, pattern) = (lua.string(0)?, lua.string(1)?);
+    let template = lua.argument(2).to_text();
+    let by = template.as_deref().map_or(lua.argument(2), Value::String);
+    let most = lua.integer_or(3, text.len() as i64 + 1)?;
+    if !matches!(by, Value::String(_) | Value::Function(_) | Value::Table(_)) {
+        return Err(error::argument(lua, 3, "string/function/table expected"));
+    }
+    let (pattern, anchor) = anchored(&pattern);
+    let most = if anchor { most.min(1) } else { most };
+    let mut matcher = Matcher::new(lua, &text, pattern);
+    let (mut copied, mut from, mut count) = (0, 0, 0);
+    lua.push_written(|out| {
+        while count < most
+            && let Some((start, end)) = matcher.search(from, anchor)?
+        {
+            count += 1;
+            out.extend_from_slice(&text[copied..start]);
+            replace(lua, &matcher, (start, end), by, out)?;
+            may_hold(out.len())?;
+            (copied, from) = (end, end.max(start + 1));
+        }
+        out.extend_from_slice(&text[copied..]);
+        Ok(())
+    })?;
+    lua.push_number(count as f64)
+}
+
+/// Appends the replacement of one match in `gsub`.
 fn replace(
     lua: &Lua,
     matcher: &Matcher<'_>,
-    text: &[u8],
     whole: (usize, usize),
-    by: &Value,
+    by: Value<'_>,
     out: &mut Vec<u8>,
-) -> mlua::Result<()> {
-    let value = match by {
+) -> Result<()> {
+    match by {
         Value::Function(f) => {
-            let captured = matcher.captured(Some(whole))?;
-            f.call::<Value>(MultiValue::from_iter(captured))?
+            f.push()?;
+            lua.call(matcher.push_captures(Some(whole))?)?;
         }
-        Value::Table(t) => t.get::<Value>(matcher.capture(0, whole)?)?,
-        Value::String(template) => return fill(lua, matcher, &template.as_bytes(), whole, out),
-        _ => Value::Nil,
-    };
-    if matches!(value, Value::Nil | Value::Boolean(false)) {
-        out.extend_from_slice(&text[whole.0..whole.1]);
-        return Ok(());
-    }
-    match lua.coerce_string(value.clone())? {
-        Some(text) => {
-            spend(lua, text.as_bytes().len())?;
-            out.extend_from_slice(&text.as_bytes());
-            Ok(())
+        Value::Table(table) => {
+            matcher.push_capture(0, whole)?;
+            table.get_with_metatable()?;
         }
-        None => {
-            let text = format!("invalid replacement value (a {})", type_name(&value));
-            Err(error::text(lua, text))
+        template => {
+            return fill(
+                lua,
+                matcher,
+                template.as_bytes().unwrap_or_default(),
+                whole,
+                out,
+            );
         }
     }
+    lua.pop(|value| {
+        let unchanged = Value::String(matcher.slice(whole));
+        append(lua, if value.is_true() { value } else { unchanged }, out)
+    })
 }
 
 /// Appends a template of `gsub`, with `%0` to `%9` replaced.
@@ -281,7 +197,7 @@ fn fill(
     template: &[u8],
     whole: (usize, usize),
     out: &mut Vec<u8>,
-) -> mlua::Result<()> {
+) -> Result<()> {
     spend(lua, template.len())?;
     let mut bytes = template.iter();
     while let Some(&byte) = bytes.next() {
@@ -290,22 +206,23 @@ fn fill(
             continue;
         }
         // At the end of the template C finds its closing zero byte.
-        let capture = match bytes.next().copied().unwrap_or(0) {
-            digit @ b'0'..=b'9' => digit,
-            other => {
-                out.push(other);
-                continue;
+        match bytes.next().copied().unwrap_or(0) {
+            b'0' => append(lua, Value::String(matcher.slice(whole)), out)?,
+            digit @ b'1'..=b'9' => {
+                append(lua, matcher.capture(usize::from(digit - b'1'), whole)?, out)?;
             }
-        };
-        let value = match capture {
-            b'0' => matcher.whole(whole)?,
-            digit => matcher.capture(usize::from(digit - b'1'), whole)?,
-        };
-        if let Some(text) = lua.coerce_string(value)? {
-            may_hold(out.len() + text.as_bytes().len())?;
-            spend(lua, text.as_bytes().len())?;
-            out.extend_from_slice(&text.as_bytes());
+            other => out.push(other),
         }
     }
     Ok(())
+}
+
+fn append(lua: &Lua, value: Value<'_>, out: &mut Vec<u8>) -> Result<()> {
+    let Some(text) = value.to_text() else {
+        let text = format!("invalid replacement value (a {})", value.type_name());
+        return Err(error::text(lua, text));
+    };
+    may_hold(out.len() + text.len())?;
+    out.extend_from_slice(&text);
+    spend(lua, text.len())
 }

@@ -1,10 +1,10 @@
 //! The library `struct`: packing numbers and strings into bytes by a format, as Roberto Ierusalimschy's 0.2 does.
 
-use mlua::{Lua, MultiValue, Table, Value};
+use crate::error::{self, Result};
+use crate::interrupt::{may_hold, spend};
+use crate::lua::{Lua, Native, Value};
 
-use super::error;
-use super::interrupt::{RESULTS_MAX, may_hold, spend, spend_each};
-use super::strings::{self, number, optional};
+pub const FUNCTIONS: &[(&str, Native)] = &[("pack", pack), ("unpack", unpack), ("size", size)];
 
 /// The largest integer of `i` and `I`, bytes.
 const INT_SIZE_MAX: usize = 32;
@@ -12,8 +12,6 @@ const INT_SIZE_MAX: usize = 32;
 /// A format that is being read.
 struct Format<'a> {
     lua: &'a Lua,
-    /// The function that it was given to.
-    name: &'static str,
     text: &'a [u8],
     at: usize,
     little: bool,
@@ -28,10 +26,9 @@ struct Item {
 }
 
 impl<'a> Format<'a> {
-    fn new(lua: &'a Lua, name: &'static str, text: &'a [u8]) -> Self {
+    fn new(lua: &'a Lua, text: &'a [u8]) -> Self {
         Format {
             lua,
-            name,
             text,
             at: 0,
             little: true,
@@ -39,7 +36,7 @@ impl<'a> Format<'a> {
         }
     }
 
-    fn number(&mut self, otherwise: usize) -> mlua::Result<usize> {
+    fn number(&mut self, otherwise: usize) -> Result<usize> {
         let digits = self.text[self.at..]
             .iter()
             .take_while(|b| b.is_ascii_digit())
@@ -56,10 +53,10 @@ impl<'a> Format<'a> {
     }
 
     /// The next item for data that are at `offset`; `None` at the end.
-    fn next(&mut self, offset: usize) -> mlua::Result<Option<Item>> {
+    fn next(&mut self, offset: usize) -> Result<Option<Item>> {
         while let Some(&kind) = self.text.get(self.at) {
             self.at += 1;
-            spend_each(self.lua, self.at)?;
+            spend(self.lua, 1)?;
             let size = match kind {
                 b'b' | b'B' | b'x' => 1,
                 b'h' | b'H' => 2,
@@ -95,7 +92,7 @@ impl<'a> Format<'a> {
                 }
                 _ => {
                     let why = format!("invalid format option '{}'", char::from(kind));
-                    return Err(error::argument(self.lua, 1, self.name, &why));
+                    return Err(error::argument(self.lua, 1, &why));
                 }
             };
             let align = if matches!(kind, b'c' | b's' | b'x') {
@@ -143,15 +140,9 @@ impl<'a> Format<'a> {
     }
 }
 
-fn string(lua: &Lua, args: &MultiValue, at: usize, name: &str) -> mlua::Result<Vec<u8>> {
-    Ok(strings::string(lua, args, at, name)?.as_bytes().to_vec())
-}
-
-fn pack(lua: &Lua, mut args: MultiValue) -> mlua::Result<mlua::LuaString> {
-    let text = string(lua, &args, 0, "pack")?;
-    // An argument too few is nil, as in C, which has that between the arguments and its buffer.
-    args.push_back(Value::Nil);
-    let mut format = Format::new(lua, "pack", &text);
+fn pack(lua: &Lua) -> Result<()> {
+    let text = lua.string(0)?;
+    let mut format = Format::new(lua, &text);
     let (mut out, mut arg) = (Vec::new(), 1);
     while let Some(item) = format.next(out.len())? {
         out.resize(out.len() + item.padding, 0);
@@ -159,24 +150,31 @@ fn pack(lua: &Lua, mut args: MultiValue) -> mlua::Result<mlua::LuaString> {
             out.push(0);
             continue;
         }
+        // Redis reports a missing argument as nil.
+        if arg >= lua.count() {
+            let is_text = matches!(item.kind, b'c' | b's');
+            let wanted = if is_text { "string" } else { "number" };
+            let why = format!("{wanted} expected, got nil");
+            return Err(error::argument(lua, arg + 1, &why));
+        }
         match item.kind {
             b'f' => {
-                let bytes = (number(lua, &args, arg, "pack")? as f32).to_be_bytes();
+                let bytes = (lua.number(arg)? as f32).to_be_bytes();
                 out.extend(ordered(bytes, format.little));
             }
             b'd' => {
-                let bytes = number(lua, &args, arg, "pack")?.to_be_bytes();
+                let bytes = lua.number(arg)?.to_be_bytes();
                 out.extend(ordered(bytes, format.little));
             }
             b'c' | b's' => {
-                let bytes = string(lua, &args, arg, "pack")?;
+                let bytes = lua.string(arg)?;
                 let size = if item.size == 0 {
                     bytes.len()
                 } else {
                     item.size
                 };
                 if bytes.len() < size {
-                    return Err(error::argument(lua, arg + 2, "pack", "string too short"));
+                    return Err(error::argument(lua, arg + 2, "string too short"));
                 }
                 may_hold(out.len() + size)?;
                 spend(lua, size)?;
@@ -186,14 +184,14 @@ fn pack(lua: &Lua, mut args: MultiValue) -> mlua::Result<mlua::LuaString> {
                 }
             }
             _ => {
-                let n = number(lua, &args, arg, "pack")?;
+                let n = lua.number(arg)?;
                 let value = if n < 0.0 { n as i64 } else { n as u64 as i64 };
                 format.put(&mut out, value, item.size);
             }
         }
         arg += 1;
     }
-    lua.create_string(out)
+    lua.push_string(&out)
 }
 
 fn ordered<const N: usize>(mut bytes: [u8; N], little: bool) -> [u8; N] {
@@ -203,18 +201,17 @@ fn ordered<const N: usize>(mut bytes: [u8; N], little: bool) -> [u8; N] {
     bytes
 }
 
-fn unpack(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
-    let text = string(lua, &args, 0, "unpack")?;
-    let data = string(lua, &args, 1, "unpack")?;
+fn unpack(lua: &Lua) -> Result<()> {
+    let text = lua.string(0)?;
+    let data = lua.string(1)?;
     // One below zero is beyond all data.
-    let start = optional(lua, &args, 2, "unpack", 1)? as usize;
+    let start = lua.integer_or(2, 1)? as usize;
     let Some(mut at) = start.checked_sub(1) else {
         let why = "offset must be 1 or greater";
-        return Err(error::argument(lua, 3, "unpack", why));
+        return Err(error::argument(lua, 3, why));
     };
-    let mut format = Format::new(lua, "unpack", &text);
-    let mut values = MultiValue::new();
-    let short = || error::argument(lua, 2, "unpack", "data string too short");
+    let mut format = Format::new(lua, &text);
+    let short = || error::argument(lua, 2, "data string too short");
     while let Some(item) = format.next(at)? {
         at = at.checked_add(item.padding).ok_or_else(short)?;
         let mut size = item.size;
@@ -223,21 +220,28 @@ fn unpack(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
             .checked_sub(at)
             .filter(|&room| size <= room)
             .ok_or_else(short)?;
-        let value = match item.kind {
-            b'x' => None,
+        if lua.reserve(2).is_err() {
+            return Err(error::text(lua, "stack overflow (too many results)"));
+        }
+        match item.kind {
+            b'x' => {}
             b'c' => {
                 if size == 0 {
-                    let length = match values.pop_back() {
-                        Some(Value::Number(n)) => n,
-                        _ => return Err(error::text(lua, "format 'c0' needs a previous size")),
-                    };
+                    let no_size = || error::text(lua, "format 'c0' needs a previous size");
+                    if lua.pushed() == 0 {
+                        return Err(no_size());
+                    }
+                    let length = lua.pop(|previous| match previous {
+                        Value::Number(n) => Ok(n),
+                        _ => Err(no_size()),
+                    })?;
                     if !(length >= 0.0 && length <= room as f64) {
                         return Err(short());
                     }
                     size = length as usize;
                 }
                 spend(lua, size)?;
-                Some(Value::String(lua.create_string(&data[at..at + size])?))
+                lua.push_string(&data[at..at + size])?;
             }
             b's' => {
                 let Some(length) = data[at..].iter().position(|&b| b == 0) else {
@@ -245,40 +249,28 @@ fn unpack(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
                 };
                 size = length + 1;
                 spend(lua, size)?;
-                Some(Value::String(lua.create_string(&data[at..at + length])?))
+                lua.push_string(&data[at..at + length])?;
             }
             b'f' => {
                 let mut four = [0; 4];
                 four.copy_from_slice(&data[at..at + 4]);
-                Some(Value::Number(
-                    f32::from_be_bytes(ordered(four, format.little)).into(),
-                ))
+                lua.push_number(f32::from_be_bytes(ordered(four, format.little)).into())?;
             }
             b'd' => {
                 let mut eight = [0; 8];
                 eight.copy_from_slice(&data[at..at + 8]);
-                Some(Value::Number(f64::from_be_bytes(ordered(
-                    eight,
-                    format.little,
-                ))))
+                lua.push_number(f64::from_be_bytes(ordered(eight, format.little)))?;
             }
-            kind => Some(Value::Number(
-                format.get(&data[at..at + size], kind.is_ascii_lowercase()),
-            )),
-        };
-        values.extend(value);
-        if values.len() > RESULTS_MAX {
-            return Err(error::text(lua, "stack overflow (too many results)"));
+            kind => lua.push_number(format.get(&data[at..at + size], kind.is_ascii_lowercase()))?,
         }
         at += size;
     }
-    values.push_back(Value::Number((at + 1) as f64));
-    Ok(values)
+    lua.push_number((at + 1) as f64)
 }
 
-fn size(lua: &Lua, args: MultiValue) -> mlua::Result<f64> {
-    let text = string(lua, &args, 0, "size")?;
-    let mut format = Format::new(lua, "size", &text);
+fn size(lua: &Lua) -> Result<()> {
+    let text = lua.string(0)?;
+    let mut format = Format::new(lua, &text);
     let mut total = 0usize;
     while let Some(item) = format.next(total)? {
         if item.kind == b's' || item.kind == b'c' && item.size == 0 {
@@ -287,18 +279,9 @@ fn size(lua: &Lua, args: MultiValue) -> mlua::Result<f64> {
             } else {
                 "option 'c0' has no fixed size"
             };
-            return Err(error::argument(lua, 1, "size", why));
+            return Err(error::argument(lua, 1, why));
         }
         total = total.saturating_add(item.padding + item.size);
     }
-    Ok(total as f64)
-}
-
-/// The table `struct`.
-pub fn library(lua: &Lua) -> mlua::Result<Table> {
-    let library = lua.create_table()?;
-    library.raw_set("pack", lua.create_function(pack)?)?;
-    library.raw_set("unpack", lua.create_function(unpack)?)?;
-    library.raw_set("size", lua.create_function(size)?)?;
-    Ok(library)
+    lua.push_number(total as f64)
 }

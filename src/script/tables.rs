@@ -1,160 +1,174 @@
-//! Replacements for the functions of Lua's `table` library whose time in C depends on the table's
-//! size. These versions check the script's deadline.
+//! Replacements for `unpack` and for the functions of Lua's `table` library whose time in C depends
+//! on the table's size. These versions check the script's deadline.
+//!
+//! Their upvalue is the sandbox's set of read-only tables.
 
-use mlua::{Function, Lua, LuaString, MultiValue, Table, Value};
+use std::cmp::Ordering;
 
-use super::error;
-use super::interrupt::{FORCE_CHECK, SPEND_BATCH, may_hold, spend, spend_each};
-use super::strings::{number, optional, string, type_name, wrong};
+use crate::error::{self, Result};
+use crate::interrupt::{FORCE_CHECK, may_hold, spend};
+use crate::lua::{Lua, Native, Table, Value};
 
-/// Adds them to a table: `concat`, `insert`, `remove`; `sort_plain`, which says whether it could sort; `is_native`; and
-/// `look` for those that stay in C.
-pub fn add(lua: &Lua, to: &Table) -> mlua::Result<()> {
-    to.raw_set("concat", lua.create_function(concat)?)?;
-    to.raw_set("insert", lua.create_function(insert)?)?;
-    to.raw_set("remove", lua.create_function(remove)?)?;
-    to.raw_set("sort_plain", lua.create_function(sort_plain)?)?;
-    let native = |f: Function| f.info().what == "C";
-    to.raw_set(
-        "is_native",
-        lua.create_function(move |_, f: Value| Ok(f.as_function().cloned().is_some_and(native)))?,
-    )?;
-    to.raw_set(
-        "look",
-        lua.create_function(|lua, ()| spend(lua, FORCE_CHECK))?,
-    )
-}
+/// Bytes of strings that `sort_plain` copies, at most.
+const SORTED_BYTES_MAX: usize = 1024 * 1024;
+/// Items that are sorted between two checks of the deadline, in the first pass.
+const SORTED_AT_ONCE: usize = 16 * 1024;
 
-fn table<'a>(lua: &Lua, args: &'a MultiValue, name: &str) -> mlua::Result<&'a Table> {
-    match args.front() {
-        Some(Value::Table(table)) => Ok(table),
-        _ => Err(wrong(lua, args, 0, name, "table")),
+pub const FUNCTIONS: &[(&str, Native)] = &[
+    ("concat", concat),
+    ("insert", insert),
+    ("remove", remove),
+    ("unpack", unpack),
+    // The sandbox builds the other functions from these.
+    ("sort_plain", |lua| lua.push_boolean(sort_plain(lua)?)),
+    ("look", |lua| spend(lua, FORCE_CHECK)),
+    ("is_native", |lua| {
+        lua.push_boolean(matches!(lua.argument(0), Value::Function(f) if f.is_native()))
+    }),
+];
+
+/// The first argument and its length, unless it is read-only.
+fn writable(lua: &Lua) -> Result<(Table<'_>, i64)> {
+    let table = lua.table(0)?;
+    let length = table.len() as i64;
+    // A read-only table is an empty proxy.
+    if length == 0 {
+        table.push()?;
+        lua.upvalue().get();
+        if lua.pop(|real| Ok(real.is_true()))? {
+            return Err(error::text(lua, "Attempt to modify a readonly table"));
+        }
     }
+    Ok((table, length))
 }
 
-fn insert(lua: &Lua, args: MultiValue) -> mlua::Result<()> {
-    let table = table(lua, &args, "insert")?;
-    let length = table.raw_len() as i64;
-    let (at, value) = match args.len() {
-        2 => return table.raw_set(length + 1, &args[1]),
-        3 => (number(lua, &args, 1, "insert")? as i64, &args[2]),
+fn copy(lua: &Lua, table: Table<'_>, from: i64, to: i64) -> Result<()> {
+    spend(lua, 1)?;
+    table.push_index(from)?;
+    table.set_index(to)
+}
+
+fn insert(lua: &Lua) -> Result<()> {
+    let (table, length) = writable(lua)?;
+    let at = match lua.count() {
+        2 => length + 1,
+        3 => lua.number(1)? as i64,
         _ => return Err(error::text(lua, "wrong number of arguments to 'insert'")),
     };
-    if (1..=length + 1).contains(&at) {
-        spend(lua, (length + 1 - at) as usize)?;
-        return table.raw_insert(at, value);
+    for i in (at..length + 1).rev() {
+        copy(lua, table, i, i + 1)?;
     }
-    // Before the first: all that is there moves, and so does what lies between.
-    for i in (at + 1..=length + 1).rev() {
-        spend(lua, 1)?;
-        table.raw_set(i, table.raw_get::<Value>(i - 1)?)?;
-    }
-    table.raw_set(at, value)
+    lua.push_argument(lua.count() - 1)?;
+    table.set_index(at)
 }
 
-fn remove(lua: &Lua, args: MultiValue) -> mlua::Result<MultiValue> {
-    let table = table(lua, &args, "remove")?;
-    let length = table.raw_len() as i64;
-    let at = optional(lua, &args, 1, "remove", length)?;
+fn remove(lua: &Lua) -> Result<()> {
+    let (table, length) = writable(lua)?;
+    let at = lua.integer_or(1, length)?;
     if !(1..=length).contains(&at) {
-        return Ok(MultiValue::new());
+        return Ok(());
     }
-    let value: Value = table.raw_get(at)?;
-    spend(lua, (length - at) as usize)?;
-    table.raw_remove(at)?;
-    Ok(MultiValue::from_iter([value]))
+    table.push_index(at)?;
+    for i in at..length {
+        copy(lua, table, i + 1, i)?;
+    }
+    lua.push_nil()?;
+    table.set_index(length)
 }
 
-fn concat(lua: &Lua, args: MultiValue) -> mlua::Result<LuaString> {
-    let table = table(lua, &args, "concat")?;
-    let between = match args.get(1) {
-        None | Some(Value::Nil) => None,
-        Some(_) => Some(string(lua, &args, 1, "concat")?),
+/// In C, the number of results overflows for bounds near -2^31 and 2^31.
+fn unpack(lua: &Lua) -> Result<()> {
+    let table = lua.table(0)?;
+    let bound = |at, default: usize| match lua.argument(at) {
+        Value::Nil => Ok(default as f64),
+        _ => lua.number(at).map(f64::trunc),
     };
-    let first = optional(lua, &args, 2, "concat", 1)?;
-    let last = optional(lua, &args, 3, "concat", table.raw_len() as i64)?;
-    let mut out = Vec::new();
-    for i in first..=last {
-        let item: Value = table.raw_get(i)?;
-        match &item {
-            Value::String(text) => out.extend_from_slice(&text.as_bytes()),
-            Value::Integer(_) | Value::Number(_) => {
-                if let Some(text) = lua.coerce_string(item.clone())? {
-                    out.extend_from_slice(&text.as_bytes());
-                }
-            }
-            other => {
-                let got = type_name(other);
-                let text = format!("invalid value ({got}) at index {i} in table for 'concat'");
-                return Err(error::text(lua, text));
-            }
-        }
-        if let Some(between) = &between
-            && i < last
-        {
-            out.extend_from_slice(&between.as_bytes());
-        }
-        may_hold(out.len())?;
-        spend_each(lua, i as usize)?;
+    let (first, last) = (bound(1, 1)?, bound(2, table.len())?);
+    if first > last {
+        return Ok(());
     }
-    lua.create_string(out)
+    let count = last - first + 1.0;
+    if count.is_nan() || lua.reserve(count as usize).is_err() {
+        return Err(error::text(lua, "too many results to unpack"));
+    }
+    (first as i64..=last as i64).try_for_each(|i| table.push_index(i))
 }
 
-/// Strings that are sorted here at most: fewer than 8,000 can be referred to at once.
-const STRINGS_MAX: usize = 4096;
+fn concat(lua: &Lua) -> Result<()> {
+    let table = lua.table(0)?;
+    let separator = match lua.argument(1) {
+        Value::Nil => Default::default(),
+        _ => lua.string(1)?,
+    };
+    let first = lua.integer_or(2, 1)?;
+    let last = lua.integer_or(3, table.len() as i64)?;
+    lua.push_written(|out| {
+        (first..=last).try_for_each(|i| {
+            table.index(i, |item| {
+                let Some(text) = item.to_text() else {
+                    let got = item.type_name();
+                    let text = format!("invalid value ({got}) at index {i} in table for 'concat'");
+                    return Err(error::text(lua, text));
+                };
+                let separator = if i < last { &separator[..] } else { &[] };
+                may_hold(out.len() + text.len() + separator.len())?;
+                out.extend_from_slice(&text);
+                out.extend_from_slice(separator);
+                spend(lua, 1 + text.len() + separator.len())
+            })
+        })
+    })
+}
 
-/// Sorts a table of numbers alone or of strings alone, for which there is one order only. False: it is neither, or has many
-/// strings.
-fn sort_plain(lua: &Lua, table: Table) -> mlua::Result<bool> {
-    let length = table.raw_len();
-    let mut items: Vec<Value> = Vec::new();
-    let (mut numbers, mut strings) = (true, true);
-    for i in 1..=length {
-        let item: Value = table.raw_get(i)?;
-        numbers &=
-            matches!(&item, Value::Integer(_)) || matches!(&item, Value::Number(n) if !n.is_nan());
-        strings &= item.is_string();
-        if !numbers && (!strings || i > STRINGS_MAX) {
+/// Sorts a table of only numbers or only strings, which has a single correct order. Returns false
+/// for any other table, and for one with too much text.
+fn sort_plain(lua: &Lua) -> Result<bool> {
+    let table = lua.table(0)?;
+    let (mut numbers, mut strings, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for i in 1..=table.len() {
+        spend(lua, 1)?;
+        table.index(i as i64, |item| {
+            match item {
+                Value::Number(n) if !n.is_nan() => numbers.push(n),
+                Value::String(text) if bytes + text.len() <= SORTED_BYTES_MAX => {
+                    bytes += size_of::<Vec<u8>>() + text.len();
+                    strings.push(text.to_vec());
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        if numbers.len() != i && strings.len() != i {
             return Ok(false);
         }
-        items.push(item);
-        spend_each(lua, i)?;
     }
-    let value = |v: &Value| match v {
-        Value::Integer(n) => *n as f64,
-        Value::Number(n) => *n,
-        _ => 0.0,
-    };
-    if numbers {
-        in_pieces(lua, &mut items, |a, b| value(a).total_cmp(&value(b)))?
-    } else {
-        in_pieces(lua, &mut items, |a, b| match (a, b) {
-            (Value::String(a), Value::String(b)) => a.as_bytes().cmp(&b.as_bytes()),
-            _ => std::cmp::Ordering::Equal,
-        })?
-    }
-    for (i, item) in items.into_iter().enumerate() {
-        table.raw_set(i + 1, item)?;
-        spend_each(lua, i)?;
-    }
+    sort_into(lua, table, numbers, f64::total_cmp, |n| lua.push_number(*n))?;
+    sort_into(lua, table, strings, Ord::cmp, |text| lua.push_string(text))?;
     Ok(true)
 }
 
-/// Sorts pieces, then twice as long ones, which are two runs each: no single sort takes long.
-fn in_pieces<T>(
+/// Sorts short pieces, then pieces of two sorted runs each, so that no single step takes long.
+fn sort_into<T>(
     lua: &Lua,
-    items: &mut [T],
-    order: impl Fn(&T, &T) -> std::cmp::Ordering,
-) -> mlua::Result<()> {
-    let mut piece = 4 * SPEND_BATCH;
+    table: Table<'_>,
+    mut items: Vec<T>,
+    order: impl Fn(&T, &T) -> Ordering,
+    push: impl Fn(&T) -> Result<()>,
+) -> Result<()> {
+    let mut piece = SORTED_AT_ONCE;
     loop {
         for run in items.chunks_mut(piece) {
             run.sort_by(&order);
             spend(lua, run.len())?;
         }
         if piece >= items.len() {
-            return Ok(());
+            break;
         }
         piece *= 2;
     }
+    (1..).zip(&items).try_for_each(|(i, item)| {
+        spend(lua, 1)?;
+        push(item)?;
+        table.set_index(i)
+    })
 }

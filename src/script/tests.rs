@@ -1,5 +1,7 @@
 //! Tests of the VM without a server: sandbox, conversions and libraries.
 
+mod native;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -364,13 +366,12 @@ fn what_one_native_call_may_do_is_bounded() {
     ]);
 }
 
-/// Rust can hold some 8,000 values of a machine at once: scripts and functions are not among them.
+/// Lua's stack holds 8,000 values, and compiled scripts must not count against that.
 #[test]
 fn scripts_and_functions_run_beside_thousands_of_others() {
     let vm = Vm::new(Arc::default()).unwrap();
     let compile = |i: u32| vm.compile(format!("return {i}").as_bytes());
     let scripts: Vec<_> = (0..9000).map(|i| compile(i).unwrap()).collect();
-    // Its arguments are held.
     let many =
         "local a = {} for i = 1, 7000 do a[i] = 'v' .. i end return #redis.call('x', unpack(a))";
     assert_eq!(eval(&vm, many), ":7001|");
@@ -468,7 +469,7 @@ fn strings_and_tables_are_as_in_lua() {
             "local t = {1} table.insert(t, -1, 5) return {t[-1], tostring(t[0]), t[1], t[2]}",
             "*2|:5|$3|nil|",
         ),
-        // More than can be referred to at once.
+        // More than Lua's stack holds.
         (
             "local t = {} for i = 1, 1e4 do t[i] = tostring(1e4 - i) end table.sort(t) return {#t, t[1], t[2], t[1e4]}",
             "*4|:10000|$1|0|$1|1|$4|9999|",

@@ -337,6 +337,15 @@ fn a_transaction_that_is_begun_again_is_as_it_was() {
 }
 
 #[test]
+fn a_script_that_was_slow_is_not_run_twice_the_next_time() {
+    let mut s = Shell::new();
+    // A rollback does not reach cjson's settings, so this counts the script's starts.
+    let count = "local starts = cjson.encode_max_depth(cjson.encode_max_depth() + 1) - 1000";
+    let eval = format!("eval \"{count} {SLOW} return starts\" 0");
+    s.check(&[(&eval, "2"), (&eval, "3"), (&eval, "4")]);
+}
+
+#[test]
 fn a_script_without_end_is_ended_and_undone() {
     let mut s = Shell::new();
     let patience = std::mem::replace(&mut s.patience, Duration::from_millis(60));

@@ -2,12 +2,16 @@
 //!
 //! Shared by the cargo-fuzz targets beside it and by `tests/corpus.rs`, which replays the corpus in every test run.
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use pontoon_engine::command::acl::Selector;
 use pontoon_keyspace::mutation::{codec, entry};
 use pontoon_keyspace::rdb::{self, payload};
 use pontoon_keyspace::types::Limits;
 use pontoon_resp::glob;
-use pontoon_resp::{Parser, parse_value};
+use pontoon_resp::{Parser, Proto, ReplyBuffer, parse_value};
+use pontoon_script::{Ended, Host, Run, Vm};
 use pontoon_wal::record::{self, Found};
 
 /// A target: any bytes in.
@@ -26,6 +30,7 @@ pub const ALL: &[(&str, Target)] = &[
     ("acl_rules", acl_rules),
     ("mutation", mutation),
     ("log_record", log_record),
+    ("lua", lua),
 ];
 
 /// Requests as a client sends them, whole and byte by byte, and replies as the tools read them.
@@ -86,6 +91,49 @@ pub fn globs(data: &[u8]) {
         assert_eq!(exact, pattern == text);
     }
     glob::matches_nocase(pattern, text);
+}
+
+/// A pattern or format, a line feed, and data for every Lua function that is written in Rust.
+pub fn lua(data: &[u8]) {
+    const SCRIPT: &[u8] = b"local format, data, all = ARGV[1], ARGV[2] or '', {}
+        local function keep(ok, ...)
+            all[#all + 1] = {...}
+            pcall(cjson.encode, {...}) pcall(cmsgpack.pack, ...) pcall(struct.pack, format, ...)
+            pcall(table.sort, (...)) pcall(table.concat, ...) pcall(table.remove, ...)
+        end
+        for _, f in ipairs{cjson.decode, cmsgpack.unpack, redis.call} do keep(pcall(f, data)) end
+        keep(pcall(struct.unpack, format, data))
+        keep(pcall(string.find, data, format))
+        keep(pcall(string.gmatch(data, format)))
+        keep(pcall(string.gsub, data, format, function(s) collectgarbage() return s end, 3))
+        return all";
+
+    /// Takes a command's name for its encoded reply.
+    struct Mirror;
+
+    impl Host for Mirror {
+        fn call(&mut self, args: &[&[u8]], _: bool, reply: &mut Vec<u8>) {
+            reply.extend_from_slice(args[0]);
+        }
+
+        fn may(&mut self, _: &[&[u8]]) -> Option<bool> {
+            None
+        }
+    }
+
+    let vm = Vm::new(Arc::default()).expect("a VM");
+    let run = Run {
+        name: "fuzz",
+        keys: &[],
+        args: &data.splitn(2, |b| *b == b'\n').collect::<Vec<_>>(),
+        function: false,
+        until: Instant::now() + Duration::from_millis(100),
+    };
+    let script = vm.compile(SCRIPT).expect("valid Lua");
+    let mut out = ReplyBuffer::new(Proto::Resp3);
+    if let Ended::Failed { text, .. } = vm.run(&script, &run, &mut Mirror, &mut out) {
+        panic!("an error escaped pcall: {}", text.escape_ascii());
+    }
 }
 
 /// Rules of a selector, as ACL SETUSER takes them.

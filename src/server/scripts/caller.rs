@@ -30,6 +30,9 @@ const DEPOSED: CommandError = CommandError::new(
 );
 const KILLED: CommandError = CommandError::new("ERR Script killed by user with SCRIPT KILL...");
 
+/// Replies up to this many bytes are copied to the script, which costs less than a new buffer.
+const SMALL_REPLY_LEN: usize = 1024;
+
 /// What is to run.
 pub struct Plan<'a> {
     /// The SHA-1 of a script, the name of a function.
@@ -94,7 +97,12 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
             return Err(OOM_FLAG);
         }
     }
-    let server = x.server;
+    // Starting it here would most likely waste `SCRIPT_INLINE_MAX` again.
+    if x.session.patient.is_none() && plan.script.take_slow() {
+        x.session.overran = true;
+        return Ok(());
+    }
+    let (server, started) = (x.server, Instant::now());
     let before = x.core.mark();
     let (db, last_command, in_exec) = (x.session.db, x.session.last_command, x.session.in_exec);
     let memory = x.session.memory.args;
@@ -104,7 +112,7 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
             server.scripts.begin(plan.name, plan.command, plan.function);
             until
         }
-        None => Instant::now() + SCRIPT_INLINE_MAX,
+        None => started + SCRIPT_INLINE_MAX,
     };
     x.session.in_exec = true;
     x.session.in_script = true;
@@ -113,6 +121,7 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
         read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
         full: full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
         wrote: false,
+        out: None,
         slot: (server.live.redirects() && !cross_slot).then(|| {
             let first = plan.command.get(3).filter(|_| plan.keys > 0);
             first.map(|key| slot::of(key))
@@ -142,6 +151,9 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
     let patient = x.session.patient.is_some();
     if patient {
         server.scripts.end();
+        if started.elapsed() > SCRIPT_INLINE_MAX {
+            plan.script.note_slow();
+        }
     }
     if held > SCRIPT_MEMORY_MAX / 2 {
         // What functions hold on to, since garbage was collected: it must not starve the scripts to come.
@@ -192,6 +204,8 @@ struct Caller<'a, 'b> {
     wrote: bool,
     /// All keys must be of one slot: the one that is known, if one is.
     slot: Option<Option<u16>>,
+    /// The empty buffer of the last command's reply.
+    out: Option<ReplyBuffer>,
 }
 
 impl Caller<'_, '_> {
@@ -295,9 +309,11 @@ impl Caller<'_, '_> {
 impl Host for Caller<'_, '_> {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
         let proto = if resp3 { Proto::Resp3 } else { Proto::Resp2 };
-        let mut out = ReplyBuffer::new(proto)
-            .limited(SCRIPT_CALL_REPLY_MAX)
-            .budgeted();
+        let mut out = self.out.take().unwrap_or_else(|| {
+            let out = ReplyBuffer::with_capacity(proto, SMALL_REPLY_LEN);
+            out.limited(SCRIPT_CALL_REPLY_MAX).budgeted()
+        });
+        out.set_proto(proto);
         let counts = self.x.session.counts();
         let resolved = match table::resolve(args) {
             Ok(spec) if spec.accepts(args.len()) => self.refused(spec, args).map(|()| spec),
@@ -337,7 +353,13 @@ impl Host for Caller<'_, '_> {
         if out.error_count() > 0 && counts {
             self.x.server.counters.errors.fetch_add(1, Relaxed);
         }
-        *reply = std::mem::take(out.buffer_mut()).into();
+        if out.len() > SMALL_REPLY_LEN || out.error_count() > 0 {
+            *reply = std::mem::take(out.buffer_mut()).into();
+        } else {
+            reply.extend_from_slice(out.as_slice());
+            out.clear();
+            self.out = Some(out);
+        }
     }
 
     fn may(&mut self, args: &[&[u8]]) -> Option<bool> {

@@ -1,0 +1,46 @@
+//! The state of one VM that its native functions share.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use crate::Registered;
+use crate::interrupt::Watch;
+
+/// A larger scratch buffer is freed after its use, in bytes.
+const BUFFER_KEPT_MAX: usize = 64 * 1024;
+
+pub struct Context {
+    pub watch: Watch,
+    /// Whether the script has called `redis.setresp(3)`.
+    pub resp3: Cell<bool>,
+    /// The functions of the library that is being loaded.
+    pub loading: RefCell<Option<Vec<Registered>>>,
+    /// The state of `math.random`.
+    pub random: Cell<u64>,
+    buffer: Cell<Vec<u8>>,
+}
+
+impl Context {
+    pub fn new(kill: Arc<AtomicBool>) -> Context {
+        Context {
+            watch: Watch::new(kill),
+            resp3: Cell::new(false),
+            loading: RefCell::new(None),
+            random: Cell::new(0x1234_ABCD_330E),
+            buffer: Cell::default(),
+        }
+    }
+
+    /// Lends an empty buffer, which usually has capacity from an earlier use.
+    #[inline]
+    pub fn with_buffer<T>(&self, f: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+        let mut buffer = self.buffer.take();
+        let result = f(&mut buffer);
+        if buffer.capacity() <= BUFFER_KEPT_MAX {
+            buffer.clear();
+            self.buffer.set(buffer);
+        }
+        result
+    }
+}

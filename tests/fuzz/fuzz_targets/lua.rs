@@ -1,0 +1,7 @@
+//! Fuzzes `lua` of targets.rs.
+#![no_main]
+
+#[path = "../targets.rs"]
+mod targets;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| targets::lua(data));
