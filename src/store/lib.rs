@@ -16,6 +16,7 @@ mod error;
 mod large_rows;
 pub mod limits;
 mod load;
+mod partition;
 mod position;
 mod reader;
 mod rocks;

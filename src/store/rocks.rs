@@ -31,7 +31,7 @@ use pontoon_common::{background, delete_scheduler};
 
 use super::backend::{Backend, Directory, OnRow};
 use super::write_buffer::WriteBuffer;
-use super::{Error, Position, RowOp, current, error};
+use super::{Error, Position, RowOp, current, error, partition};
 use crate::limits;
 
 /// The version of the rows' layout in RocksDB.
@@ -54,6 +54,9 @@ const AMPLIFICATION_PERCENT: i32 = 150;
 const FILE_BYTES: u64 = 32 * 1024 * 1024;
 /// What is read at once, bytes. Rows are only ever scanned.
 const BLOCK_BYTES: usize = 16 * 1024;
+/// How fast LZ4 skips data without matches. At the default of 1, values that do not compress cost a
+/// fifth of the store's CPU time.
+const LZ4_ACCELERATION: i32 = 12;
 /// How long after it counted an error RocksDB has said which, at the latest.
 const ERROR_REPORT_DELAY: Duration = Duration::from_millis(200);
 /// What a file that is written leaves unsynced, bytes.
@@ -318,21 +321,13 @@ impl Directory for Db {
         current::sync_tree(to)
     }
 
-    /// The first keys of the files of the oldest runs: cuts that divide the rows into parts of
-    /// about `FILE_BYTES`.
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {
-        let files = self
-            .db
-            .live_files()
-            .map_err(|e| Error::rocks(&self.dir, &e))?;
-        let deepest = files.iter().map(|file| file.level).max().unwrap_or(0);
-        let mut cuts: Vec<Vec<u8>> = files
-            .into_iter()
-            .filter(|file| file.level == deepest && deepest > 0)
-            .filter_map(|file| file.start_key)
-            .filter(|key| key.as_slice() > FIRST_ROW.as_slice())
-            .collect();
-        cuts.sort();
+        let threads = std::thread::available_parallelism().map_or(1, usize::from);
+        let mut cuts = partition::cuts(self.disk_bytes(), threads, |key| {
+            let before = rocksdb::Range::new(&[0], key);
+            self.db.get_approximate_sizes(&[before]).iter().sum()
+        });
+        cuts.retain(|key| key.as_slice() > FIRST_ROW.as_slice());
         Ok(cuts)
     }
 
@@ -468,9 +463,10 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
         CompactionDecision::Keep
     });
 
-    // Only the oldest run is worth compressing: the others are soon rewritten.
+    // Intermediate runs are soon rewritten. RocksDB also applies the bottommost setting to new runs.
     options.set_compression_type(DBCompressionType::None);
     options.set_bottommost_compression_type(DBCompressionType::Lz4);
+    options.set_bottommost_compression_options(0, -LZ4_ACCELERATION, 0, 0, true);
 
     let mut table = BlockBasedOptions::default();
     table.set_format_version(SST_FORMAT_VERSION);

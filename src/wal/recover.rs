@@ -74,23 +74,23 @@ pub(super) fn recover(
     }
     // From the end: spares have no records. The first segment with one is the last of the log.
     let mut blank = Vec::new();
-    let mut live = None;
+    let (mut live, mut data) = (None, Vec::new());
     for seq in seqs.iter().rev() {
-        let (file, header, data) = segment::load(dir, *seq)?;
+        let (file, header) = segment::load_into(dir, *seq, &mut data)?;
         // Where a segment's state stands, a spare has zeros; what is neither is damage, which is found below.
         let begun = record::head(&data[FIRST as usize..], header.salt, FIRST) != Found::Nothing;
         if begun || has_head_after(&data, &header, FIRST, |_| true) || *seq == seqs[0] {
-            live = Some((file, header, data));
+            live = Some((file, header));
             break;
         }
-        blank.push((file, header, data));
+        blank.push((file, header, written_len(&data[FIRST as usize..])));
     }
-    let (file, header, data) = live.expect("the first segment ends the search");
+    let (file, header) = live.expect("the first segment ends the search");
 
     let mut replay = Replay::default();
     let mut segments = VecDeque::new();
     for seq in seqs[0]..header.seq {
-        let (_, header, data) = segment::load(dir, seq)?;
+        let (_, header) = segment::load_into(dir, seq, &mut data)?;
         let path = segment::path(dir, seq);
         let end = replay.segment(&path, &header, &data)?;
         if !record::is_zero(&data[end.pos as usize..]) || end.torn {
@@ -101,6 +101,9 @@ pub(super) fn recover(
             header,
             last_index: replay.last_index,
         });
+    }
+    if !segments.is_empty() {
+        segment::load_into(dir, header.seq, &mut data)?;
     }
     let path = segment::path(dir, header.seq);
     let end = replay.segment(&path, &header, &data)?;
@@ -115,7 +118,13 @@ pub(super) fn recover(
         let what = "a record is missing or incomplete, and later ones prove that it was synced";
         return Err(Error::damage(&path, end.pos, what));
     }
-    let cut = wipe(disk, &path, &file, &data, end.pos)?;
+    let cut = wipe(
+        disk,
+        &path,
+        &file,
+        end.pos,
+        written_len(&data[end.pos as usize..]),
+    )?;
     segments.push_back(Segment {
         header,
         last_index: replay.last_index,
@@ -151,7 +160,7 @@ pub(super) fn recover(
 fn keep_spare(
     disk: &dyn Disk,
     dir: &Path,
-    mut blank: Vec<(File, Header, Vec<u8>)>,
+    mut blank: Vec<(File, Header, usize)>,
     len: u32,
 ) -> Result<Option<(File, Header)>, Error> {
     let keep = blank.pop().filter(|(_, header, _)| header.len == len);
@@ -167,11 +176,11 @@ fn keep_spare(
             remove(dir, seq)?;
         }
     }
-    let Some((file, header, data)) = keep else {
+    let Some((file, header, written)) = keep else {
         return Ok(None);
     };
     let path = segment::path(dir, header.seq);
-    wipe(disk, &path, &file, &data, FIRST)?;
+    wipe(disk, &path, &file, FIRST, written)?;
     Ok(Some((file, header)))
 }
 
@@ -186,20 +195,25 @@ pub(super) fn remove(dir: &Path, seq: u32) -> Result<(), Error> {
     pontoon_common::fs::sync_dir(dir).map_err(|e| Error::io("sync", dir, e))
 }
 
-/// Makes everything from `pos` on zeros again, and returns how many bytes that took.
-fn wipe(disk: &dyn Disk, path: &Path, file: &File, data: &[u8], pos: u32) -> Result<u64, Error> {
-    let tail = &data[pos as usize..];
+/// The length of `tail` without the zeros at its end.
+fn written_len(tail: &[u8]) -> usize {
     // By pieces: nearly all of a segment is zeros as a rule.
     let pieces = tail.rchunks(SECTOR as usize);
     let Some((after, piece)) = pieces.enumerate().find(|(_, p)| !record::is_zero(p)) else {
-        return Ok(0);
+        return 0;
     };
     let zeros_after = piece.iter().rev().take_while(|b| **b == 0).count();
-    let zeros = vec![0; tail.len() - after * SECTOR as usize - zeros_after];
-    disk.write_at(file, path, &zeros, u64::from(pos))
-        .and_then(|()| disk.sync(file, path))
-        .map_err(|e| Error::io("write", path, e))?;
-    Ok(zeros.len() as u64)
+    tail.len() - after * SECTOR as usize - zeros_after
+}
+
+/// Overwrites `len` bytes at `pos` with zeros, and returns that length.
+fn wipe(disk: &dyn Disk, path: &Path, file: &File, pos: u32, len: usize) -> Result<u64, Error> {
+    if len > 0 {
+        disk.write_at(file, path, &vec![0; len], u64::from(pos))
+            .and_then(|()| disk.sync(file, path))
+            .map_err(|e| Error::io("write", path, e))?;
+    }
+    Ok(len as u64)
 }
 
 /// Whether a valid head that satisfies `pred` stands at `from` or later.

@@ -164,6 +164,13 @@ fn fill(disk: &dyn Disk, path: &Path, header: Header, mut pause: impl FnMut()) -
 
 /// Reads a whole segment, and checks its header and length.
 pub(super) fn load(dir: &Path, seq: u32) -> Result<(File, Header, Vec<u8>), Error> {
+    let mut data = Vec::new();
+    let (file, header) = load_into(dir, seq, &mut data)?;
+    Ok((file, header, data))
+}
+
+/// Like [`load`], but reuses a buffer. Faulting in a new one takes longer than the read.
+pub(super) fn load_into(dir: &Path, seq: u32, data: &mut Vec<u8>) -> Result<(File, Header), Error> {
     let path = path(dir, seq);
     let io = |e| Error::io("read", &path, e);
     let mut file = OpenOptions::new()
@@ -171,9 +178,10 @@ pub(super) fn load(dir: &Path, seq: u32) -> Result<(File, Header, Vec<u8>), Erro
         .write(true)
         .open(&path)
         .map_err(io)?;
-    let mut data = Vec::with_capacity(file.metadata().map_err(io)?.len() as usize);
-    file.read_to_end(&mut data).map_err(io)?;
-    let header = Header::decode(&data, &path)?;
+    data.clear();
+    data.reserve_exact(file.metadata().map_err(io)?.len() as usize);
+    file.read_to_end(data).map_err(io)?;
+    let header = Header::decode(data, &path)?;
     if header.seq != seq {
         let what = format!("the header belongs to segment {}", header.seq);
         return Err(Error::damage(&path, 16u64, what));
@@ -186,7 +194,7 @@ pub(super) fn load(dir: &Path, seq: u32) -> Result<(File, Header, Vec<u8>), Erro
         );
         return Err(Error::damage(&path, data.len() as u64, what));
     }
-    Ok((file, header, data))
+    Ok((file, header))
 }
 
 #[cfg(test)]
