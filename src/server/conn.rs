@@ -639,11 +639,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         self.session.memory.input_free = self.input.capacity() - self.input.len();
         self.session.memory.output = 0;
         self.paused = None;
+        let mut ahead = Ahead::default();
+        if self.session.authenticated {
+            ahead.parse(&mut self.parser, &self.input);
+        }
         let Some(mut core) = self.server.engine.try_lock() else {
+            ahead.leave(&mut self.parser, 0);
             self.unseen = true;
             return self.execute_busy(cx);
         };
         if self.server.engine.holds_up(cx.waker()) {
+            ahead.leave(&mut self.parser, 0);
             self.unseen = true;
             return false;
         }
@@ -655,7 +661,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let credit = self.intake.credit();
         let run = self.held.begin_run();
         let mut long = None;
-        let mut ahead = Ahead::default();
         let mut ran = 0;
         let mut at = 0;
         while ran < COMMANDS_PER_TURN_MAX

@@ -122,6 +122,7 @@ impl<T: Keyed> Table<T> {
         for &bucket in &buckets {
             let tags = &raw.buckets.at(bucket as usize).tags;
             seen ^= tags.iter().step_by(TAGS_OF_LINE).fold(0, |a, b| a ^ b);
+            seen ^= tags.last().unwrap_or(&0);
         }
         std::hint::black_box(seen);
         let mut places = SmallVec::new();

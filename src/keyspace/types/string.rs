@@ -88,7 +88,10 @@ impl Str {
         match &self.0 {
             Repr::Boxed(bytes) => {
                 let lines = bytes.iter().step_by(CACHE_LINE).take(LINES_MAX);
-                lines.fold(0, |seen, byte| seen ^ u64::from(*byte))
+                // The value need not start at a line, so its end may be in one more.
+                lines
+                    .chain(bytes.last())
+                    .fold(0, |seen, byte| seen ^ u64::from(*byte))
             }
             _ => 0,
         }

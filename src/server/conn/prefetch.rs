@@ -26,6 +26,8 @@ pub struct Ahead {
     now: usize,
     /// The bytes of the buffer up to the end of the last one.
     end: usize,
+    /// The requests were parsed by [`Ahead::parse`], and none has run yet.
+    is_fresh: bool,
 }
 
 struct Read {
@@ -36,6 +38,16 @@ struct Read {
 }
 
 impl Ahead {
+    /// Parses the first requests of an authenticated client. That needs nothing from the engine, so
+    /// it can precede the lock.
+    pub fn parse(&mut self, parser: &mut Parser, buffer: &[u8]) {
+        self.is_fresh = self.read(parser, buffer, true).is_ok();
+        if !self.is_fresh {
+            // `step` finds the error again.
+            parser.restart();
+        }
+    }
+
     /// Goes to the request that begins at `at` of the buffer. Says whether there is a whole one.
     ///
     /// # Errors
@@ -47,12 +59,14 @@ impl Ahead {
         authenticated: bool,
         keys: (&Keyspace, u32),
     ) -> Result<bool, ProtocolError> {
-        self.now += 1;
-        if self.now >= self.requests.len() {
-            self.read(parser, &buffer[at..], authenticated)?;
-            if self.requests.len() > 1 {
-                self.fetch(&buffer[at..], keys);
+        if !std::mem::take(&mut self.is_fresh) {
+            self.now += 1;
+            if self.now >= self.requests.len() {
+                self.read(parser, &buffer[at..], authenticated)?;
             }
+        }
+        if self.now == 0 && self.requests.len() > 1 {
+            self.fetch(&buffer[at..], keys);
         }
         Ok(!self.requests.is_empty())
     }
