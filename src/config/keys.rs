@@ -140,8 +140,9 @@ keys! {
     /// The interval between the primary's heartbeats, in milliseconds.
     heartbeat_ms: u64, Number, 100, "";
     /// The minimum time that a node waits after the primary's lease has expired before it starts an
-    /// election, in milliseconds. The lease lasts election_timeout_max_ms, so a failed primary is
-    /// replaced after about the sum of the two.
+    /// election, in milliseconds. The lease lasts election_timeout_max_ms, so an unreachable
+    /// primary is replaced after about the sum of the two. There is no wait if its process is known
+    /// to have exited.
     election_timeout_min_ms: u64, Number, 300, "";
     /// The maximum of that wait, and the length of the primary's lease, in milliseconds. Use the
     /// same value on every node. To change it, restart the nodes one at a time while all are

@@ -182,7 +182,7 @@ impl EngineState {
                 .in_flight
                 .front()
                 .map_or(self.turn_next_gen(), |b| b.next_gen_before);
-            self.commit(header.sequence, batch.count, batch.at_us);
+            self.commit(header.sequence, batch.size.changes, batch.at_us);
             if let Some(sink) = self.sink.as_ref().filter(|_| !batch.events.is_empty()) {
                 sink(batch.events);
             }
@@ -202,6 +202,8 @@ impl EngineState {
             self.end_epoch();
         }
         let mut fx = Effects {
+            // Rows are usually a little larger than their mutations.
+            rows: WriteBatch::with_capacity((mutations.len() * 5 / 4).min(memory::STEP)),
             access: evict::fresh(header.time_ms, &self.settings.eviction),
             ..Effects::default()
         };

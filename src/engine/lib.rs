@@ -23,6 +23,7 @@ mod field_expiry;
 mod group_commit;
 pub mod limits;
 pub mod pause;
+mod pipeline;
 pub mod propagate;
 pub mod state;
 #[cfg(test)]

@@ -5,9 +5,11 @@ pub(crate) use pontoon_common::limits::*;
 /// Bytes of store rows and undo records in one batch; a small command can produce many. Beyond: the
 /// command is rolled back and refused.
 pub const EFFECTS_LEN_MAX: usize = 2 * 1024 * 1024 * 1024;
-/// Batches that are proposed but not yet committed. Beyond: the pending batch grows. With one, the
-/// duration of a sync sets the batch size (docs/internals/design.md).
-pub const IN_FLIGHT_ENTRIES_MAX: usize = 1;
+/// Batches that are proposed but not yet committed. Beyond: the pending batch grows. Only slow links
+/// use more than one (`pipeline.rs`).
+pub const IN_FLIGHT_ENTRIES_MAX: usize = 32;
+/// Bytes of the batches in flight, if there are several. Beyond: the pending batch waits.
+pub const IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Past eras whose last committed batch is remembered, for replies that are still pending.
 pub const ERAS_REMEMBERED: usize = 64;
 /// Recent entries whose digest a node can report, so that nodes can be compared during writes.

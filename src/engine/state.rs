@@ -22,13 +22,14 @@ use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence};
 
 use super::clock::{ClockAnchor, ServiceClock};
 use super::group_commit::GroupCommit;
+use super::pipeline::{BatchSize, Pipeline};
 use super::{EventSink, LatencySink, Outcome, SettingsSink, UsersSink};
 use crate::command::acl::{Operator, Users};
 use crate::command::batch::{Event, Savepoint};
 use crate::command::ctx::{Stats, Watches};
 use crate::command::propagate::Record;
 use crate::command::{Blocking, Ctx, PendingBatch, Settings, Tracking, UncommittedKeys};
-use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED, IN_FLIGHT_ENTRIES_MAX};
+use crate::limits::{DIGESTS_REMEMBERED, EFFECTS_LEN_MAX, ERAS_REMEMBERED};
 
 /// How many of those who came last for a batch are looked at for the same task.
 const WAKERS_COMPARED: usize = 8;
@@ -57,8 +58,7 @@ pub(super) struct InFlight {
     /// Events of commands that changed nothing and came after it was proposed. Its commit does not prove that this node led then.
     pub later: Vec<Event>,
     pub next_gen_before: u64,
-    /// Changes in it.
-    pub count: u64,
+    pub size: BatchSize,
     /// When it was proposed, by the boot clock, microseconds.
     pub at_us: u64,
 }
@@ -129,6 +129,7 @@ pub struct EngineState {
     /// A reply waits for a batch though nothing is to be written: propose an empty one.
     mark_wanted: bool,
     gather: GroupCommit,
+    pipeline: Pipeline,
     /// Bytes of mutations that go into one entry, at most.
     piece_len: usize,
     /// The turn waits for more changes, and the proposer was not told yet.
@@ -199,6 +200,7 @@ impl EngineState {
             paused: (0, 0, false),
             mark_wanted: false,
             gather: GroupCommit::default(),
+            pipeline: Pipeline::default(),
             piece_len: PIECE_LEN_MAX,
             tell_of_wait: false,
             freed: Arc::default(),
@@ -586,6 +588,9 @@ impl EngineState {
             if let Some(sink) = &self.sink {
                 sink(events);
             }
+        } else if let Some(next) = self.in_flight.front_mut() {
+            // It was proposed after these events, and its own must not overtake them.
+            next.events.splice(0..0, events);
         } else {
             self.turn.events.splice(0..0, events);
             self.mark_wanted = true;
@@ -649,7 +654,27 @@ impl EngineState {
         }
         matches!(self.role, Role::Leading { .. })
             && (self.mark_wanted || !self.turn.is_empty() && self.gather.is_over(self.turn.count))
-            && self.in_flight.len() < in_flight_max()
+            && self.has_room_in_flight()
+    }
+
+    fn has_room_in_flight(&self) -> bool {
+        let in_flight = self.in_flight.iter().map(|batch| batch.size);
+        // This failpoint leaves a gap, which takes two batches.
+        self.pipeline.admits(in_flight, self.turn_size())
+            || self.in_flight.len() == 1
+                && pontoon_common::fault_injection::staged("refused-proposal")
+    }
+
+    fn turn_size(&self) -> BatchSize {
+        BatchSize {
+            changes: self.turn.count,
+            bytes: self.turn.bytes(),
+        }
+    }
+
+    /// Sets the network round trip that a commit takes, which decides how many batches overlap.
+    pub fn set_round_trip(&mut self, round_trip: Duration) {
+        self.pipeline.set_round_trip(round_trip);
     }
 
     /// How many bytes of mutations the log has room for in one entry.
@@ -724,11 +749,12 @@ impl EngineState {
         self.tick();
         self.settle_tracking(true);
         self.mark_wanted = false;
-        let batch = self.turn.batch;
-        let turn = std::mem::replace(&mut self.turn, PendingBatch::new(batch + 1));
+        let (batch, size) = (self.turn.batch, self.turn_size());
+        let next = self.turn.successor();
+        let turn = std::mem::replace(&mut self.turn, next);
         self.changes += turn.count;
-        let (count, at_us) = (turn.count, self.time.boottime_us());
-        self.gather.taken(at_us, count);
+        let at_us = self.time.boottime_us();
+        self.gather.taken(at_us, size.changes);
         let header = Header {
             epoch,
             sequence: batch,
@@ -755,7 +781,7 @@ impl EngineState {
             events: turn.events,
             later: Vec::new(),
             next_gen_before,
-            count,
+            size,
             at_us,
         });
         Some(Proposal {
@@ -836,9 +862,10 @@ impl EngineState {
         let now_us = self.time.boottime_us();
         let took_us = now_us.saturating_sub(at_us);
         self.commits.saturating_record(took_us.max(1));
-        self.tell_of_wait |= self
-            .gather
-            .committed(now_us, took_us, count, self.turn.count);
+        self.tell_of_wait |= !self.pipeline.overlaps()
+            && self
+                .gather
+                .committed(now_us, took_us, count, self.turn.count);
         self.committed = batch;
         self.published = 0;
         self.gate.commit(batch);
@@ -846,11 +873,6 @@ impl EngineState {
             self.wake.extend(entry.remove());
         }
     }
-}
-
-/// Batches that may be in flight. Where a refused proposal is staged one more is, since a gap takes two.
-fn in_flight_max() -> usize {
-    IN_FLIGHT_ENTRIES_MAX + usize::from(pontoon_common::fault_injection::staged("refused-proposal"))
 }
 
 impl EngineState {

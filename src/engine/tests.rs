@@ -541,3 +541,65 @@ async fn other_tasks_run_while_an_epoch_is_taken_back() {
     tokio::spawn(async move { ran.send(()) });
     ending.await.expect("it ends");
 }
+
+/// A leader whose followers are so far away that its batches overlap.
+fn distant_leader() -> Arc<Engine> {
+    let (engine, _) = leader(1);
+    engine.lock().set_round_trip(Duration::from_millis(10));
+    engine
+}
+
+#[test]
+fn overlapping_batches_commit_in_order_and_the_rest_is_undone() {
+    let engine = distant_leader();
+    let proposals = [b"1", b"2", b"3"].map(|value| {
+        set(&engine, b"k", value);
+        propose(&engine)
+    });
+    let outcomes = || proposals.each_ref().map(|p| engine.outcome(p.era, p.batch));
+    let digest = apply(&engine, 2, &proposals[0].payloads[0]).digest;
+    assert_eq!(
+        outcomes(),
+        [Outcome::Committed, Outcome::Pending, Outcome::Pending]
+    );
+    engine.lock().end_epoch();
+    assert_eq!(
+        outcomes(),
+        [Outcome::Committed, Outcome::Unknown, Outcome::Unknown]
+    );
+    assert_eq!(get(&engine, b"k").as_deref(), Some(&b"1"[..]));
+    assert_eq!(engine.lock().ks.digest(), digest);
+}
+
+#[test]
+fn messages_keep_their_order_across_overlapping_batches_without_a_lease() {
+    let engine = distant_leader();
+    let (send, delivered) = std::sync::mpsc::channel();
+    engine.lock().set_sink(Box::new(move |events| {
+        for event in events {
+            if let Event::Publish { payload, .. } = event {
+                send.send(payload).unwrap();
+            }
+        }
+    }));
+    let publish = |text: &'static str| {
+        let mut core = engine.lock();
+        core.publish(Event::Publish {
+            channel: "news".into(),
+            payload: text.into(),
+            sharded: false,
+        });
+        core.settle_events();
+    };
+    set(&engine, b"k", b"1");
+    let first = propose(&engine);
+    publish("between the batches");
+    set(&engine, b"k", b"2");
+    publish("in the second");
+    let second = propose(&engine);
+    apply(&engine, 2, &first.payloads[0]);
+    assert_eq!(delivered.try_iter().count(), 0);
+    apply(&engine, 3, &second.payloads[0]);
+    let delivered: Vec<_> = delivered.try_iter().collect();
+    assert_eq!(delivered, ["between the batches", "in the second"]);
+}

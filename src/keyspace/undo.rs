@@ -184,6 +184,15 @@ pub struct Undos {
 }
 
 impl Undos {
+    /// An empty list with room for as much as this one holds.
+    pub fn of_same_size(&self) -> Undos {
+        Undos {
+            steps: Vec::with_capacity(self.steps.len()),
+            images: Vec::with_capacity(self.images.len()),
+            ..Undos::default()
+        }
+    }
+
     /// How many steps there are.
     pub fn len(&self) -> usize {
         self.steps.len()

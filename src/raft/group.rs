@@ -144,6 +144,8 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a batch lets requests that are ready go first, at most. Few: where they trickle in each turn brings some, and to wait for
 /// all of them costs every client its time.
 const READY_TURNS_MAX: u32 = 2;
+/// A batch with this many changes leaves at once, so that its sync overlaps the next one's execution.
+const READY_CHANGES_MAX: u64 = 128;
 /// How often the log's length is looked at.
 pub(super) const PURGE_EVERY: Duration = Duration::from_secs(2);
 
@@ -296,6 +298,7 @@ impl Group {
     /// the others go first: they have been warm all along, and what killed it may kill it again.
     async fn stand(self: Arc<Self>, alone: bool, led: bool) {
         self.gate.opened().await;
+        tokio::spawn(self.clone().replace_lost_leaders());
         if led && !alone {
             // The others stand after their lease and their own timeout, of which some has passed.
             tokio::time::sleep(self.options.election_timeout_max * 2).await;
@@ -602,7 +605,7 @@ impl Group {
         let mut before = 0;
         for _ in 0..READY_TURNS_MAX {
             let count = self.engine.locked().await.turn_count();
-            if count == before {
+            if count == before || count >= READY_CHANGES_MAX {
                 return;
             }
             before = count;
@@ -622,6 +625,11 @@ impl Group {
             if !self.engine.leading() || self.engine.pause.active() {
                 continue;
             }
+            let round_trip = self.at_majority(|id| self.factory.round_trips().of(id));
+            self.engine
+                .locked()
+                .await
+                .set_round_trip(round_trip.unwrap_or_default());
             // What has expired is gone for clients whether its deletion is written or not.
             while self.log.space() != Space::Full {
                 let more = {
@@ -771,19 +779,21 @@ impl Group {
         if !self.engine.leading() {
             return Space::Ok;
         }
+        self.at_majority(|id| self.factory.space_of(id))
+            .unwrap_or(Space::Ok)
+    }
+
+    /// The highest `cost` among the cheapest reachable followers that complete a majority. `None` if
+    /// this node needs no follower, or has too few.
+    fn at_majority<T: Ord>(&self, cost: impl Fn(NodeId) -> T) -> Option<T> {
         let metrics = self.raft.metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let others = voters.iter().filter(|id| **id != self.id);
         let answering = others.filter(|id| self.answers(**id));
-        let mut spaces: Vec<Space> = answering.map(|id| self.factory.space_of(*id)).collect();
-        spaces.sort_unstable();
-        let needed = voters.len() / 2;
-        match needed.checked_sub(1).and_then(|at| spaces.get(at)) {
-            Some(space) => *space,
-            // It needs nobody, or there is no majority to ask.
-            None => Space::Ok,
-        }
+        let mut costs: Vec<T> = answering.map(|id| cost(*id)).collect();
+        costs.sort_unstable();
+        costs.into_iter().nth((voters.len() / 2).checked_sub(1)?)
     }
 
     /// Whether a member has answered within the last ten election timeouts.

@@ -25,10 +25,10 @@ pub const APPEND_INFLIGHT: usize = 256;
 /// Commits that wait to be applied. At the limit, Raft on this node blocks until one is applied. It
 /// is large enough to cover loading a snapshot of ten million keys.
 pub const COMMITS_WAITING_MAX: u64 = 16 * 1024;
-/// The highest transfer rate of a snapshot or a full backup, in bytes per second. It leaves disk
-/// and CPU capacity for clients.
+/// The highest initial rate of a snapshot or a full backup, in bytes per second. It applies while no
+/// client writes, and rises from there.
 pub const SNAPSHOT_RATE_MAX: f64 = 64.0 * 1024.0 * 1024.0;
-/// The transfer rate of a snapshot while clients write, in bytes per second.
+/// The initial rate of a snapshot while clients write, in bytes per second.
 pub const SNAPSHOT_RATE_BUSY: f64 = 32.0 * 1024.0 * 1024.0;
 /// The transfer rate of a snapshot that slows down replication, and of a full backup while clients
 /// write, in bytes per second.
@@ -36,10 +36,10 @@ pub const SNAPSHOT_RATE_MIN: f64 = 8.0 * 1024.0 * 1024.0;
 /// A full backup that would take longer at `SNAPSHOT_RATE_MIN` is sent faster, because the log is
 /// archived every five minutes and waits for the backup.
 pub const BASE_TIME: std::time::Duration = std::time::Duration::from_secs(240);
-/// The replication rate to a follower that is far behind, in bytes per second. It applies while
+/// The initial rate to a follower that is far behind, in bytes per second. It applies while
 /// clients write, and only if the follower still catches up.
 pub const CATCH_UP_RATE: f64 = 12.0 * 1024.0 * 1024.0;
-/// Bytes per request at `CATCH_UP_RATE`.
+/// Bytes per request to such a follower.
 pub const CATCH_UP_LEN: usize = 64 * 1024;
 /// The most bytes of a snapshot file that the receiver leaves unsynced.
 pub const SNAPSHOT_SYNC_LEN: u64 = 512 * 1024;

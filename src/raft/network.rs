@@ -35,6 +35,7 @@ use super::event_log::EventLog;
 use super::lease::Lease;
 use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
+use super::round_trips::RoundTrips;
 use super::snapshot_stream::{self, Progress, SnapshotDir};
 use super::throttle::{CatchUp, Throttle};
 use super::types::{Config, LogId, Member, NodeId, Vote};
@@ -76,6 +77,7 @@ struct Shared {
     spaces: Mutex<HashMap<NodeId, Space>>,
     /// For how long they last said that they elect nobody else, milliseconds.
     promises: Mutex<HashMap<NodeId, u64>>,
+    round_trips: RoundTrips,
     events: EventLog,
 }
 
@@ -94,6 +96,7 @@ impl Factory {
             snapshots: Mutex::default(),
             spaces: Mutex::default(),
             promises: Mutex::default(),
+            round_trips: RoundTrips::default(),
             events: EventLog::default(),
         }))
     }
@@ -101,6 +104,10 @@ impl Factory {
     /// The log of this member's state changes.
     pub(crate) fn events(&self) -> &EventLog {
         &self.0.events
+    }
+
+    pub(crate) fn round_trips(&self) -> &RoundTrips {
+        &self.0.round_trips
     }
 
     /// What a follower last said of its disk.
@@ -238,9 +245,13 @@ impl RaftNetworkV2<Config> for Client {
         if rpc.prev_log_id.is_some() || self.shared.lease.has_voter(self.target) {
             request.metadata_mut().insert(REMEMBERED, 1_u64.into());
         }
+        let started = Instant::now();
         let reply = within(time, self.grpc.append_once(request)).await;
         let mut promise_ms = u64::MAX;
         if let Ok(reply) = &reply {
+            self.shared
+                .round_trips
+                .record(self.target, started.elapsed());
             promise_ms = self.shared.promise_of(self.target, reply.metadata());
             let said = reply.metadata().get(SPACE).and_then(|v| v.to_str().ok());
             let space = said.and_then(|v| v.parse::<u8>().ok()).unwrap_or(0);
@@ -528,30 +539,39 @@ fn outgoing<S>(input: S, session: Arc<Session>) -> impl Stream<Item = Frame> + S
 where
     S: Stream<Item = AppendEntriesRequest<Config>> + Send + Unpin + 'static,
 {
-    let paced = (CatchUp::default(), None::<Instant>);
+    let paced = (CatchUp::default(), None::<Throttle>, false);
     stream::unfold(
         (Merged::new(input), VecDeque::new(), paced, session),
-        |(mut input, mut parts, (mut catch_up, mut due), session)| async move {
-            if let Some(due) = due {
-                tokio::time::sleep_until(due).await;
-            }
+        |(mut input, mut parts, (mut catch_up, mut throttle, mut has_time), session)| async move {
             if parts.is_empty() {
                 let request = input.next().await?;
                 let ends = request.entries.last().zip(request.leader_commit);
-                let has_time = ends.is_some_and(|(last, committed)| {
+                has_time = ends.is_some_and(|(last, committed)| {
                     catch_up.has_time(last.log_id.index, committed.index)
                 });
-                due = has_time.then(Instant::now);
-                parts = split(
-                    request,
-                    due.map_or(limits::APPEND_LEN, |_| limits::CATCH_UP_LEN),
-                );
+                throttle.take_if(|_| !catch_up.is_behind());
+                let len = if has_time {
+                    limits::CATCH_UP_LEN
+                } else {
+                    limits::APPEND_LEN
+                };
+                parts = split(request, len);
             }
             let part = parts.pop_front()?;
+            if has_time {
+                let load = session.shared.peers.load();
+                let throttle = throttle.get_or_insert_with(|| Throttle::of_catch_up(load.clone()));
+                let len = part.entries.iter().map(wire::entry_len).sum();
+                let pause = throttle.pause(len, Instant::now());
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause).await;
+                }
+            }
             let body = session.take(&part).await?;
-            let takes = || Duration::from_secs_f64(body.len() as f64 / limits::CATCH_UP_RATE);
-            let due = due.map(|due| due + takes());
-            Some((Frame { body }, (input, parts, (catch_up, due), session)))
+            Some((
+                Frame { body },
+                (input, parts, (catch_up, throttle, has_time), session),
+            ))
         },
     )
 }

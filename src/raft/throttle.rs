@@ -1,8 +1,10 @@
 //! Limits the rate of large transfers that compete with client writes: snapshots, full backups, and
 //! the log that a lagging follower needs.
 //!
-//! Invariants: nothing is throttled while no client writes, and every transfer completes under any
-//! load.
+//! A rate rises for as long as the transfer uses it and replication does not slow down, so disk and
+//! network set the limit.
+//!
+//! Invariant: every transfer completes under any load.
 
 use crate::limits;
 use parking_lot::Mutex;
@@ -18,6 +20,10 @@ const CREDIT: Duration = Duration::from_millis(10);
 const SLOWDOWN_FACTOR: f64 = 1.5;
 /// Nor is a difference of less than this worth waiting for, seconds.
 const SLOWDOWN_MIN_SECONDS: f64 = 0.000_5;
+/// The factors by which a rate rises at each update: up to its usual value, and beyond that while
+/// clients write.
+const RECOVERY_FACTOR: f64 = 1.25;
+const PROBE_FACTOR: f64 = 1.05;
 /// So many entries between two looks at the log are clients'; an idle leader writes two marks a second.
 const BUSY_ENTRIES: u64 = 2;
 /// A follower that lacks fewer committed entries is merely the slower of two.
@@ -62,71 +68,92 @@ impl Load {
     }
 }
 
-/// The pace of one transfer of files.
+/// The pace of one transfer.
 pub struct Throttle {
     load: Arc<Load>,
-    /// Bytes a second: at present, and at most while clients write.
+    /// Bytes per second: now, and the usual rate while clients write.
     rate: f64,
-    busy_max: f64,
-    /// When what was sent should have been.
+    busy_rate: f64,
+    /// Whether it tries to exceed `busy_rate`, because the group is a member short meanwhile.
+    is_urgent: bool,
+    /// When the bytes sent so far are due.
     due: Instant,
+    /// When the rate was updated, whether clients were writing then, and the bytes sent since.
     set: Instant,
+    was_busy: bool,
+    sent: usize,
 }
 
 impl Throttle {
-    /// Of a snapshot for another node, which begins now: the group is a member short until it has arrived.
+    /// For a snapshot that another node needs.
     pub fn of_snapshot(load: Arc<Load>) -> Throttle {
-        Throttle::new(load, limits::SNAPSHOT_RATE_BUSY)
+        Throttle::new(load, limits::SNAPSHOT_RATE_BUSY, true)
     }
 
-    /// Of a base of so many bytes, which begins now. Nobody waits for it but the log that is to be archived next.
+    /// For the log that a lagging follower needs.
+    pub fn of_catch_up(load: Arc<Load>) -> Throttle {
+        Throttle::new(load, limits::CATCH_UP_RATE, true)
+    }
+
+    /// For a full backup of `bytes`. Only the next archiving of the log waits for it.
     pub fn of_base(load: Arc<Load>, bytes: u64) -> Throttle {
         let in_time = bytes as f64 / limits::BASE_TIME.as_secs_f64();
-        let (least, most) = (limits::SNAPSHOT_RATE_MIN, limits::SNAPSHOT_RATE_MAX);
-        Throttle::new(load, in_time.clamp(least, most))
+        Throttle::new(load, in_time.max(limits::SNAPSHOT_RATE_MIN), false)
     }
 
-    fn new(load: Arc<Load>, busy_max: f64) -> Throttle {
+    fn new(load: Arc<Load>, busy_rate: f64, is_urgent: bool) -> Throttle {
         let now = Instant::now();
-        let mut seen = load.0.lock();
-        seen.sending += 1;
-        let rate = if seen.is_busy {
-            busy_max
-        } else {
-            limits::SNAPSHOT_RATE_MAX
+        let was_busy = {
+            let mut seen = load.0.lock();
+            seen.sending += 1;
+            seen.is_busy
         };
-        drop(seen);
         Throttle {
             load,
-            rate,
-            busy_max,
+            rate: if was_busy {
+                busy_rate
+            } else {
+                limits::SNAPSHOT_RATE_MAX
+            },
+            busy_rate,
+            is_urgent,
             due: now,
             set: now,
+            was_busy,
+            sent: 0,
         }
     }
 
-    /// How long to wait at `now`, when so many bytes were sent.
+    /// How long to wait at `now`, after sending `bytes`.
     pub fn pause(&mut self, bytes: usize, now: Instant) -> Duration {
         if now.duration_since(self.set) >= RATE_UPDATE_INTERVAL {
-            self.set = now;
             self.rate = self.next_rate(now);
+            (self.set, self.sent) = (now, 0);
         }
+        self.sent += bytes;
         let behind = now.checked_sub(CREDIT).unwrap_or(now);
         self.due = self.due.max(behind) + Duration::from_secs_f64(bytes as f64 / self.rate);
         self.due.saturating_duration_since(now)
     }
 
-    /// Less where followers take longer than they do without a transfer under way.
-    fn next_rate(&self, now: Instant) -> f64 {
+    fn next_rate(&mut self, now: Instant) -> f64 {
+        // Rising from the achieved rate keeps the limit close enough that halving it has an effect.
+        let achieved = self.sent as f64 / now.duration_since(self.set).as_secs_f64();
         let seen = self.load.0.lock();
+        let was_busy = std::mem::replace(&mut self.was_busy, seen.is_busy);
         if !seen.is_busy {
-            return limits::SNAPSHOT_RATE_MAX;
+            return (achieved * RECOVERY_FACTOR).max(limits::SNAPSHOT_RATE_MAX);
         }
         let is_recent = |at| now.duration_since(at) < 2 * RATE_UPDATE_INTERVAL;
-        let are_slow = seen.answered.is_some_and(is_recent)
-            && seen.now > seen.usual * SLOWDOWN_FACTOR + SLOWDOWN_MIN_SECONDS;
-        let factor = if are_slow { 0.5 } else { 1.25 };
-        (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, self.busy_max)
+        let has_feedback = seen.answered.is_some_and(is_recent);
+        let are_slow =
+            has_feedback && seen.now > seen.usual * SLOWDOWN_FACTOR + SLOWDOWN_MIN_SECONDS;
+        let mut most = self.busy_rate;
+        if self.is_urgent && has_feedback && was_busy {
+            most = most.max(achieved * PROBE_FACTOR);
+        }
+        let factor = if are_slow { 0.5 } else { RECOVERY_FACTOR };
+        (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, most)
     }
 }
 
@@ -147,7 +174,12 @@ pub struct CatchUp {
 }
 
 impl CatchUp {
-    /// Whether a request that ends with the entry `last` may go at [`limits::CATCH_UP_RATE`]: while entries are committed without this
+    /// Whether the follower was far behind at the last request with entries.
+    pub fn is_behind(&self) -> bool {
+        self.began.is_some()
+    }
+
+    /// Whether a request that ends with the entry `last` may be throttled: while entries are committed without this
     /// follower, and it gets two for each of them. Where none is, nobody writes, or the others wait for this one.
     pub fn has_time(&mut self, last: u64, committed: u64) -> bool {
         let before = std::mem::replace(&mut self.committed, committed);
@@ -196,13 +228,21 @@ mod tests {
         let load = usual();
         let pace = || Throttle::of_snapshot(load.clone());
         let busy = sent(pace(), 320, (20, 2));
-        assert!((9.5..10.5).contains(&busy), "{busy} s at 32 MiB/s");
+        assert!((3.0..4.5).contains(&busy), "{busy} s, rising from 32 MiB/s");
         let slow = sent(pace(), 64, (20, 9));
         assert!((6.5..8.5).contains(&slow), "{slow} s at 8 MiB/s");
         let after = sent(pace(), 320, (20, 2));
-        assert!(after < 10.5, "what was slow is not usual: {after} s");
+        assert!(after < 4.5, "what was slow is not usual: {after} s");
         let idle = sent(pace(), 640, (0, 0));
-        assert!((9.5..10.5).contains(&idle), "{idle} s at 64 MiB/s");
+        assert!((1.0..2.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
+    }
+
+    #[test]
+    fn catching_up_speeds_up_until_replication_slows_down() {
+        let free = sent(Throttle::of_catch_up(usual()), 1200, (20, 2));
+        assert!(free < 10.0, "{free} s; a fixed 12 MiB/s would take 100");
+        let slow = sent(Throttle::of_catch_up(usual()), 80, (20, 9));
+        assert!((9.5..10.5).contains(&slow), "{slow} s at 8 MiB/s");
     }
 
     #[test]
@@ -213,7 +253,7 @@ mod tests {
         };
         let (busy, idle, large) = (base(80, 20), base(640, 0), base(4800, 20));
         assert!((9.5..10.5).contains(&busy), "{busy} s at 8 MiB/s");
-        assert!((9.5..10.5).contains(&idle), "{idle} s at 64 MiB/s");
+        assert!((1.0..2.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
         assert!((235.0..245.0).contains(&large), "{large} s at 20 MiB/s");
     }
 

@@ -3,11 +3,15 @@
 
 use bytes::Bytes;
 
+use pontoon_common::write_batch::WriteBatch;
 use pontoon_keyspace::mutation::codec::Writer;
 use pontoon_keyspace::{Effects, Undos};
 
 use super::propagate::Unit;
 use super::tracking::Invalidation;
+
+/// The largest batch whose size the next one is allocated with, in bytes.
+const PRESIZED_MAX: usize = 1024 * 1024;
 
 /// Something to tell clients once everything executed before it is committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +70,23 @@ impl PendingBatch {
             batch,
             ..PendingBatch::default()
         }
+    }
+
+    /// The empty batch that follows. Under load it will be about as large, so its buffers start at
+    /// that size instead of being copied as they double.
+    pub(crate) fn successor(&self) -> Self {
+        let mut next = PendingBatch::new(self.batch + 1);
+        if self.bytes() <= PRESIZED_MAX {
+            next.mutations.reserve(self.mutations.len());
+            next.effects.rows = WriteBatch::with_capacity(self.effects.rows.len());
+            next.effects.undo = self
+                .effects
+                .undo
+                .as_ref()
+                .map(Undos::of_same_size)
+                .or(next.effects.undo);
+        }
+        next
     }
 
     /// Nothing was executed that needs the log.

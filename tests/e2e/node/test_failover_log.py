@@ -78,6 +78,22 @@ def test_a_failover_and_a_switchover_are_logged_step_by_step(new_cluster):
     assert len(terms) == len(set(terms)) >= 3, "the bootstrap, the failover and the switchover"
 
 
+def test_the_election_timeout_is_skipped_for_a_dead_primary_but_not_a_silent_one(new_cluster):
+    cluster = new_cluster("premium")
+
+    def found_gone():
+        pattern = r"the leader is gone; skipping the election timeout leader=(\d+)"
+        return {int(id) for node in cluster.status()["nodes"] for id in events(node, pattern)}
+
+    silent = cluster.primary()
+    with frozen(cluster, silent):
+        wait_for("another primary", lambda: cluster.primary()["id"] != silent["id"])
+        assert found_gone() == set()
+    wait_for_promotion(cluster)
+    dead = cluster.kill_primary()
+    wait_for("the early election", lambda: dead["id"] in found_gone())
+
+
 def test_an_unreachable_standby_is_logged_once_and_so_is_its_return(new_cluster):
     cluster = new_cluster("premium")
     primary, standby = cluster.primary(), cluster.standby()

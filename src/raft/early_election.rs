@@ -1,0 +1,95 @@
+//! Starts an election as soon as the lease allows, if the leader is known to be gone.
+//!
+//! Raft waits for the lease and then for an election timeout, because a silent leader may only be
+//! slow. A refused or reset connection shows that its process has exited, and so does a reply from a
+//! process that no longer leads. A leader that does not reply keeps the full timeout.
+//!
+//! Invariant: this only starts pre-vote rounds. Raft refuses those at any node whose lease has not
+//! expired, so a wrong conclusion here cannot depose a working leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::alias::InstantOf;
+use openraft::rt::{Instant as _, WatchReceiver as _};
+use tokio::time::{sleep, timeout};
+
+use pontoon_proto::ExtentRequest;
+
+use super::group::Group;
+use super::peers::Lane;
+use super::types::{Config, NodeId, Vote};
+
+/// The minimum election timeout is divided into this many turns. Candidates take them in the order
+/// of their ids, so that they do not split the vote.
+const TURNS: u32 = 8;
+/// The other voters' leases may expire this much later than this node's.
+const LEASE_MARGIN: Duration = Duration::from_millis(5);
+
+/// The leader's vote, and when this node last heard from it.
+type Contact = (Vote, InstantOf<Config>);
+
+impl Group {
+    /// Runs at a data node, from the time when it may stand for election.
+    pub(super) async fn replace_lost_leaders(self: Arc<Self>) {
+        let lease = self.options.election_timeout_max + LEASE_MARGIN;
+        loop {
+            let Some(contact) = self.last_contact().await else {
+                sleep(lease).await;
+                continue;
+            };
+            let left = lease.saturating_sub(contact.1.elapsed());
+            if left.is_zero() {
+                self.stand_if_gone(contact).await;
+                // From here on, Raft's own timer applies.
+                while self.last_contact().await == Some(contact) {
+                    sleep(lease).await;
+                }
+            }
+            sleep(left).await;
+        }
+    }
+
+    /// `None` unless this node follows a leader.
+    async fn last_contact(&self) -> Option<Contact> {
+        let state = self
+            .raft
+            .with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()));
+        let (vote, at) = state.await.ok()?;
+        (vote.committed && vote.leader_id.voted_for != self.id).then_some((vote, at?))
+    }
+
+    async fn stand_if_gone(&self, contact: Contact) {
+        let leader = contact.0.leader_id.voted_for;
+        let metrics = self.raft.server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let members = stored.membership();
+        let can_lead = |id: &NodeId| *id != leader && members.get_node(id).is_some_and(|n| n.data);
+        let candidates: Vec<NodeId> = members.voter_ids().filter(can_lead).collect();
+        match members.get_node(&leader) {
+            Some(node) if self.is_gone(leader, &node.peer_addr).await => {}
+            _ => return,
+        }
+        tracing::info!(leader, "the leader is gone; skipping the election timeout");
+        for candidate in candidates.iter().cycle().take(TURNS as usize) {
+            if self.last_contact().await != Some(contact) {
+                return;
+            }
+            if *candidate == self.id && !self.engine.loading() {
+                let _ = self.raft.trigger().elect(true).await;
+            }
+            sleep(self.options.election_timeout_min / TURNS).await;
+        }
+    }
+
+    async fn is_gone(&self, leader: NodeId, addr: &str) -> bool {
+        let mut client = self.peers.client(leader, addr, Lane::Heartbeat);
+        let probe = client.extent(ExtentRequest { admits: false });
+        match timeout(self.options.election_timeout_min / 2, probe).await {
+            // A leader that was only stalled has lost its lease, but still tracks its followers.
+            Ok(Ok(reply)) => !reply.get_ref().leads && reply.get_ref().matched == 0,
+            Ok(Err(_)) => true,
+            Err(_) => false,
+        }
+    }
+}
