@@ -67,6 +67,9 @@ pub struct Args {
     /// Path of the redis-server binary
     #[arg(long, value_name = "PATH", default_value = redis::PROGRAM)]
     redis_server: PathBuf,
+    /// Path of a valkey-server binary, to compare with both peers and with the better one
+    #[arg(long, value_name = "PATH")]
+    valkey_server: Option<PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -90,11 +93,22 @@ enum Via {
     Gateway,
 }
 
+/// The target of a run.
+#[derive(Clone, Copy)]
+enum Side {
+    /// An index into `Sides::peers`.
+    Peer(usize),
+    Pontoon(Via),
+}
+
+const PEER_NAMES: [&str; 2] = ["redis", "valkey"];
+
 /// One run.
 struct Run {
     rate: f64,
     p50: f64,
     p99: f64,
+    p999: f64,
     kernel_syncs: Result<u64, String>,
     log_syncs: Option<(u64, u64)>,
     backlog: Option<(u64, u64)>,
@@ -106,8 +120,8 @@ struct Run {
 /// All that runs.
 struct Sides {
     pontoon: Pontoon,
-    redis: Redis,
-    replicas: Vec<Redis>,
+    /// Each peer's primary, followed by its replicas.
+    peers: Vec<Vec<Redis>>,
     scratch: Scratch,
 }
 
@@ -119,34 +133,45 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         "--pipeline times --value-size is {widest} bytes, but the limit is {BATCH_LEN_MAX}"
     );
     let scratch = args.place.scratch()?;
-    let runs = args.mix.len() * args.pipeline.len() * (1 + args.via.len());
+    let programs: Vec<_> = [&args.redis_server]
+        .into_iter()
+        .chain(&args.valkey_server)
+        .collect();
+    let runs = args.mix.len() * args.pipeline.len() * (programs.len() + args.via.len());
     let seconds = runs as u64 * u64::from(args.pairs) * (args.duration + args.warm_up);
     progress!(
         "this takes about {} min, plus the time to load the keys",
         seconds.div_ceil(60)
     );
 
-    let redis = Redis::start(&args.redis_server, &scratch.folder("redis")?, None).await?;
-    let mut replicas = Vec::new();
-    if args.peer == Peer::RedisReplicas {
-        for name in ["replica-1", "replica-2"] {
-            let dir = scratch.folder(name)?;
-            replicas.push(Redis::start(&args.redis_server, &dir, Some(&redis)).await?);
+    let (mut peers, mut versions) = (Vec::new(), Vec::new());
+    for (program, name) in programs.into_iter().zip(PEER_NAMES) {
+        let mut servers = Vec::new();
+        let count = if args.peer == Peer::RedisReplicas {
+            3
+        } else {
+            1
+        };
+        for number in 0..count {
+            let dir = scratch.folder(&format!("{name}-{number}"))?;
+            servers.push(Redis::start(program, &dir, servers.first()).await?);
         }
+        fill::fill(servers[0].target(), name, args.data).await?;
+        versions.push(servers[0].version().await?);
+        peers.push(servers);
     }
     let pontoon = Pontoon::start(&scratch.path.join("pontoon"), args.plan, &args.pontoon).await?;
     let mut sides = Sides {
         pontoon,
-        redis,
-        replicas,
+        peers,
         scratch,
     };
     let size = args.data.value_size as usize;
-    fill::fill(sides.redis.target(), "redis", args.data).await?;
     let leader = sides.pontoon.leader()?.1;
     fill::fill(&leader, "pontoon", args.data).await?;
 
-    let version = sides.redis.version().await?;
+    let (version, valkey_version) = (&versions[0], versions.get(1));
+    let valkey = valkey_version.map_or(String::new(), |v| format!(" and valkey-server {v}"));
     let (mut text, mut rows, mut sound) = (Vec::new(), Vec::new(), true);
     for mix in &args.mix {
         for pipeline in &args.pipeline {
@@ -170,7 +195,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         args.output,
         || {
             format!(
-                "Pontoon {} against redis-server {version} ({}), {CIPHER}, {} connections, values of {} bytes, {} keys\n\n{}",
+                "Pontoon {} against redis-server {version}{valkey} ({}), {CIPHER}, {} connections, values of {} bytes, {} keys\n\n{}",
                 args.plan.name(),
                 peer_text(args.peer),
                 args.connections,
@@ -182,7 +207,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         || {
             json!({
                 "plan": args.plan.name(), "unrestricted": args.pontoon.unrestricted,
-                "redis_version": version, "peer": peer_text(args.peer), "cipher": CIPHER,
+                "redis_version": version, "valkey_version": valkey_version,
+                "peer": peer_text(args.peer), "cipher": CIPHER,
                 "connections": args.connections, "value_size": args.data.value_size, "keys": args.data.keys,
                 "duration_s": args.duration, "warm_up_s": args.warm_up, "rows": rows, "sound": sound,
             })
@@ -211,8 +237,9 @@ async fn row(
     shape: Shape,
 ) -> anyhow::Result<(String, Value, bool)> {
     let title = format!("{} pipeline {}", shape.mix.name(), shape.pipeline);
-    let mut series: Vec<(Option<Via>, Vec<Run>)> = vec![(None, Vec::new())];
-    series.extend(args.via.iter().map(|v| (Some(*v), Vec::new())));
+    let mut series: Vec<(Side, Vec<Run>)> = vec![(Side::Peer(0), Vec::new())];
+    series.extend(args.via.iter().map(|v| (Side::Pontoon(*v), Vec::new())));
+    series.extend((1..sides.peers.len()).map(|peer| (Side::Peer(peer), Vec::new())));
     // In each pair, as all that is compared here: the machine is not as fast in one minute as in another.
     let mut limits = Vec::new();
     for pair in 0..args.pairs {
@@ -227,15 +254,15 @@ async fn row(
             order.reverse();
         }
         for at in order {
-            let (via, runs) = &mut series[at];
-            let run = measure(sides, *via, shape, u64::from(pair) + 1)
+            let (side, runs) = &mut series[at];
+            let run = measure(sides, *side, shape, u64::from(pair) + 1)
                 .await
-                .with_context(|| format!("{title}, {}", side_name(*via)))?;
+                .with_context(|| format!("{title}, {}", side_name(*side)))?;
             progress!(
                 "{title}: pair {} of {}: {} {}/s, p99 {} ms",
                 pair + 1,
                 args.pairs,
-                side_name(*via),
+                side_name(*side),
                 rate(run.rate),
                 ms(run.p99)
             );
@@ -278,7 +305,10 @@ async fn row(
     ];
     let mut docs = Vec::new();
     let redis = &series[0].1;
-    for (via, runs) in &series {
+    let (better_name, better) = better_peer(&series);
+    let mut verdicts = String::new();
+    for (side, runs) in &series {
+        let is_compared = !matches!(side, Side::Peer(0));
         let ratio =
             |of: fn(&Run) -> f64| Spread::of_ratios(runs.iter().map(of).zip(redis.iter().map(of)));
         let median =
@@ -290,17 +320,27 @@ async fn row(
         );
         let shown = |s: Option<Spread>| s.map_or("-".to_string(), |s| s.text());
         cells.push(vec![
-            side_name(*via).to_string(),
+            side_name(*side).to_string(),
             rate(median(|r| r.rate)),
-            shown(ratios.filter(|_| via.is_some())),
+            shown(ratios.filter(|_| is_compared)),
             ms(median(|r| r.p50)),
             ms(median(|r| r.p99)),
-            shown(tail.filter(|_| via.is_some())),
+            shown(tail.filter(|_| is_compared)),
             syncs.map_or("-".to_string(), |s| format!("{:.1}", s.median)),
             format!("{:.1}", median(|r| r.cpu_us)),
         ]);
+        let figures: [fn(&Run) -> f64; 3] = [|r| r.rate, |r| r.p99, |r| r.p999];
+        let to_better =
+            figures.map(|of| Spread::of_ratios(runs.iter().map(of).zip(better.iter().map(of))));
+        if matches!(side, Side::Pontoon(_)) {
+            let (name, [rate, p99, p999]) = (side_name(*side), to_better.map(shown));
+            verdicts +=
+                &format!("\n  {name} / {better_name}: rate {rate}, p99 {p99}, p99.9 {p999}");
+        }
+        let [to_rate, to_p99, to_p999] = to_better.map(|s| s.map(|s| s.json()));
         docs.push(json!({
-            "side": side_name(*via), "rate": rounded(median(|r| r.rate)), "ratio": ratios.map(|s| s.json()),
+            "to_better_peer": { "peer": better_name, "rate": to_rate, "p99": to_p99, "p999": to_p999 },
+            "side": side_name(*side), "rate": rounded(median(|r| r.rate)), "ratio": ratios.map(|s| s.json()),
             "p50_us": median(|r| r.p50), "p99_us": median(|r| r.p99), "p99_ratio": tail.map(|s| s.json()),
             "runs": runs.iter().map(run_json).collect::<Vec<_>>(),
         }));
@@ -310,7 +350,7 @@ async fn row(
         .flat_map(|(_, runs)| runs)
         .find_map(|r| r.kernel_syncs.as_ref().err());
     let mut lines = format!(
-        "{title}\n{}\n  load generator: {}/s against a no-op server, headroom {headroom:.2}",
+        "{title}\n{}{verdicts}\n  load generator: {}/s against a no-op server, headroom {headroom:.2}",
         table(&cells),
         rate(limit)
     );
@@ -327,11 +367,22 @@ async fn row(
     Ok((lines, doc, wrong.is_empty()))
 }
 
-fn side_name(via: Option<Via>) -> &'static str {
-    match via {
-        None => "redis",
-        Some(Via::Leader) => "pontoon, leader",
-        Some(Via::Gateway) => "pontoon, gateway",
+/// The peer with the highest median rate, and its runs.
+fn better_peer(series: &[(Side, Vec<Run>)]) -> (&'static str, &[Run]) {
+    let median = |runs: &[Run]| Spread::of(runs.iter().map(|r| r.rate)).map_or(0.0, |s| s.median);
+    let peers = series
+        .iter()
+        .filter(|(side, _)| matches!(side, Side::Peer(_)));
+    let better = peers.max_by(|a, b| median(&a.1).total_cmp(&median(&b.1)));
+    let (side, runs) = better.unwrap_or(&series[0]);
+    (side_name(*side), runs)
+}
+
+fn side_name(side: Side) -> &'static str {
+    match side {
+        Side::Peer(peer) => PEER_NAMES[peer],
+        Side::Pontoon(Via::Leader) => "pontoon, leader",
+        Side::Pontoon(Via::Gateway) => "pontoon, gateway",
     }
 }
 
@@ -341,7 +392,7 @@ fn per_thousand(count: u64, replies: u64) -> f64 {
 
 fn run_json(r: &Run) -> Value {
     json!({
-        "rate": rounded(r.rate), "p50_us": r.p50, "p99_us": r.p99, "replies": r.replies,
+        "rate": rounded(r.rate), "p50_us": r.p50, "p99_us": r.p99, "p999_us": r.p999, "replies": r.replies,
         "syncs": r.kernel_syncs.as_ref().ok(), "log_syncs_leader": r.log_syncs.map(|s| s.0),
         "log_syncs_all": r.log_syncs.map(|s| s.1), "backlog_start": r.backlog.map(|b| b.0),
         "backlog_end": r.backlog.map(|b| b.1), "server_cpu_us_per_reply": rounded(r.cpu_us),
@@ -350,39 +401,36 @@ fn run_json(r: &Run) -> Value {
 }
 
 /// One run against one side, when neither side has anything left to do.
-async fn measure(
-    sides: &mut Sides,
-    via: Option<Via>,
-    shape: Shape,
-    seed: u64,
-) -> anyhow::Result<Run> {
-    sides.redis.settled().await?;
+async fn measure(sides: &mut Sides, side: Side, shape: Shape, seed: u64) -> anyhow::Result<Run> {
+    for servers in &mut sides.peers {
+        servers[0].settled().await?;
+    }
     sides.pontoon.settled().await?;
-    let target: Target = match via {
-        None => sides.redis.target().clone(),
-        Some(Via::Leader) => sides.pontoon.leader()?.1,
-        Some(Via::Gateway) => sides.pontoon.gateway()?,
+    let (target, pids): (Target, Vec<u32>) = match side {
+        Side::Peer(peer) => {
+            let servers = &sides.peers[peer];
+            (
+                servers[0].target().clone(),
+                servers.iter().map(Redis::pid).collect(),
+            )
+        }
+        Side::Pontoon(Via::Leader) => (sides.pontoon.leader()?.1, sides.pontoon.pids(false)?),
+        Side::Pontoon(Via::Gateway) => (sides.pontoon.gateway()?, sides.pontoon.pids(true)?),
     };
-    let pids = match via {
-        None => std::iter::once(&sides.redis)
-            .chain(&sides.replicas)
-            .map(Redis::pid)
-            .collect(),
-        Some(via) => sides.pontoon.pids(via == Via::Gateway)?,
-    };
+    let is_pontoon = matches!(side, Side::Pontoon(_));
     let mut load = Load::begin(target, shape, seed)?;
     let from = load.began().await? + shape.warm_up;
     tokio::time::sleep_until(from.into()).await;
     let counting = Counting::begin(&pids, &sides.scratch.path);
     let cpu = process::cpu_seconds(&pids);
-    let before = if via.is_some() {
+    let before = if is_pontoon {
         Some(sides.pontoon.counts().await?)
     } else {
         None
     };
     tokio::time::sleep_until((from + shape.duration).into()).await;
     let cpu = process::cpu_seconds(&pids) - cpu;
-    let after = if via.is_some() {
+    let after = if is_pontoon {
         Some(sides.pontoon.counts().await?)
     } else {
         None
@@ -396,6 +444,7 @@ async fn measure(
         rate: measured.rate(),
         p50: measured.percentile(50.0),
         p99: measured.percentile(99.0),
+        p999: measured.percentile(99.9),
         kernel_syncs,
         log_syncs: both.map(|(a, b)| {
             (

@@ -9,8 +9,8 @@
 //!
 //! `load` generates the requests of a `workload`, using `tls_stream` and `replies`; `noop_server`
 //! measures the generator's own limit. `cluster` and `redis` run the two sides, which `compare`,
-//! `memory` and `restart` compare. `failover`, `join`, `backup` and `export` measure Pontoon alone,
-//! the last three through `impact`.
+//! `memory`, `restart`, `scripts` and `field_expiry` compare. `failover`, `zones`, `catch_up`,
+//! `join`, `backup` and `export` measure Pontoon alone, the last three through `impact`.
 
 /// Tells whoever waits what goes on, on standard error.
 macro_rules! progress {
@@ -18,9 +18,11 @@ macro_rules! progress {
 }
 
 mod backup;
+mod catch_up;
 mod client;
 mod cluster;
 mod compare;
+mod delay_proxy;
 mod export;
 mod failover;
 mod field_expiry;
@@ -34,11 +36,13 @@ mod process;
 mod redis;
 mod replies;
 mod restart;
+mod scripts;
 mod stats;
 mod syncs;
 mod tls_stream;
 mod workdir;
 mod workload;
+mod zones;
 
 use std::time::{Duration, Instant};
 
@@ -46,9 +50,9 @@ use anyhow::{bail, ensure};
 
 use pontoon_term::{ExitStatus, shutdown_signal};
 
-/// Benchmark Pontoon against Redis on this machine
+/// Benchmark Pontoon against Redis and Valkey on this machine
 ///
-/// Both get the same load in alternation, over TLS and on the same disk. Each combination of --mix
+/// All get the same load in alternation, over TLS and on the same disk. Each combination of --mix
 /// and --pipeline is measured in pairs of runs, and the median ratio of the pairs is reported with
 /// its minimum and maximum.
 ///
@@ -63,6 +67,10 @@ Examples:
   pontoon bench --mix set --pipeline 16 --duration 10 --warm-up 3 --pairs 3
   pontoon bench --plan premium --peer redis-replicas --dir /var/tmp \\
       --output json
+  pontoon bench --valkey-server valkey-server      compare with both peers
+  pontoon bench scripts               compare the speed of Lua scripts
+  pontoon bench zones                 measure write latency over delayed links
+  pontoon bench catch-up              restart a standby under peak writes
   pontoon bench memory                compare memory use with a million keys
   pontoon bench restart               compare recovery time after kill -9
   pontoon bench failover --count 20   measure failover time
@@ -88,6 +96,9 @@ enum What {
     Backup(backup::Args),
     Export(export::Args),
     FieldExpiry(field_expiry::Args),
+    Scripts(scripts::Args),
+    Zones(zones::Args),
+    CatchUp(catch_up::Args),
 }
 
 /// Carries it out.
@@ -103,6 +114,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(What::Backup(args)) => backup::run(args).await,
                 Some(What::Export(args)) => export::run(args).await,
                 Some(What::FieldExpiry(args)) => field_expiry::run(args).await,
+                Some(What::Scripts(args)) => scripts::run(args).await,
+                Some(What::Zones(args)) => zones::run(args).await,
+                Some(What::CatchUp(args)) => catch_up::run(args).await,
             }
         };
         tokio::select! {

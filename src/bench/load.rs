@@ -54,6 +54,9 @@ pub struct Measured {
     pub seconds: f64,
     /// Latencies, microseconds.
     pub latency: Histogram<u64>,
+    /// The same from the actual send. At a fixed rate, this leaves out the lateness of the
+    /// generator's timer, which is about a millisecond.
+    pub from_send: Histogram<u64>,
     /// The share of one core that the generator used.
     pub generator_cpu: f64,
     /// The share of this machine's processor time that its host gave to others.
@@ -182,6 +185,8 @@ struct Tally {
     until: Instant,
     replies: u64,
     latency: Histogram<u64>,
+    /// Recorded only at a fixed rate.
+    from_send: Histogram<u64>,
 }
 
 /// Connects, sends, and counts.
@@ -216,6 +221,7 @@ async fn drive(
         until,
         replies: 0,
         latency: latencies(),
+        from_send: latencies(),
     }));
     let requests = Rc::new(Requests::new(shape.mix, shape.value_size, shape.keys));
     let _ = tell_began.send(began);
@@ -274,6 +280,7 @@ async fn drive(
         replies: tally.replies,
         seconds,
         latency: tally.latency.clone(),
+        from_send: every.map_or(&tally.latency, |_| &tally.from_send).clone(),
         generator_cpu: cpu.as_secs_f64() / seconds,
         stolen: stolen / seconds,
     })
@@ -316,6 +323,7 @@ impl Session {
                     at
                 }
             };
+            let actually_sent = self.due.map(|_| Instant::now());
             self.pipe.send(&batch).await?;
             let mut left = self.pipeline;
             while left > 0 {
@@ -335,6 +343,11 @@ impl Session {
                     tally.replies += came;
                     let us = (now - sent).as_micros() as u64;
                     tally.latency.saturating_record_n(us.max(1), came);
+                    if let Some(sent) = actually_sent {
+                        tally
+                            .from_send
+                            .saturating_record_n((now - sent).as_micros() as u64, came);
+                    }
                 }
             }
             if let Some(error) = counter.first_error() {
@@ -369,6 +382,7 @@ mod tests {
         latency.saturating_record_n(5_000, 19);
         latency.saturating_record_n(900_000_000, 1);
         let measured = Measured {
+            from_send: latencies(),
             replies: 1000,
             seconds: 2.0,
             latency,

@@ -3,6 +3,7 @@
 //!
 //! "Settled" is the memory of a process after its store has written everything and an idle period
 //! has passed. "Peak" is its maximum at any time, including while the keys were loaded.
+//! "Private" is the settled memory without mapped files.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use pontoon_term::table;
 use pontoon_term::{ExitStatus, Output, print};
 
 use super::cluster::{self, Pontoon};
-use super::process::resident;
+use super::process::{private, resident};
 use super::redis::{self, Redis};
 use super::stats::rounded;
 use super::workdir::WorkDir;
@@ -57,6 +58,7 @@ struct Side {
     empty: u64,
     settled: u64,
     peak: u64,
+    private: u64,
 }
 
 /// Carries it out.
@@ -88,6 +90,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             empty,
             settled,
             peak,
+            private: private(pid)?,
         });
     }
     let keys = Client::connect(&pontoon.gateway()?)
@@ -112,6 +115,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             "peak MiB",
             "ratio",
             "bytes/key",
+            "private MiB",
+            "ratio",
         ]
         .map(String::from)
         .to_vec(),
@@ -122,6 +127,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             ratio(side.settled, reference.0),
             ratio(side.peak, reference.1),
         );
+        let private = ratio(side.private, sides[0].private);
         let per_key = side.settled.saturating_sub(side.empty) / args.data.keys;
         cells.push(vec![
             side.name.clone(),
@@ -131,10 +137,13 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             mib(side.peak),
             format!("{peak:.2}"),
             per_key.to_string(),
+            mib(side.private),
+            format!("{private:.2}"),
         ]);
         docs.push(json!({
             "side": side.name, "empty_bytes": side.empty, "settled_bytes": side.settled, "peak_bytes": side.peak,
             "settled_ratio": rounded(settled), "peak_ratio": rounded(peak), "bytes_per_key": per_key,
+            "private_bytes": side.private, "private_ratio": rounded(private),
         }));
     }
     print(

@@ -118,9 +118,18 @@ pub fn signal_pid(pid: u32, signal: Signal) {
 /// # Errors
 /// When there is no such process.
 pub fn resident(pid: u32) -> anyhow::Result<(u64, u64)> {
+    Ok((status_bytes(pid, "VmRSS")?, status_bytes(pid, "VmHWM")?))
+}
+
+/// Resident bytes without mapped files, such as the binary, which the kernel shares and can reclaim.
+pub fn private(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "RssAnon")
+}
+
+fn status_bytes(pid: u32, name: &str) -> anyhow::Result<u64> {
     let path = format!("/proc/{pid}/status");
     let status = std::fs::read_to_string(&path).context(path)?;
-    let field = |name: &str| {
+    let field = || {
         let line = status.lines().find_map(|l| l.strip_prefix(name))?;
         let kib: u64 = line
             .trim_start_matches(':')
@@ -130,8 +139,7 @@ pub fn resident(pid: u32) -> anyhow::Result<(u64, u64)> {
             .ok()?;
         Some(kib * 1024)
     };
-    let both = field("VmRSS").zip(field("VmHWM"));
-    both.with_context(|| format!("cannot read the memory usage of process {pid}"))
+    field().with_context(|| format!("cannot read the memory usage of process {pid}"))
 }
 
 /// The processor time that processes have used, seconds.

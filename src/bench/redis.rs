@@ -1,4 +1,4 @@
-//! The Redis side of a comparison: Debian's `redis-server`, with TLS only and an append-only file
+//! The Redis side of a comparison: Redis or Valkey, with TLS only and an append-only file
 //! that is synced before each reply.
 
 use std::net::SocketAddr;
@@ -94,7 +94,9 @@ impl Redis {
     /// When it does not answer.
     pub async fn version(&self) -> anyhow::Result<String> {
         let mut client = Client::connect(&self.target).await?;
-        let version = client.info("redis_version").await?;
+        // Valkey also reports the Redis version that it is compatible with.
+        let valkey = client.info("valkey_version").await?;
+        let version = valkey.or(client.info("redis_version").await?);
         Ok(version.unwrap_or_else(|| "unknown".into()))
     }
 
