@@ -160,7 +160,7 @@ const SHOW: &str = "local t = {3, 1, 'b', 2.5}
     end";
 const TEXT: &str = "'[ab1 ()]{0,8}'";
 const PATTERN: &str =
-    r"'\^?(([ab1.]|%[adsW1]|\[\^?a-b\]|%b\(\)|%f\[a\]|\((a|.-|%d\*|)\))[-+*?]?|[()%\[]){0,3}\$?'";
+    r"'\^?(([ab1.]|%[adsW1]|\[\^?a-b\]|%b\(\)|%f\[a\]|\((a|\.-|%d\*|)\))[-+*?]?|[()%\[]){0,3}\$?'";
 const NUMBER: &str = "(nil|-?[0-3]|5|'2'|1\\.5)";
 
 fn calls() -> impl Strategy<Value = String> {
