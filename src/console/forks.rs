@@ -187,7 +187,9 @@ impl Console {
                 asked.new.name
             );
             self.tell(&asked, &asked.source, "fork", &text);
-            drop(self.make(id, asked));
+            // The receiver is dropped first, so that even an immediate failure becomes an event.
+            let (answer, _) = oneshot::channel();
+            self.spawn_fork(id, asked, answer);
         }
         Ok(())
     }
@@ -233,6 +235,17 @@ impl Console {
         asked: Asked,
     ) -> oneshot::Receiver<Result<Forked, Error>> {
         let (answer, answered) = oneshot::channel();
+        self.spawn_fork(id, asked, answer);
+        answered
+    }
+
+    /// Creates the fork in the background. A failure that cannot be sent is recorded as an event.
+    fn spawn_fork(
+        self: &Arc<Self>,
+        id: String,
+        asked: Asked,
+        answer: oneshot::Sender<Result<Forked, Error>>,
+    ) {
         let console = self.clone();
         let shown = Shown::new(self, &id, &asked.source, &asked.new.name);
         tokio::spawn(async move {
@@ -251,7 +264,6 @@ impl Console {
             }
             console.ended(&setting(&id));
         });
-        answered
     }
 
     async fn made(self: &Arc<Self>, new: &str, asked: &Asked) -> Result<Forked, Error> {
