@@ -190,8 +190,8 @@ impl Pair<'_> {
                     let ids = <[Reply; 2]>::from(other.both(&["CLIENT", "ID"])?).map(id);
                     other.pontoon.send(&sent)?;
                     other.redis.send(piece)?;
-                    begun(&mut self.pontoon, &ids[0])?;
-                    begun(&mut self.redis, &ids[1])?;
+                    wait_until_started(&mut self.pontoon, &ids[0])?;
+                    wait_until_started(&mut self.redis, &ids[1])?;
                     blocked = Some((piece.to_vec(), ids));
                     tally.count(piece, &[]);
                     continue;
@@ -362,8 +362,8 @@ fn name(request: &[Vec<u8>]) -> String {
     String::from_utf8_lossy(&request[0]).to_uppercase()
 }
 
-/// Waits until the client with that id has begun its command: it waits, or was served.
-fn begun(conn: &mut Conn, id: &str) -> anyhow::Result<()> {
+/// Waits until the command of the client with that ID is blocked or has finished.
+fn wait_until_started(conn: &mut Conn, id: &str) -> anyhow::Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
         let list = conn.words(&["CLIENT", "LIST", "ID", id])?.text;
