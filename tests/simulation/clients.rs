@@ -20,6 +20,7 @@ use pontoon_resp::{Value, parse_value};
 
 use crate::hash_fields;
 use crate::invariants::{mark, marks};
+use crate::leases;
 use crate::messages;
 use crate::model::{self, NEVER, Op, Operation, Reply};
 use crate::multi_key::{self, Together};
@@ -137,6 +138,7 @@ impl Clients {
             let number = CLIENTS + 2 + multi_key::CLIENTS + number;
             local.spawn_local(hash_fields::run(client(number)));
         }
+        leases::start(&local, || client(CLIENTS));
         Clients {
             runtime,
             local,
@@ -260,6 +262,10 @@ impl Client {
             let seen = &mut *self.seen.lock();
             seen.nodes[seen.rng.random_range(0..seen.nodes.len())]
         };
+        self.connect_to(node).await
+    }
+
+    pub async fn connect_to(&mut self, node: u64) -> io::Result<()> {
         let stream = self.net.client(node).await?;
         self.stream = Some((node, stream, Vec::new()));
         let auth = request(&[b"AUTH", b"secret"]);

@@ -11,6 +11,7 @@ mod durable;
 mod faults;
 mod hash_fields;
 mod invariants;
+mod leases;
 mod messages;
 mod multi_key;
 mod net;

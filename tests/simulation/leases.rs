@@ -1,0 +1,88 @@
+//! Clients that look for stale reads at a leader that has been replaced.
+//!
+//! The other clients rarely find one: at a leader that is cut off, they soon wait for a write of
+//! their own, and a read of a key with an uncommitted write waits for that write. Here one writer
+//! moves on quickly to another key and node. One reader stays at each node and reads only the key
+//! that was acknowledged last, so nothing but the lease holds its read back.
+//!
+//! Invariant: a read returns at least the count that was acknowledged before the read was sent.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::LocalSet;
+use tokio::time::{sleep, timeout};
+
+use pontoon_resp::Value;
+
+use crate::clients::{Client, PATIENCE, request};
+
+const READERS: usize = 3;
+const KEYS: usize = 32;
+const INTERVAL: Duration = Duration::from_millis(40);
+/// Shorter than an election, so that the writer finds a new leader soon.
+const WRITE_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// The number of the key that was last acknowledged, and its count.
+type Latest = Rc<Cell<Option<(usize, i64)>>>;
+
+pub fn start(tasks: &LocalSet, client: impl Fn() -> Client) {
+    let latest = Latest::default();
+    for place in 0..READERS {
+        tasks.spawn_local(read(client(), place, latest.clone()));
+    }
+    tasks.spawn_local(write(client(), latest));
+}
+
+fn command(name: &[u8], key: usize) -> Vec<u8> {
+    request(&[name, format!("lease-{key}").as_bytes()])
+}
+
+async fn write(mut client: Client, latest: Latest) {
+    for key in (0..KEYS).cycle() {
+        sleep(INTERVAL).await;
+        if client.seen.lock().stop {
+            return;
+        }
+        let increment = async {
+            if client.stream.is_none() {
+                client.connect().await?;
+            }
+            client.told(&command(b"INCR", key)).await
+        };
+        match timeout(WRITE_TIMEOUT, increment).await {
+            Ok(Ok(Value::Int(count))) => latest.set(Some((key, count))),
+            _ => client.stream = None,
+        }
+    }
+}
+
+/// Reads at the node that has this place in the clients' list.
+async fn read(mut client: Client, place: usize, latest: Latest) {
+    while !client.seen.lock().stop {
+        sleep(INTERVAL).await;
+        let Some(node) = client.seen.lock().nodes.get(place).copied() else {
+            continue;
+        };
+        if client.stream.is_none() && client.connect_to(node).await.is_err() {
+            continue;
+        }
+        let Some((key, acknowledged)) = latest.get() else {
+            continue;
+        };
+        let count = match timeout(PATIENCE, client.told(&command(b"GET", key))).await {
+            Ok(Ok(Value::Bulk(text))) => String::from_utf8_lossy(&text).parse().unwrap_or(0),
+            Ok(Ok(_)) => 0,
+            _ => {
+                client.stream = None;
+                continue;
+            }
+        };
+        if count < acknowledged {
+            client.seen.lock().wrong.push(format!(
+                "linearizable: node {node} read {count} from lease-{key} after {acknowledged} was acknowledged"
+            ));
+        }
+    }
+}
