@@ -17,6 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+/// The unit in which file systems read and write, in bytes.
+pub(super) const PAGE: u32 = 4096;
+
 /// The one that writes.
 pub(super) struct Writer {
     shared: Arc<Shared>,
@@ -213,15 +216,20 @@ impl Writer {
         if self.buf.is_empty() {
             return Ok(());
         }
+        // Before it changes part of a page that is not cached, the kernel reads that page from disk.
+        // The rest of the segment is zeros, so filling the last page with zeros changes nothing.
+        let len = self.buf.len() as u64;
+        let end = self.pos.next_multiple_of(PAGE).min(self.header.len);
+        self.buf.resize((end - self.buf_at) as usize, 0);
         let disk = &self.shared.options.disk;
         disk.write_at(&self.file, &self.path, &self.buf, u64::from(self.buf_at))?;
         let written = &self.shared.counters.bytes_written;
-        written.fetch_add(self.buf.len() as u64, Ordering::Relaxed);
+        written.fetch_add(len, Ordering::Relaxed);
         let half_used = self.pos > self.header.len / 2;
         let counters = &self.shared.counters;
         counters.half_used.store(half_used, Ordering::Relaxed);
         // What is written here is soon written to the store once more, however busy the keeper is.
-        self.unlooked += self.buf.len() as u64;
+        self.unlooked += len;
         if self.unlooked >= limits::LOG_LOOK_LEN {
             self.unlooked = 0;
             segment_manager::check_space(&self.shared);

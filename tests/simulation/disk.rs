@@ -110,13 +110,16 @@ impl SimDisk {
         }
         let kept = inner.rng.random_range(0..=100);
         for (path, sectors) in std::mem::take(&mut inner.before) {
-            let Ok(file) = File::options().write(true).open(&path) else {
+            let Ok(file) = File::options().read(true).write(true).open(&path) else {
                 continue;
             };
             let mut lost = Vec::new();
             for (sector, bytes) in sectors {
                 if inner.rng.random_range(0..100) >= kept {
-                    inner.lost += 1;
+                    // The loss of a sector that holds only padding tests nothing.
+                    let mut written = vec![0; bytes.len()];
+                    let _ = file.read_exact_at(&mut written, sector * SECTOR);
+                    inner.lost += u64::from(written != bytes);
                     lost.push(sector);
                     file.write_all_at(&bytes, sector * SECTOR)
                         .expect("a file in memory");

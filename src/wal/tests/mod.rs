@@ -424,3 +424,26 @@ fn a_closed_log_refuses_and_one_process_has_it() {
     };
     assert!(matches!(Log::open(dir.path(), odd), Err(Error::Options(_))));
 }
+
+#[test]
+fn writes_end_at_a_page_boundary_and_entries_survive_the_padding() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Seen>::default());
+    let log = Log::open(dir.path(), options(&disk)).unwrap();
+    let (tell, ends) = mpsc::channel();
+    *disk.before.lock() = Some(Box::new(move |_, files| {
+        for (offset, bytes) in files.values().flat_map(|image| &image.pending) {
+            let _ = tell.send(offset + bytes.len() as u64);
+        }
+    }));
+    let entries: Vec<_> = (1..40).map(|i| entry(1, i, i as usize * 211)).collect();
+    for entry in &entries {
+        append(&log, vec![entry.clone()]);
+    }
+    drop(log);
+    let ends: Vec<u64> = ends.try_iter().collect();
+    assert!(ends.len() >= entries.len());
+    let is_aligned = |end: &u64| end.is_multiple_of(writer::PAGE.into());
+    assert!(ends.iter().all(is_aligned), "{ends:?}");
+    let log = Log::open(dir.path(), options(&disk)).unwrap();
+    assert_eq!(all(&log), entries);
+}
