@@ -17,6 +17,7 @@ pub mod input;
 pub mod limits;
 pub mod lock_file;
 pub mod memory;
+pub mod prefetch;
 pub mod preflight;
 pub mod rlimit;
 pub mod secret;

@@ -178,7 +178,15 @@ impl WriteBatch {
         self.read(offset).0
     }
 
-    /// Reads a byte of each of the first cache lines of the row at an offset, so that they are near when it is read.
+    /// Prefetches the start of the row at an offset.
+    #[inline]
+    pub fn prefetch(&self, offset: usize) {
+        const LEN_MAX: usize = 192;
+        let row = &self.bytes[offset..];
+        crate::prefetch::prefetch(&row[..row.len().min(LEN_MAX)]);
+    }
+
+    /// Like [`Self::prefetch`], but waits for the memory. Kept because it is public.
     pub fn first_bytes(&self, offset: usize) -> u8 {
         const CACHE_LINE: usize = 64;
         const LINES: usize = 3;

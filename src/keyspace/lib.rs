@@ -260,22 +260,18 @@ impl Keyspace {
             .map(|e| &mut **e)
     }
 
-    /// Has the memory of keys with these hashes, and of their values, come into the processor's caches: one behind the other
-    /// each would be waited for, so they are asked for together.
+    /// Prefetches the keys with these hashes and their values, so that the cache misses overlap.
     pub fn fetch(&self, db: u32, hashes: &[u64]) {
         let table = &self.db(db).table;
         let places = table.guess(hashes);
-        let mut seen = 0u64;
         for place in &places {
-            seen ^= u64::from(table.at(*place).access);
+            pontoon_common::prefetch::prefetch::<Entry>(table.at(*place));
         }
         for place in &places {
             if let Value::Str(value) = &table.at(*place).value {
-                seen ^= value.fetch();
+                value.prefetch();
             }
         }
-        // It is for the reading alone.
-        std::hint::black_box(seen);
     }
 
     /// Keys in all databases.

@@ -424,6 +424,12 @@ impl ReplyBuffer {
                 .extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
             return;
         }
+        if (100..1000).contains(&value) {
+            let [a, b, c] = [100, 10, 1].map(|unit| b'0' + (value / unit % 10) as u8);
+            self.buffer
+                .extend_from_slice(&[kind, a, b, c, b'\r', b'\n']);
+            return;
+        }
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(value).as_bytes();
         let mut line = [0; 24];

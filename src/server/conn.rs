@@ -365,6 +365,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     if self.stuck.is_some() {
                         continue;
                     }
+                    // The other ready connections execute before this one writes. Each phase then
+                    // finds its code in the cache, and a client is woken once for several replies.
+                    if ran {
+                        break;
+                    }
                 }
                 // Who waits is read from to notice that it left, and as much as it has pipelined: many a driver sends all its
                 // requests before it reads the first reply.
@@ -682,7 +687,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     break;
                 }
             }
-            let args = ahead.words(&self.input[at..]);
+            // Filled in place, because `collect` would copy the whole array.
+            let mut args = smallvec::SmallVec::<[&[u8]; 16]>::new();
+            args.extend(ahead.words(&self.input[at..]));
             if !args.is_empty() {
                 let (covered, index) = self.asked;
                 self.session.read_index = (at < covered).then_some(index);

@@ -19,8 +19,8 @@ const SMALL: usize = 4096;
 /// A buffer of copied batches is complete at this size, bytes.
 const BUFFER: usize = 1024 * 1024;
 
-/// Rows whose memory is asked for together.
-const AT_ONCE: usize = 16;
+/// How many rows ahead memory is prefetched: in key order, the rows are scattered.
+const PREFETCH_DISTANCE: usize = 8;
 
 /// The batches submitted since the last run, in order.
 #[derive(Debug, Default)]
@@ -143,8 +143,8 @@ impl WriteBuffer {
         let mut points = all.iter().enumerate().peekable();
         while let Some((at, slot)) = points.next() {
             background::step();
-            if at % AT_ONCE == 0 {
-                self.fetch(&all[at..all.len().min(at + AT_ONCE)]);
+            if let Some(later) = all.get(at + PREFETCH_DISTANCE) {
+                self.buffers[later.buffer()].prefetch(later.offset());
             }
             let key = self.key(slot);
             let next = points.peek();
@@ -214,12 +214,6 @@ impl WriteBuffer {
             }
         }
         (points, ranges)
-    }
-
-    /// Has the memory of rows come all at once: in the order of their keys they lie anywhere.
-    fn fetch(&self, slots: &[Slot]) {
-        let first = |slot: &Slot| self.buffers[slot.buffer()].first_bytes(slot.offset());
-        std::hint::black_box(slots.iter().fold(0, |seen, slot| seen ^ first(slot)));
     }
 
     fn at(&self, slot: &Slot) -> RowOp<'_> {

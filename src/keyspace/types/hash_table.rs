@@ -18,6 +18,7 @@ use rand::RngCore;
 use smallvec::SmallVec;
 
 use pontoon_common::background;
+use pontoon_common::prefetch::prefetch;
 
 use super::Seed;
 use super::chunked::Chunked;
@@ -36,8 +37,6 @@ const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;
 /// Parts that a table is built from, by the top bits of the hashes: sorting one stays within a processor's cache.
 pub const PARTS: usize = 1 << PARTS_BITS;
 const PARTS_BITS: u32 = 6;
-/// Tags in a cache line.
-const TAGS_OF_LINE: usize = 32;
 /// Tags compared at once.
 const TAGS_AT_ONCE: usize = 16;
 
@@ -114,27 +113,33 @@ impl<T: Keyed> Table<T> {
     /// or another item stand for it. Each step asks for the memory that the next one needs, of all hashes at once.
     pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
         let raw = &self.raw;
-        let mut buckets = SmallVec::<[u32; 16]>::new();
-        for hash in hashes {
-            buckets.extend(raw.directory.get(raw.slot(*hash)).copied());
-        }
-        let mut seen = 0;
-        for &bucket in &buckets {
-            let tags = &raw.buckets.at(bucket as usize).tags;
-            seen ^= tags.iter().step_by(TAGS_OF_LINE).fold(0, |a, b| a ^ b);
-            seen ^= tags.last().unwrap_or(&0);
-        }
-        std::hint::black_box(seen);
         let mut places = SmallVec::new();
-        for (hash, &bucket) in hashes.iter().zip(&buckets) {
-            let index = raw
-                .buckets
-                .at(bucket as usize)
-                .index(*hash as u16, |_| true);
-            places.extend(index.map(|index| Place {
-                bucket,
-                index: index as u32,
-            }));
+        if raw.directory.is_empty() {
+            return places;
+        }
+        let bucket_of = |hash: u64| {
+            let id = raw.directory[raw.slot(hash)];
+            (id, raw.buckets.at(id as usize))
+        };
+        for &hash in hashes {
+            prefetch(bucket_of(hash).1);
+        }
+        for &hash in hashes {
+            prefetch(&bucket_of(hash).1.tags[..]);
+        }
+        // A single key has no other keys' misses to overlap with, so its item is loaded with the tags.
+        if let [hash] = *hashes {
+            prefetch(&bucket_of(hash).1.items[..]);
+        }
+        for &hash in hashes {
+            let (id, bucket) = bucket_of(hash);
+            if let Some(index) = bucket.index(hash as u16, |_| true) {
+                prefetch(&bucket.items[index]);
+                places.push(Place {
+                    bucket: id,
+                    index: index as u32,
+                });
+            }
         }
         places
     }
@@ -319,29 +324,29 @@ impl<T> Bucket<T> {
     }
 
     fn index(&self, tag: u16, mut eq: impl FnMut(&T) -> bool) -> Option<usize> {
-        let mut chunks = self.tags.chunks_exact(TAGS_AT_ONCE);
+        let Some(last) = self.tags.len().checked_sub(TAGS_AT_ONCE) else {
+            return (0..self.tags.len()).find(|&i| self.tags[i] == tag && eq(&self.items[i]));
+        };
         let mut base = 0;
-        for chunk in &mut chunks {
-            // Written so that the compiler compares them all at once.
+        loop {
+            // The compiler compares them all at once, but only if every one is shifted.
             let mut matches = 0u32;
-            for (i, &other) in chunk.iter().enumerate() {
-                matches |= u32::from(other == tag) << i;
+            for (i, &other) in self.tags[base..][..TAGS_AT_ONCE].iter().enumerate() {
+                matches |= u32::from(other == tag) << (i + 1);
             }
             while matches != 0 {
-                let index = base + matches.trailing_zeros() as usize;
+                let index = base + matches.trailing_zeros() as usize - 1;
                 if eq(&self.items[index]) {
                     return Some(index);
                 }
                 matches &= matches - 1;
             }
-            base += TAGS_AT_ONCE;
-        }
-        for (i, &other) in chunks.remainder().iter().enumerate() {
-            if other == tag && eq(&self.items[base + i]) {
-                return Some(base + i);
+            if base == last {
+                return None;
             }
+            // The last group overlaps the one before it, so no tag is compared on its own.
+            base = last.min(base + TAGS_AT_ONCE);
         }
-        None
     }
 }
 

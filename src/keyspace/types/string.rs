@@ -6,6 +6,8 @@
 
 use std::sync::Arc;
 
+use pontoon_common::prefetch::prefetch;
+
 use super::size::{alloc_size, vec_bytes};
 use super::view::{View, parse_int};
 
@@ -81,7 +83,16 @@ impl Str {
         Self(Repr::Buffer(Box::new(bytes)))
     }
 
-    /// Reads of each cache line of a short value one byte, so that all of it is near when it is asked for.
+    /// Prefetches a short value, or the start of a longer one.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        const LEN_MAX: usize = 512;
+        if let Repr::Boxed(bytes) = &self.0 {
+            prefetch(&bytes[..bytes.len().min(LEN_MAX)]);
+        }
+    }
+
+    /// Loads a short value into the cache by reading it. Kept because it is public.
     pub fn fetch(&self) -> u64 {
         const CACHE_LINE: usize = 64;
         const LINES_MAX: usize = 8;

@@ -16,6 +16,8 @@ use pontoon_resp::{Parser, ProtocolError, Span};
 
 /// Requests read at once.
 const REQUESTS_MAX: usize = 16;
+/// A longer first argument takes more time to hash than a prefetch saves, and is often a script.
+const KEY_LEN_MAX: usize = 256;
 
 /// Requests that lie one behind the other in the buffer.
 #[derive(Default)]
@@ -65,7 +67,7 @@ impl Ahead {
                 self.read(parser, &buffer[at..], authenticated)?;
             }
         }
-        if self.now == 0 && self.requests.len() > 1 {
+        if self.now == 0 && !self.requests.is_empty() {
             self.fetch(&buffer[at..], keys);
         }
         Ok(!self.requests.is_empty())
@@ -112,6 +114,7 @@ impl Ahead {
         for request in &self.requests {
             if let Some(key) = self.spans[request.spans.clone()].get(1)
                 && request.unquoted.is_none()
+                && key.range().len() <= KEY_LEN_MAX
             {
                 hashes.push(keyspace.seed.hash(&buffer[at..][key.range()]));
             }
@@ -126,15 +129,16 @@ impl Ahead {
     }
 
     /// Its arguments; `buffer` begins with it. None at all for an empty line.
-    pub fn words<'b>(&'b self, buffer: &'b [u8]) -> SmallVec<[&'b [u8]; 16]> {
+    #[inline]
+    pub fn words<'b>(&'b self, buffer: &'b [u8]) -> impl Iterator<Item = &'b [u8]> {
         let request = &self.requests[self.now];
         let bytes = request.unquoted.as_deref().unwrap_or(buffer);
         let spans = &self.spans[request.spans.clone()];
-        spans.iter().map(|span| &bytes[span.range()]).collect()
+        spans.iter().map(|span| &bytes[span.range()])
     }
 
     /// The buffer's first `done` bytes ran: has the parser begin anew where more was read.
-    pub fn leave(self, parser: &mut Parser, done: usize) {
+    pub fn leave(&self, parser: &mut Parser, done: usize) {
         if done < self.end {
             parser.restart();
         }

@@ -1,0 +1,41 @@
+//! Asks the processor to load memory into its cache before the program needs it.
+//!
+//! An ordinary load holds up the instructions behind it, so few cache misses can overlap. A prefetch
+//! instruction does not.
+//!
+//! Invariant: every address comes from a reference, and the bytes at it are never interpreted.
+
+#![allow(unsafe_code)]
+
+const CACHE_LINE: usize = 64;
+
+/// Prefetches every cache line of `value`. The caller limits its size.
+#[inline]
+pub fn prefetch<T: ?Sized>(value: &T) {
+    let (start, len) = (std::ptr::from_ref(value).cast::<u8>(), size_of_val(value));
+    let mut offset = 0;
+    while offset < len {
+        line(start.wrapping_add(offset));
+        offset += CACHE_LINE;
+    }
+    // The value need not be aligned to a line, so its end may be in one more.
+    if len > align_of_val(value) {
+        line(start.wrapping_add(len - 1));
+    }
+}
+
+#[inline]
+fn line(address: *const u8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch never faults or changes memory, and every x86-64 processor has SSE.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch(address.cast(), std::arch::x86_64::_MM_HINT_T0);
+    }
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: a prefetch never faults or changes memory.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
+    }
+    // Other processors do without.
+    let _ = address;
+}
