@@ -1,6 +1,6 @@
 //! Asks the processor to load memory into its cache before the program needs it.
 //!
-//! An ordinary load holds up the instructions behind it, so few cache misses can overlap. A prefetch
+//! An ordinary load stalls the instructions after it, so few cache misses can overlap. A prefetch
 //! instruction does not.
 //!
 //! Invariant: every address comes from a reference, and the bytes at it are never interpreted.

@@ -3,7 +3,7 @@
 //! The other clients rarely find one: at a leader that is cut off, they soon wait for a write of
 //! their own, and a read of a key with an uncommitted write waits for that write. Here one writer
 //! moves on quickly to another key and node. One reader stays at each node and reads only the key
-//! that was acknowledged last, so nothing but the lease holds its read back.
+//! that was acknowledged last, so only the lease can delay its read.
 //!
 //! Invariant: a read returns at least the count that was acknowledged before the read was sent.
 
