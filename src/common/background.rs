@@ -12,24 +12,28 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinError;
 
-/// How much lower than others' threads rank that do what is not urgent.
+/// The nice value of threads whose work is not urgent.
 pub const NICENESS: i32 = 10;
 
-/// For how long work that is not urgent keeps a core before it asks who else wants it.
-const TURN: Duration = Duration::from_micros(150);
-/// Steps of such work between two looks at the clock.
+/// How long such work runs between two yields.
+const TURN_MIN: Duration = Duration::from_micros(150);
+const TURN_MAX: Duration = Duration::from_millis(10);
+/// It yields at most this many times as long as it runs.
+const YIELD_RATIO: u32 = 4;
+/// Steps of such work between two readings of the clock.
 const STEPS: u32 = 32;
 
-/// This thread ranks lower by so much from now on, and those that it begins. It cannot be taken back.
+/// Permanently lowers the priority of this thread, and of the threads that it starts later.
 pub fn lower_priority(niceness: i32) {
-    // Without it all works, less politely.
+    // A failure only costs clients some latency.
     let _ = rustix::process::nice(niceness);
 }
 
-/// To be called with each small step, a row say, of long work that is not urgent.
+/// Marks a small step, such as one row, of long work that is not urgent.
 ///
-/// A lower rank is a smaller share of the time, and no more: whoever has a core keeps it for its slice, some milliseconds (Linux's
-/// `sched-eevdf.rst`). A write wakes ten threads one after the other, and each of them may have to wait for that.
+/// A low priority only reduces a thread's share of the CPU. Once it runs, it keeps the core for a
+/// time slice of several milliseconds (Linux's `sched-eevdf.rst`). A write wakes ten threads in
+/// sequence, and each of them could have to wait that long.
 pub fn step() {
     thread_local!(static COUNT: Cell<u32> = const { Cell::new(0) });
     let count = COUNT.get().wrapping_add(1);
@@ -39,17 +43,25 @@ pub fn step() {
     }
 }
 
-/// The same after a step of some tens of microseconds or more.
+/// Like [`step`], for a step of tens of microseconds or more.
 pub fn maybe_yield() {
-    thread_local!(static SINCE: Cell<Instant> = Cell::new(Instant::now()));
-    if SINCE.get().elapsed() >= TURN {
+    thread_local!(static TURN_END: Cell<Instant> = Cell::new(Instant::now() + TURN_MIN));
+    let yielded = Instant::now();
+    if yielded >= TURN_END.get() {
         #[expect(
             clippy::disallowed_methods,
             reason = "it has work, and waits for nothing"
         )]
         std::thread::yield_now();
-        SINCE.set(Instant::now());
+        let resumed = Instant::now();
+        TURN_END.set(resumed + turn_after(resumed - yielded));
     }
+}
+
+/// How long to run after a yield that lasted for `waited`. A CPU-bound neighbor takes whole time
+/// slices at every yield, so fixed turns would leave the store 2% of a core.
+fn turn_after(waited: Duration) -> Duration {
+    (waited / YIELD_RATIO).clamp(TURN_MIN, TURN_MAX)
 }
 
 /// Where there are no threads: what log and store do on theirs is done by tasks, and this says how long each turn
@@ -99,5 +111,24 @@ pub fn in_place<T>(f: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(f),
         _ => f(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_keeps_a_fifth_of_a_core_beside_cpu_bound_threads() {
+        for waited in [1, 3, 12, 40].map(Duration::from_millis) {
+            let turn = turn_after(waited);
+            assert!(5 * turn >= turn + waited, "{turn:?} after {waited:?}");
+        }
+    }
+
+    #[test]
+    fn turns_stay_short_beside_requests_and_after_a_suspension() {
+        assert_eq!(turn_after(Duration::from_micros(300)), TURN_MIN);
+        assert_eq!(turn_after(Duration::from_secs(60)), TURN_MAX);
     }
 }
