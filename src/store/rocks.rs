@@ -455,7 +455,9 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     options.set_hard_pending_compaction_bytes_limit(0);
     options.set_target_file_size_base(FILE_BYTES);
     options.set_compaction_readahead_size(MERGE_READAHEAD);
-    options.set_max_background_jobs(2);
+    // One flush and two compactions. A compaction of all data takes longer the more there is, so a
+    // second one must merge the new runs meanwhile, or writes would stop at `STORE_RUNS_MAX`.
+    options.set_max_background_jobs(3);
     options.set_max_subcompactions(1);
     // The one place at which a merge calls us between its rows.
     options.set_compaction_filter("gives-way", |_: u32, _: &[u8], _: &[u8]| {
@@ -521,7 +523,43 @@ fn report(level: LogLevel, text: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
+
     use super::*;
+    use crate::WriteBatch;
+
+    #[test]
+    fn new_runs_are_merged_during_a_long_compaction() {
+        const TIMEOUT: Duration = Duration::from_secs(30);
+        let temp = tempfile::tempdir().unwrap();
+        Db::create(temp.path()).unwrap();
+        let gate = Arc::new(Mutex::new(()));
+        let (report, compacted) = mpsc::channel();
+        let (mut options, filter_gate) = (options(Arc::default()), gate.clone());
+        options.set_compaction_filter("gate", move |_: u32, key: &[u8], _: &[u8]| {
+            if key == b"old" || key == b"new" {
+                let _ = report.send(key.to_vec());
+            }
+            if key == b"old" {
+                drop(filter_gate.lock());
+            }
+            CompactionDecision::Keep
+        });
+        let db = DB::open(&options, temp.path()).unwrap();
+        let (db, _) = Db::checked(db, temp.path(), options, Arc::default()).unwrap();
+        // Dropped before the database, which waits for its compactions.
+        let _closed = gate.lock();
+        // The format record is a run too.
+        for (key, runs) in [(b"old", RUNS_TO_MERGE - 1), (b"new", RUNS_TO_MERGE + 4)] {
+            for _ in 0..runs {
+                let (mut rows, mut buffer) = (WriteBatch::new(), WriteBuffer::default());
+                rows.put(key, b"value");
+                buffer.push(rows);
+                db.write(&buffer, &Position::default(), &|| ()).unwrap();
+            }
+            assert_eq!(compacted.recv_timeout(TIMEOUT), Ok(key.to_vec()));
+        }
+    }
 
     #[test]
     fn a_merge_that_met_damage_says_where() {
