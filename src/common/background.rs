@@ -18,7 +18,7 @@ pub const NICENESS: i32 = 10;
 /// How long such work runs between two yields.
 const TURN_MIN: Duration = Duration::from_micros(150);
 const TURN_MAX: Duration = Duration::from_millis(10);
-/// It yields at most this many times as long as it runs.
+/// Within those limits, a turn lasts as long as the preceding yield divided by this.
 const YIELD_RATIO: u32 = 4;
 /// Steps of such work between two readings of the clock.
 const STEPS: u32 = 32;
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_keeps_a_fifth_of_a_core_beside_cpu_bound_threads() {
+    fn a_long_yield_is_followed_by_a_longer_turn() {
         for waited in [1, 3, 12, 40].map(Duration::from_millis) {
             let turn = turn_after(waited);
             assert!(5 * turn >= turn + waited, "{turn:?} after {waited:?}");

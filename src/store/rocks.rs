@@ -220,8 +220,8 @@ impl Db {
             .ingest_external_file_opts(&ingest, vec![&self.scratch])
     }
 
-    /// Opens the files that came and gives back those that were removed. Between two windows at most the result of one
-    /// merge comes, and none goes that came after the window before.
+    /// Holds new files open, and hands those that RocksDB removed to the delete scheduler. A file
+    /// that is created and removed between two calls is freed at once.
     fn look_at_files(&self) {
         let held = &mut *self.held.lock();
         for (_, file) in held.extract_if(|_, file| delete_scheduler::is_nameless(file)) {
