@@ -165,6 +165,9 @@ def test_rq_worker_survives_three_switchovers_each_followed_by_a_kill(new_cluste
     log = tmp_path / "worker.log"
     with log.open("wb") as output:
         command = [sys.executable, "-m", "rq.cli", "worker", "--url", url, "jobs"]
+        # The default worker forks for each job. If its subscriber thread is reconnecting just then,
+        # the child can inherit a held OpenSSL lock, and hangs before it sends anything.
+        command += ["--worker-class", "rq.worker.SpawnWorker"]
         worker = subprocess.Popen(command, stdout=output, stderr=output)
 
     def wait_for_worker(what, probe):
