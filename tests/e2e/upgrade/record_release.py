@@ -1,4 +1,4 @@
-"""Records the fixtures and the public surface of a release. Run it once, with its binary:
+"""Records the fixtures and the public surface of a release. Run it once, in its checkout:
 
     PONTOON_BIN=FILE PONTOON_RELEASE=COMMIT tests/e2e/run upgrade/record_release.py
 
@@ -8,8 +8,10 @@ record_rust_api.py does the same for the library. Recorded files never change.
 import json
 import lzma
 import os
+import shutil
 import signal
 import tarfile
+import time
 
 import pytest
 
@@ -19,10 +21,13 @@ from release_data import (
     API_TOKEN,
     MASTER_KEY,
     RELEASES,
+    edit_long_values,
     read_console,
     read_data,
+    read_history,
     read_rules,
     write_data,
+    write_expiring_fields,
 )
 
 # Keys, and files that a process writes again when it starts. Those name paths of this machine.
@@ -49,6 +54,10 @@ def save(release, name, directory, expected, left_out=LEFT_OUT):
     ) as archive:
         for path in sorted(directory.iterdir()):
             archive.add(path, path.name, filter=anonymous)
+    save_json(release, name, expected)
+
+
+def save_json(release, name, expected):
     (release / f"{name}.json").write_text(json.dumps(expected, indent=1, sort_keys=True) + "\n")
 
 
@@ -64,6 +73,7 @@ def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):
     backup = ["--dir", cluster.dir, "--store", archive, "--master-key", key]
 
     write_data(cluster, "stored")
+    write_expiring_fields(cluster, "stored")
     at_full_backup = read_data(cluster)
     pontoon("backup", "take", *backup)
     index = max(node["applied"] for node in cluster.admin("status")["nodes"])
@@ -71,6 +81,8 @@ def test_record_a_cluster_and_its_backups(release, new_cluster, tmp_path):
     cluster.stop()
     cluster.start()
     write_data(cluster, "logged")
+    write_expiring_fields(cluster, "logged")
+    edit_long_values(cluster, "stored", 2)
     pontoon("backup", "archive", *backup)
     data, rules, status = read_data(cluster), read_rules(cluster), cluster.status()
 
@@ -93,6 +105,17 @@ def test_record_a_console(release, new_console, tmp_path):
     (directory / "token").write_text(API_TOKEN)
     console = new_console(directory=directory)
     service_id = console.create("startup", "recorded")
+    service = console.service(service_id)
+    service.command("ACL", "SETUSER", "saved", "on", ">password", "~saved:*", "+get")
+    service.command("CONFIG", "SET", "slowlog-max-len", 77)
+    save_json(release, "restored-rules", read_rules(service))
+
+    def has_history():
+        service.client().set("key", "value")
+        service.client().get("key")
+        return sum("hour hit_rate" in point for point in read_history(console, service_id)) > 1
+
+    wait_for("two points of metric history", has_history)
     for method, route, body in [
         ("POST", "/members", {"name": "viewer", "role": "viewer"}),
         ("POST", "/tokens", {"name": "monitoring", "role": "viewer"}),
@@ -102,5 +125,8 @@ def test_record_a_console(release, new_console, tmp_path):
         assert status < 300, reply
     wait_for("power off", lambda: console.api("GET", "/services")[1][0]["health"] == "off")
     expected = read_console(console)
+    points = read_history(console, service_id)
+    save_json(release, "history", {"time": int(time.time()), "points": points})
     console.stop()
+    shutil.copyfile(service.dir / "rules.json", release / "rules.json")
     save(release, "console", directory, expected, [*LEFT_OUT, "services"])

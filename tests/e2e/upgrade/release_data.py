@@ -10,6 +10,7 @@ RELEASES = Path(__file__).parents[1] / "releases"
 MASTER_KEY = "0f" * 32
 API_TOKEN = "token-of-the-release-fixtures"
 YEAR_2100_MS = 4_102_444_800_000
+STRING_LENGTHS = [1000, 4096, 12_000, 16_384, 16_385, 65_536, 150_000]
 CONSOLE_ROUTES = ["/organizations", "/members", "/tokens"]
 
 
@@ -47,6 +48,8 @@ def write_data(service, tag):
         run("ZADD", f"{tag}:large-zset", *pairs)
         run("SADD", f"{tag}:large-set", *large)
         run("RPUSH", f"{tag}:large-list", *large)
+    write_long_values(service, tag)
+    edit_long_values(service, tag, 1)
     service.client(db=5).set("flushed", 1)
     service.client(db=5).flushdb()
     service.client(db=6).set(f"{tag}:swapped", 1)
@@ -55,6 +58,58 @@ def write_data(service, tag):
     service.command("FUNCTION", "LOAD", library)
     service.command("ACL", "SETUSER", tag, "on", ">password", f"~{tag}:*", "+get")
     service.command("CONFIG", "SET", "slowlog-max-len", 100 + len(tag))
+
+
+def numbered(length):
+    """Text that compresses well, and in which a misplaced piece shows."""
+    return "".join(f"{offset:.<100}" for offset in range(0, length, 100))[:length]
+
+
+def write_long_values(service, tag):
+    """Writes values that take several rows of the store, or are near the size at which they do."""
+    client = service.client()
+    client.rpush(f"{tag}:queue", *(f"{n % 500:.<100}" for n in range(1500)))
+    client.setbit(f"{tag}:long-bitmap", 2_000_000, 1)
+    for length in STRING_LENGTHS:
+        client.set(f"{tag}:edited-{length}", numbered(length))
+        client.set(f"{tag}:expiring-{length}", numbered(length), pxat=YEAR_2100_MS)
+
+
+def edit_long_values(service, tag, step):
+    """Changes those values in the middle, differently for each `step`."""
+    client = service.client()
+    client.linsert(f"{tag}:queue", "BEFORE", f"{400 + step:.<100}", f"inserted-{step}")
+    client.lrem(f"{tag}:queue", 0, f"{250 + step:.<100}")
+    client.lrem(f"{tag}:queue", -1, f"{100 + step:.<100}")
+    client.lpush(f"{tag}:queue", "first", "second")
+    client.lset(f"{tag}:queue", client.llen(f"{tag}:queue") // 2, f"replaced-{step}")
+
+    for bit in range(step, 2_000_000, 333_333):
+        client.setbit(f"{tag}:long-bitmap", bit, 1)
+    for length in STRING_LENGTHS:
+        client.setrange(f"{tag}:edited-{length}", length // (step + 1) - 3, f"edit-{step}")
+        client.append(f"{tag}:edited-{length}", f"end-{step}")
+        client.pexpireat(f"{tag}:expiring-{length}", YEAR_2100_MS + step)
+
+
+def write_expiring_fields(service, tag):
+    """Needs cluster version 2."""
+    client = service.client()
+    for size in 6, 600:
+        key = f"{tag}:expiring-fields-{size}"
+        client.hset(key, mapping={f"field-{n}": n for n in range(size)})
+        client.hpexpireat(key, YEAR_2100_MS, *(f"field-{n}" for n in range(1, size)))
+        client.hpersist(key, "field-1")
+        client.hset(key, "field-2", "overwritten")
+        client.hpexpireat(key, 1, "field-3")
+        client.hsetex(key, "added", "value", pxat=YEAR_2100_MS + 1)
+
+
+def read_hash(client, key):
+    """Each field with its value, and with its expiry time if it has one."""
+    fields = sorted(client.hgetall(key).items())
+    times = client.hpexpiretime(key, *(name for name, _ in fields))
+    return [field if at == -1 else (*field, at) for field, at in zip(fields, times, strict=True)]
 
 
 def read_stream(client, key):
@@ -75,7 +130,7 @@ def read_stream(client, key):
 
 READERS = {
     b"string": lambda client, key: client.get(key),
-    b"hash": lambda client, key: sorted(client.hgetall(key).items()),
+    b"hash": read_hash,
     b"list": lambda client, key: client.lrange(key, 0, -1),
     b"set": lambda client, key: sorted(client.smembers(key)),
     b"zset": lambda client, key: client.zrange(key, 0, -1, withscores=True),
@@ -83,11 +138,12 @@ READERS = {
 }
 
 
-def read_data(service):
+def read_data(service, databases=16):
     """Every key's value and expiry, with a long value shortened to its hash, and the functions."""
     found = {}
-    for db in range(16):
-        client = service.client(db=db)
+    client = service.client(single_connection_client=True)
+    for db in range(databases):
+        client.select(db)
         for key in client.keys():
             value = repr(READERS[client.type(key)](client, key))
             if len(value) > 300:
@@ -108,6 +164,19 @@ def read_console(console):
     found["services"] = [overview["service"] for overview in console.api("GET", "/services")[1]]
     found["events"] = console.api("GET", "/events?count=100")[1]
     return found
+
+
+def read_history(console, service_id):
+    """Every measured point of a service's metric history, by range, series and time."""
+    points = {}
+    for period in "hour", "day", "week":
+        body = console.api("GET", f"/services/{service_id}/metrics?range={period}")[1]
+        for series in body["series"]:
+            for index, value in enumerate(series["values"]):
+                if value is not None:
+                    at_ms = body["start_ms"] + index * body["step_ms"]
+                    points[f"{period} {series['name']} {at_ms}"] = value
+    return points
 
 
 def unpack(release, name, directory):

@@ -7,17 +7,21 @@ import json
 import re
 import subprocess
 
-from harness import BIN, metrics, pontoon, wait_for
+import yaml
+
+from harness import BIN, REPOSITORY, metrics, pontoon, wait_for
 
 # What --help and CONFIG GET * leave out.
-HIDDEN_SUBCOMMANDS = [("dev", "hold")]
+HIDDEN_SUBCOMMANDS = [("dev", "hold"), ("cluster", "hold"), ("man",)]
 HIDDEN_FLAGS = [("import", "--attached")]
 HIDDEN_PARAMETERS = """allow-list close-subscribers-on-failover functions lua-scripting redirect
     restricted-commands""".split()
 # The routes of the web console, which the OpenAPI document leaves out.
 PAGES = """/ /live /sign-in /sign-out /new /events /events/live /members /style.css /live.js
     /services/{id} /services/{id}/live /services/{id}/settings /services/{id}/users
-    /services/{id}/slow /services/{id}/clients /services/{id}/data /services/{id}/logs""".split()
+    /services/{id}/slow /services/{id}/clients /services/{id}/data /services/{id}/logs
+    /alerts /services/{id}/backups /services/{id}/ca.pem /services/{id}/metrics
+    /services/{id}/data/memory""".split()
 
 
 def command_line(path=()):
@@ -88,6 +92,37 @@ def rest_api(document):
                         yield from schema_fields(f"{route} {status} ", content["schema"], document)
 
 
+def accepted_fields(prefix, schema, definitions):
+    """What a JSON schema accepts: types, the values of enumerations, and required fields."""
+    if "$ref" in schema:
+        schema = definitions[schema["$ref"].rsplit("/", 1)[1]]
+    yield from schema_fields(prefix, {key: schema.get(key, []) for key in ("type", "enum")}, None)
+
+    for part in schema.get("allOf", []) + schema.get("anyOf", []):
+        yield from accepted_fields(prefix, part, definitions)
+    for key, suffix in ("items", "[]"), ("additionalProperties", ".*"):
+        if isinstance(schema.get(key), dict):
+            yield from accepted_fields(prefix + suffix, schema[key], definitions)
+    for name, field in schema.get("properties", {}).items():
+        yield from accepted_fields(f"{prefix}.{name}", field, definitions)
+    # One line for all of them, so that it goes missing when another field becomes required.
+    if "properties" in schema:
+        yield f"{prefix} requires {sorted(schema.get('required', []))}"
+
+
+def chart_surface():
+    """The chart's values and the Cache resource, which come from the checkout."""
+    chart = REPOSITORY / "cluster/helm/pontoon"
+    values = json.loads((chart / "values.schema.json").read_text())
+    yield from accepted_fields("chart values", values, values["definitions"])
+
+    resource = yaml.safe_load((chart / "crds/caches.yaml").read_text())["spec"]
+    for version in resource["versions"]:
+        if version["served"]:
+            name = f"resource {resource['group']}/{version['name']} {resource['names']['kind']}"
+            yield from accepted_fields(name, version["schema"]["openAPIV3Schema"], {})
+
+
 def metric_names(source, text):
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
         yield f"metric {source} {name} {kind}"
@@ -132,4 +167,4 @@ def collect(console):
     """The whole surface, given a running console without services."""
     service_id = console.create("business")
     lines = {*command_line(), *hidden_command_line(), *console_surface(console, service_id)}
-    return lines | set(node_surface(console.service(service_id)))
+    return lines | {*node_surface(console.service(service_id)), *chart_surface()}

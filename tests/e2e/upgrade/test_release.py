@@ -3,6 +3,8 @@
 import json
 import os
 import signal
+import time
+from pathlib import Path
 
 import pytest
 import redis
@@ -14,8 +16,10 @@ from release_data import (
     API_TOKEN,
     MASTER_KEY,
     RELEASES,
+    edit_long_values,
     read_console,
     read_data,
+    read_history,
     read_rules,
     unpack,
 )
@@ -35,8 +39,9 @@ def contains(actual, expected):
     return actual == expected
 
 
-def test_no_public_name_has_gone(release, new_console):
-    promised = set((release / "surface.txt").read_text().splitlines())
+def test_no_public_name_has_gone(new_console):
+    files = RELEASES.glob("*/surface.txt")
+    promised = {line for file in files for line in file.read_text().splitlines()}
     assert sorted(promised - surface.collect(new_console())) == []
 
 
@@ -64,6 +69,14 @@ def test_a_cluster_directory_opens_after_a_crash(release, new_cluster, tmp_path)
     finally:
         os.kill(standby["pid"], signal.SIGCONT)
 
+    # Rows that this release writes over the old ones load again.
+    for tag in "stored", "logged":
+        edit_long_values(cluster, tag, 3)
+    edited = read_data(cluster)
+    cluster.stop()
+    cluster.start()
+    assert read_data(cluster) == edited
+
 
 @pytest.mark.parametrize("point", ["at_index", "newest"])
 def test_a_backup_restores(release, point, new_cluster, tmp_path):
@@ -72,6 +85,9 @@ def test_a_backup_restores(release, point, new_cluster, tmp_path):
     key.write_text(MASTER_KEY)
     source = ["--store", archive, "--master-key", key, "--service", expected["service"]]
     target = ["--index", expected["index"]] if point == "at_index" else []
+    replaces_rules = point == "newest" and (release / "rules.json").exists()
+    if replaces_rules:
+        target += ["--rules", release / "rules.json"]
 
     pontoon("backup", "prove", *source)
     pontoon("backup", "restore", *source, *target, "--to", restored, "--port", free_port())
@@ -80,6 +96,8 @@ def test_a_backup_restores(release, point, new_cluster, tmp_path):
     assert cluster.client().execute_command("HSETEX", "new", "EX", 600, "FIELDS", 1, "f", "v") == 1
     cluster.client().delete("new")
     assert read_data(cluster) == expected[point]
+    if replaces_rules:
+        assert read_rules(cluster) == json.loads((release / "restored-rules.json").read_text())
 
 
 def test_a_console_database_opens(release, new_console, tmp_path):
@@ -90,3 +108,28 @@ def test_a_console_database_opens(release, new_console, tmp_path):
     recorded = {event["id"] for event in expected["events"]}
     found["events"] = [event for event in found["events"] if event["id"] in recorded]
     assert contains(found, expected), found
+
+
+@pytest.mark.parametrize(
+    "file", sorted(RELEASES.glob("*/history.json")), ids=lambda file: file.parent.name
+)
+def test_metric_history_opens(file, new_console, tmp_path, monkeypatch):
+    faketime = next(Path("/usr/lib").glob("*/faketime/libfaketime.so.1"), None)
+    if not faketime:
+        pytest.skip("needs libfaketime")
+
+    directory = tmp_path / "console"
+    [service] = unpack(file.parent, "console", directory)["services"]
+    (directory / "token").write_text(API_TOKEN)
+    expected = json.loads(file.read_text())
+
+    # The first start issues certificates that are valid today. The second is at the time of the
+    # recording, because history is kept for a week.
+    console = new_console(directory=directory)
+    console.stop()
+    with monkeypatch.context() as patch:
+        patch.setenv("LD_PRELOAD", str(faketime))
+        patch.setenv("FAKETIME", f"{expected['time'] + 60 - int(time.time()):+}")
+        patch.setenv("FAKETIME_DONT_FAKE_MONOTONIC", "1")
+        console.start()
+    assert contains(read_history(console, service["id"]), expected["points"])
