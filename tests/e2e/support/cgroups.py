@@ -23,6 +23,11 @@ def own_cgroup():
     return ROOT / paths.get("", ""), False
 
 
+def cgroup_dir(name):
+    """The directory of the cgroup that `memory_limit` creates for `name`."""
+    return own_cgroup()[0] / f"pontoon-test-{os.getpid()}-{name}"
+
+
 @contextlib.contextmanager
 def memory_limit(name, limit):
     """Yields a function that puts a pid under a limit of `limit` bytes, without swap.
@@ -30,7 +35,7 @@ def memory_limit(name, limit):
     The processes must have exited when the block ends.
     """
     parent, v1 = own_cgroup()
-    directory = parent / f"pontoon-test-{os.getpid()}-{name}"
+    directory = cgroup_dir(name)
     required, optional = {"memory.max": limit}, {"memory.swap.max": 0}
     if v1:
         required = {"memory.limit_in_bytes": limit}

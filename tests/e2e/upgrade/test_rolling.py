@@ -1,7 +1,7 @@
 """A rolling upgrade from release 382cf59 loses no acknowledged write. It can be reversed, and
 expiring hash fields are refused, until the last node is upgraded.
 
-The repository holds no binaries, so these tests exist only if PONTOON_OLD_BIN names one.
+The repository holds no binaries, so these tests exist only if PONTOON_OLD_BIN names that one.
 """
 
 import contextlib
@@ -20,9 +20,10 @@ from ports import STEADY, free_port
 from release_data import MASTER_KEY, read_data, write_data
 
 OLD_BIN = os.environ.get("PONTOON_OLD_BIN")
+NEWEST_VERSION = 3
 REFUSAL = "this command needs a newer cluster version"
 # What release 382cf59 says about data of a later cluster version.
-TOO_OLD = "version 2 of the mutations is in force in this service"
+TOO_OLD = f"version {NEWEST_VERSION} of the mutations is in force in this service"
 
 
 class Writer(threading.Thread):
@@ -69,8 +70,8 @@ def restart_with(service, node_id, program):
     return runs_program()
 
 
-def use_program(service, plan, program):
-    flags = ["--plan", plan, "--memory", 1024, "--program", program]
+def use_program(service, plan, program, memory=1024):
+    flags = ["--plan", plan, "--memory", memory, "--program", program]
     pontoon("cluster", "set-plan", "--dir", service.dir, *flags)
 
 
@@ -109,9 +110,9 @@ def add_node(service):
 
 
 @contextlib.contextmanager
-def old_service(directory, plan):
+def old_service(directory, plan, *more_flags):
     service = Service(directory)
-    flags = ["--plan", plan, "--dir", directory, "--port", str(free_port())]
+    flags = ["--plan", plan, "--dir", directory, "--port", str(free_port()), *more_flags]
     steady = [f"--set={setting}" for setting in STEADY]
     with contextlib.ExitStack() as stack:
         stack.callback(service.stop_nodes)
@@ -120,7 +121,12 @@ def old_service(directory, plan):
         yield service
 
 
-if OLD_BIN:
+def is_first_release(program):
+    """Only release 382cf59 has no Kubernetes operator."""
+    return subprocess.run([program, "operator", "--help"], capture_output=True).returncode != 0
+
+
+if OLD_BIN and is_first_release(OLD_BIN):
 
     @pytest.mark.alone
     @pytest.mark.long
@@ -143,7 +149,7 @@ if OLD_BIN:
 
             roll(service, plan, writer, BIN, [3])
             wait_for("expiring fields", lambda: len(writer.expiring) >= 200)
-            assert service.admin("status")["vocabulary"] == 2
+            assert service.admin("status")["vocabulary"] == NEWEST_VERSION
             service.switch_over(service.standby())
             writer.wait_for_writes()
             writer.stop()
