@@ -162,6 +162,12 @@ impl Chunk {
         self.len += upper.len;
     }
 
+    /// Makes room for `extra` more bytes, as far as a chunk may grow.
+    pub fn reserve(&mut self, extra: usize) {
+        let room = CHUNK_MAX.saturating_sub(self.buf.len());
+        reserve_class(&mut self.buf, extra.min(room));
+    }
+
     /// Gives back all memory that is not in use.
     pub fn tighten(&mut self) {
         self.close();

@@ -7,6 +7,8 @@
 //! Invariants: element `i` has position `first_pos() + i`. No chunk is empty. A chunk is at most
 //! `CHUNK_MAX` bytes unless it holds a single element.
 
+mod record;
+
 use std::collections::VecDeque;
 
 use super::chunk::{CHUNK_MAX, Chunk, entry_size};
@@ -111,6 +113,11 @@ impl List {
     /// Adds an element behind all others; its position is one above the last.
     pub fn push_back(&mut self, value: &[u8], limits: &Limits) {
         self.grow(value, limits);
+        self.append(value);
+    }
+
+    /// Adds an element at the end without changing the encoding.
+    fn append(&mut self, value: &[u8]) {
         match self.chunks.back() {
             Some(chunk) if chunk.has_room(value) => {
                 self.edit(self.chunks.len() - 1, |chunk| {

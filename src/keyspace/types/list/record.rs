@@ -1,0 +1,79 @@
+//! The image of a short list in a packed record, and the relocation of a list's memory.
+//!
+//! An image is the first position, zigzag-encoded, followed by the elements as `packed` entries.
+//! It never leaves the process.
+
+use super::{Chunk, List, packed};
+
+/// Bytes that one call of [`List::relocate`] moves, roughly.
+const RELOCATE_STEP: usize = 64 * 1024;
+
+impl List {
+    /// Appends the list's image. Returns false, and appends nothing, unless the list is a listpack
+    /// whose image has at most `max_len` bytes.
+    pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
+        // An element takes at most twice as much in a listpack as in the image.
+        if self.quick || self.listpack_bytes / 2 > max_len {
+            return false;
+        }
+
+        let first = ((self.first << 1) ^ (self.first >> 63)) as u64;
+        // The image omits each element's back length, which has at least one byte.
+        let elements = self.chunks.iter().map(Chunk::bytes).sum::<usize>() - self.len;
+        if packed::len_size(first) + elements > max_len {
+            return false;
+        }
+
+        packed::put_len(out, first);
+        for value in self.iter() {
+            packed::put_len(out, value.len() as u64);
+            out.extend_from_slice(value);
+        }
+        true
+    }
+
+    /// The list whose image [`List::write_record`] wrote.
+    pub(crate) fn from_record(image: &[u8]) -> List {
+        let (first, mut at) = packed::get_len(image, 0);
+        let mut list = List {
+            first: (first >> 1) as i64 ^ -((first & 1) as i64),
+            ..List::default()
+        };
+
+        while at < image.len() {
+            let (value, next) = packed::get(image, at);
+            list.append(value);
+            if list.len == 1 {
+                let rest = image.len() - next;
+                list.edit(0, |chunk| chunk.reserve(rest + rest / 8));
+            }
+            at = next;
+        }
+        list
+    }
+
+    /// Moves some chunks to new allocations. Start with a cursor of 0; the result is the next
+    /// cursor, or `None` at the end.
+    pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
+        if cursor == 0 && self.chunks.len() * size_of::<Chunk>() <= RELOCATE_STEP {
+            let mut chunks = Vec::with_capacity(self.chunks.len());
+            chunks.extend(self.chunks.drain(..));
+            self.chunks = chunks.into();
+        }
+
+        let mut moved = 0;
+        for c in cursor..self.chunks.len() {
+            if moved >= RELOCATE_STEP {
+                return Some(c);
+            }
+
+            // A larger block has pages of its own, so moving it would free nothing.
+            let bytes = self.chunks[c].heap_bytes();
+            if bytes <= RELOCATE_STEP {
+                self.edit(c, |chunk| *chunk = chunk.clone());
+            }
+            moved += bytes;
+        }
+        None
+    }
+}
