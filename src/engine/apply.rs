@@ -12,7 +12,7 @@ use pontoon_keyspace::mutation::codec::{Error as CodecError, Reader};
 use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, decode};
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Diverged, Effects, Garbage, Undos, evict};
+use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Undos, evict};
 
 use super::state::{EngineState, Role};
 
@@ -277,11 +277,7 @@ impl EngineState {
             // Its own is done. Another leader's has what was executed here taken back.
             return epoch != header.epoch;
         }
-        let of = |db: u32, key: &[u8]| {
-            self.ks
-                .entry(db, key)
-                .map_or(0, pontoon_keyspace::Entry::bytes)
-        };
+        let of = |db: u32, key: &[u8]| self.ks.key(db, key).map_or(0, |key| key.bytes());
         let work = |m: Mutation<'_>| match m {
             Mutation::Copy { db, key, .. }
             | Mutation::ListInsert { db, key, .. }
@@ -295,7 +291,7 @@ impl EngineState {
             Mutation::ListPop { count, .. } | Mutation::StreamTrim { count, .. } => {
                 count.saturating_mul(GONE_BYTES)
             }
-            Mutation::FlushDb { db } => self.ks.db(db).bytes,
+            Mutation::FlushDb { db } => self.ks.db_size(db).bytes,
             _ => 0,
         };
         let all = Reader::new(mutations).flatten().map(work);
@@ -347,14 +343,9 @@ impl EngineState {
     /// Whoever leads next evicts by what it has noted: the primary's writes, since of reads it hears nothing.
     fn note_use(&mut self, db: u32, key: &[u8]) {
         let now_ms = self.sequence.time_ms;
-        if let Some(entry) = self.ks.entry_mut(db, key) {
-            evict::touch(
-                &mut entry.access,
-                now_ms,
-                &self.settings.eviction,
-                &mut self.rng,
-            );
-        }
+        self.ks.update_access(db, key, |access| {
+            evict::touch(access, now_ms, &self.settings.eviction, &mut self.rng);
+        });
     }
 
     fn apply_mutation(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), ApplyError> {

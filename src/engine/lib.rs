@@ -18,6 +18,7 @@ pub mod apply;
 pub mod blocked;
 pub mod clock;
 pub mod command;
+pub mod defrag;
 pub mod evictor;
 mod field_expiry;
 mod group_commit;
@@ -43,6 +44,7 @@ pub use self::state::{EngineState, Proposal, Role};
 
 use pontoon_common::background;
 use pontoon_common::clock::Clock;
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::Keyspace;
 
 use self::clock::ClockAnchor;
@@ -370,6 +372,7 @@ impl Drop for Guard<'_> {
             return;
         };
         let core = &mut *guard;
+        core.ks.drop_unpacked();
         core.tell_of_users();
         core.take_settings();
         core.release_ready(|| self.engine.lease_valid());

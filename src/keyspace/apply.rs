@@ -3,16 +3,23 @@
 //! Each step keeps the data, the digest, the byte count and the expiry index consistent. It also
 //! records the rows to write to the store and how to undo the step.
 
+use pontoon_common::write_batch::{RowOp, WriteBatch};
+
 use crate::mutation::Mutation;
 use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet};
 
+use super::entries::Contents;
 use super::rows;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Db, Effects, Keyspace, digest, lazyfree};
+use super::{Effects, Keys, Keyspace, digest, lazyfree};
 
 /// Values of more bytes than this are freed in the background.
 const GARBAGE_BYTES: u64 = 64 * 1024;
+/// A collection within these limits deletes its rows one by one. RocksDB keeps range tombstones in
+/// memory, and a cache that evicts small collections would write millions.
+const ROW_DELETES_MAX: usize = 16;
+const ROW_DELETE_BYTES_MAX: usize = 4096;
 
 /// A mutation that cannot apply to this data: the node's data is not what its peers have. It must stop.
 #[derive(Debug, thiserror::Error)]
@@ -62,11 +69,9 @@ impl Keyspace {
                     .ok_or_else(|| diverged("string", m));
             }
             Del { db, key } => {
-                let gone = self
-                    .take_entry(db, key)
-                    .ok_or_else(|| diverged("deletion", m))?;
-                self.delete_rows(db, &gone, fx);
-                Self::replaced(db, key, Some(gone), fx);
+                return self
+                    .delete(db, key, fx)
+                    .ok_or_else(|| diverged("deletion", m));
             }
             Expire { db, key, at } => {
                 let was = self
@@ -101,7 +106,7 @@ impl Keyspace {
                 if !self.room_for(a.max(b)) {
                     return Err(diverged("swap", m));
                 }
-                self.dbs.swap(a as usize, b as usize);
+                self.swap_databases(a, b);
                 for db in [a, b] {
                     rows::put_slot(db, self.dbs[db as usize].slot, &mut fx.rows);
                 }
@@ -250,65 +255,6 @@ impl Keyspace {
         Ok(())
     }
 
-    // ---- entries: what keeps digest, bytes and expiries in line --------------------------------
-
-    /// Inserts an entry whose key is absent.
-    pub(super) fn put_entry(&mut self, db: u32, entry: Box<Entry>) {
-        self.relist_hash(db, &entry.key, None, entry.value.earliest_field_expiry());
-        let hash = self.seed.hash(entry.key.as_bytes());
-        let seed = self.seed;
-        let db = &mut self.dbs[db as usize];
-        db.digest = db.digest.wrapping_add(digest::key(&entry));
-        db.bytes += entry.bytes();
-        db.generations += usize::from(entry.value.generation().is_some());
-        if entry.expire_at != 0 {
-            db.expires.insert((entry.expire_at, entry.key.clone()));
-        }
-        db.table.insert_new(hash, entry, &seed);
-    }
-
-    /// Removes an entry.
-    pub(super) fn take_entry(&mut self, db: u32, key: &[u8]) -> Option<Box<Entry>> {
-        let seed = self.seed;
-        let entry = self.dbs[db as usize].table.remove(seed.hash(key), key)?;
-        self.relist_hash(db, key, entry.value.earliest_field_expiry(), None);
-        let db = &mut self.dbs[db as usize];
-        db.digest = db.digest.wrapping_sub(digest::key(&entry));
-        db.bytes -= entry.bytes();
-        db.generations -= usize::from(entry.value.generation().is_some());
-        if entry.expire_at != 0 {
-            db.expires.remove(&(entry.expire_at, entry.key.clone()));
-        }
-        Some(entry)
-    }
-
-    /// Changes an entry's value in place.
-    pub(super) fn change<R>(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        f: impl FnOnce(&mut Entry) -> R,
-    ) -> Option<R> {
-        let hash = self.seed.hash(key);
-        let db = &mut self.dbs[db as usize];
-        let entry = db.table.find_mut(hash, key)?;
-        let (digest_was, bytes_was) = (digest::key(entry), entry.bytes());
-        let result = f(entry);
-        db.digest = db
-            .digest
-            .wrapping_sub(digest_was)
-            .wrapping_add(digest::key(entry));
-        db.bytes = db.bytes - bytes_was + entry.bytes();
-        Some(result)
-    }
-
-    pub(super) fn set_expiry(&mut self, db: u32, key: &[u8], at: u64) {
-        let was = self.change(db, key, |entry| std::mem::replace(&mut entry.expire_at, at));
-        if let Some(was) = was {
-            self.move_expiry(db, key, was, at);
-        }
-    }
-
     /// Delays the expiry of every key of one slice, and of its hash fields.
     ///
     /// # Errors
@@ -320,10 +266,14 @@ impl Keyspace {
         fx: &mut Effects,
     ) -> Result<(), Diverged> {
         let seed = self.seed;
-        let mine = |key: &Small| of <= 1 || seed.hash(key.as_bytes()) % of == slice;
+        let mine = |key: &[u8]| of <= 1 || seed.hash(key) % of == slice;
         for db in 0..self.databases() {
-            let expires = self.dbs[db as usize].expires.iter();
-            let keys: Vec<(u64, Small)> = expires.filter(|(_, k)| mine(k)).cloned().collect();
+            let keys = self
+                .keys(db)
+                .filter(|k| k.expire_at() != 0 && mine(k.name()));
+            let keys: Vec<_> = keys
+                .map(|k| (k.expire_at(), Small::new(k.name())))
+                .collect();
             for (at, key) in keys {
                 let (key, at) = (key.as_bytes(), at.saturating_add(by_ms));
                 self.apply(&Mutation::Expire { db, key, at }, fx)?;
@@ -331,20 +281,6 @@ impl Keyspace {
             self.shift_field_expiry(db, by_ms, mine, fx)?;
         }
         Ok(())
-    }
-
-    /// A key that was to expire at one time expires at another; 0: never.
-    fn move_expiry(&mut self, db: u32, key: &[u8], was: u64, at: u64) {
-        if was == at {
-            return;
-        }
-        let expires = &mut self.dbs[db as usize].expires;
-        if was != 0 {
-            expires.remove(&(was, Small::new(key)));
-        }
-        if at != 0 {
-            expires.insert((at, Small::new(key)));
-        }
     }
 
     /// Adds an element to a collection by `step`, which changes nothing where it fails. The key is nearly always there: an empty
@@ -365,7 +301,7 @@ impl Keyspace {
 
     /// Makes the key hold an empty collection where it is absent.
     fn ensure(&mut self, db: u32, key: &[u8], empty: impl FnOnce(u64) -> Value, fx: &mut Effects) {
-        if self.entry(db, key).is_some() {
+        if self.key(db, key).is_some() {
             return;
         }
         let generation = self.new_generation();
@@ -400,10 +336,17 @@ impl Keyspace {
         }
     }
 
-    fn delete_rows(&self, db: u32, gone: &Entry, fx: &mut Effects) {
-        let slot = self.dbs[db as usize].slot;
-        fx.rows.delete(&rows::key_row(slot, gone.key.as_bytes()));
-        rows::delete_generations(gone.value.row_generations(), &mut fx.rows);
+    fn delete(&mut self, db: u32, key: &[u8], fx: &mut Effects) -> Option<()> {
+        if self.delete_packed_string(db, key, fx).is_some() {
+            return Some(());
+        }
+
+        let gone = self.take_entry(db, key)?;
+        fx.rows
+            .delete(&rows::key_row(self.dbs[db as usize].slot, key));
+        delete_element_rows(&gone, &mut fx.rows);
+        Self::replaced(db, key, Some(gone), fx);
+        Some(())
     }
 
     /// Frees what nothing will be undone to: here, or elsewhere where it is large.
@@ -436,6 +379,12 @@ impl Keyspace {
     // ---- keys -----------------------------------------------------------------------------------
 
     fn str_set(&mut self, db: u32, key: &[u8], value: &[u8], expire_at: u64, fx: &mut Effects) {
+        if self
+            .set_packed_string(db, key, value, expire_at, fx)
+            .is_some()
+        {
+            return;
+        }
         if value.len() <= STR_ROW_MAX && self.str_replace(db, key, value, expire_at, fx) {
             return;
         }
@@ -487,52 +436,27 @@ impl Keyspace {
                 });
             }
             rows::put_key(slot, entry, &mut fx.rows);
-            Some(expired_at)
+            Some(())
         });
-        let Some(expired_at) = replaced.flatten() else {
-            return false;
-        };
-        self.move_expiry(db, key, expired_at, expire_at);
-        true
+        replaced.flatten().is_some()
     }
 
-    /// Puts an entry in the place of the one with the same key, which keeps its access clock, and writes the rows
-    /// of both.
+    /// Stores an entry and writes its rows. It inherits the access word of the entry it replaces.
     fn replace_entry(
         &mut self,
         db: u32,
         mut entry: Box<Entry>,
         fx: &mut Effects,
     ) -> Option<Box<Entry>> {
-        let seed = self.seed;
-        let hash = seed.hash(entry.key.as_bytes());
-        let at = &mut self.dbs[db as usize];
-        let Some(place) = at.table.find_mut(hash, entry.key.as_bytes()) else {
-            rows::put_all(at.slot, &entry, &mut fx.rows);
-            self.put_entry(db, entry);
-            return None;
-        };
-        entry.access = place.access;
-        let generation = place.value.generation();
-        rows::delete_generations(place.value.row_generations(), &mut fx.rows);
-        rows::put_all(at.slot, &entry, &mut fx.rows);
-        at.digest = at
-            .digest
-            .wrapping_sub(digest::key(place))
-            .wrapping_add(digest::key(&entry));
-        at.bytes = at.bytes - place.bytes() + entry.bytes();
-        at.generations += usize::from(entry.value.generation().is_some());
-        at.generations -= usize::from(generation.is_some());
-        if place.expire_at != 0 {
-            at.expires.remove(&(place.expire_at, place.key.clone()));
+        let old = self.take_entry(db, &entry.key);
+        if let Some(old) = &old {
+            entry.access = old.access;
+            delete_element_rows(old, &mut fx.rows);
         }
-        if entry.expire_at != 0 {
-            at.expires.insert((entry.expire_at, entry.key.clone()));
-        }
-        let earliest = entry.value.earliest_field_expiry();
-        let old = std::mem::replace(place, entry);
-        self.relist_hash(db, &old.key, old.value.earliest_field_expiry(), earliest);
-        Some(old)
+
+        rows::put_all(self.dbs[db as usize].slot, &entry, &mut fx.rows);
+        self.put_entry(db, entry);
+        old
     }
 
     /// A range of a string. The undo keeps a short string whole, and of a long one the bytes of the
@@ -632,10 +556,9 @@ impl Keyspace {
         let replaced = self.take_entry(to_db, to);
         let slots = (self.dbs[db as usize].slot, self.dbs[to_db as usize].slot);
         fx.rows.delete(&rows::key_row(slots.0, key));
-        rows::delete_generations(
-            replaced.iter().flat_map(|r| r.value.row_generations()),
-            &mut fx.rows,
-        );
+        if let Some(replaced) = &replaced {
+            delete_element_rows(replaced, &mut fx.rows);
+        }
         entry.key = Small::new(to);
         // As in Redis, a key that is renamed or moved is a new one to eviction.
         entry.access = fx.access;
@@ -672,10 +595,9 @@ impl Keyspace {
             entry.value.set_generation(generation);
         }
         let old = self.take_entry(to_db, to);
-        rows::delete_generations(
-            old.iter().flat_map(|o| o.value.row_generations()),
-            &mut fx.rows,
-        );
+        if let Some(old) = &old {
+            delete_element_rows(old, &mut fx.rows);
+        }
         rows::put_all(self.dbs[to_db as usize].slot, &entry, &mut fx.rows);
         self.put_entry(to_db, entry);
         Self::replaced(to_db, to, old, fx);
@@ -684,14 +606,15 @@ impl Keyspace {
 
     fn flush(&mut self, db: u32, fx: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
-        let was = std::mem::replace(&mut self.dbs[db as usize], Db::new(slot));
         rows::delete_slot(slot, &mut fx.rows);
-        // To look at each of ten million keys takes a second: only where another database has elements, too.
-        let others = self.dbs.iter().any(|db| db.generations > 0);
-        match was.generations {
+
+        // Visiting ten million keys takes a second, so it is done only to spare other databases' rows.
+        let own = self.dbs[db as usize].generations;
+        let others = self.dbs.iter().map(|db| db.generations).sum::<usize>() > own;
+        match own {
             0 => {}
             _ if others => rows::delete_generations(
-                was.table.iter().flat_map(|e| e.value.row_generations()),
+                self.keys(db).flat_map(|key| key.row_generations()),
                 &mut fx.rows,
             ),
             _ => rows::delete_generations_before(self.next_gen, &mut fx.rows),
@@ -706,15 +629,38 @@ impl Keyspace {
                 None => fx.garbage.push(Box::new(was), 0),
             }
         }
+
+        let was = Box::new(self.replace_database(db, Contents::empty(slot)));
         match &mut fx.undo {
-            Some(undo) => undo.push(Undo::Db {
-                db,
-                was: Box::new(was),
-            }),
+            Some(undo) => undo.push_flushed(db, was),
             None => {
-                let objects = was.table.len() as u64;
-                fx.garbage.push(Box::new(was), objects);
+                let objects = was.keys() as u64;
+                fx.garbage.push(was, objects);
             }
+        }
+    }
+}
+
+fn delete_element_rows(gone: &Entry, batch: &mut WriteBatch) {
+    let value = &gone.value;
+    let is_small = matches!(
+        value,
+        Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)
+    ) && value.elements() <= ROW_DELETES_MAX
+        && value.heap_bytes() <= ROW_DELETE_BYTES_MAX;
+    if !is_small {
+        return rows::delete_generations(value.row_generations(), batch);
+    }
+
+    let mut stored = WriteBatch::with_capacity(ROW_DELETE_BYTES_MAX);
+    rows::put_all(0, gone, &mut stored);
+    for row in stored.iter() {
+        if let RowOp::Put {
+            key: key @ [rows::ELEMENT, ..],
+            ..
+        } = row
+        {
+            batch.delete(key);
         }
     }
 }

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::system::Table;
 use super::value::{Entry, STR_ROW_MAX, Value};
-use super::{Db, Keyspace, streams};
+use super::{Keys, Keyspace, streams};
 
 /// Digest of one element of a collection: its parts, each with its length.
 pub fn element(parts: &[&[u8]]) -> u64 {
@@ -33,18 +33,30 @@ pub fn chunks(bytes: &[u8], from: usize, to: usize) -> u64 {
     })
 }
 
+type KeyBuffer = smallvec::SmallVec<[u8; 512]>;
+
+#[inline]
+fn put_name_and_expiry(buf: &mut KeyBuffer, key: &[u8], expire_at: u64) {
+    buf.extend_from_slice(&(key.len() as u32).to_le_bytes());
+    buf.extend_from_slice(key);
+    buf.extend_from_slice(&expire_at.to_le_bytes());
+}
+
+/// Digest of a key that holds a string of at most [`STR_ROW_MAX`] bytes.
+pub(crate) fn string(key: &[u8], value: &[u8], expire_at: u64) -> u128 {
+    let mut buf = KeyBuffer::new();
+    put_name_and_expiry(&mut buf, key, expire_at);
+    buf.push(0);
+    buf.extend_from_slice(value);
+    xxh3_128(&buf)
+}
+
 /// Digest of one key.
 pub fn key(entry: &Entry) -> u128 {
-    let mut buf = smallvec::SmallVec::<[u8; 512]>::new();
-    buf.extend_from_slice(&(entry.key.as_bytes().len() as u32).to_le_bytes());
-    buf.extend_from_slice(entry.key.as_bytes());
-    buf.extend_from_slice(&entry.expire_at.to_le_bytes());
+    let mut buf = KeyBuffer::new();
+    put_name_and_expiry(&mut buf, &entry.key, entry.expire_at);
     let (kind, sum, len) = match &entry.value {
-        Value::Str(s) => {
-            buf.push(0);
-            buf.extend_from_slice(&s.as_bytes());
-            return xxh3_128(&buf);
-        }
+        Value::Str(s) => return string(&entry.key, &s.as_bytes(), entry.expire_at),
         Value::Long(c) => (1u8, c.sum, c.data.len()),
         Value::List(c) => (2, c.sum, c.data.len()),
         Value::Set(c) => (3, c.sum, c.data.len()),
@@ -153,20 +165,14 @@ impl Keyspace {
 
     /// The digest computed from scratch: what [`Keyspace::digest`] must equal.
     pub fn digest_slow(&self) -> u128 {
-        let mut copy = Keyspace::new(0, self.seed);
-        copy.dbs = self
-            .dbs
-            .iter()
-            .map(|db| {
-                let mut sums = Db::new(db.slot);
-                sums.digest = db.table.iter().fold(0u128, |sum, e| {
-                    let mut e = (**e).clone();
-                    resum(&mut e.value);
-                    sum.wrapping_add(key(&e))
-                });
-                sums
-            })
-            .collect();
+        let mut copy = Keyspace::new(self.databases(), self.seed);
+        for (db, totals) in (0..).zip(&mut copy.dbs) {
+            totals.digest = self.keys(db).fold(0u128, |sum, stored| {
+                let mut entry = stored.to_entry().into_owned();
+                resum(&mut entry.value);
+                sum.wrapping_add(key(&entry))
+            });
+        }
         copy.system = self.system.redigested();
         copy.digest()
     }

@@ -13,7 +13,7 @@ use rand::Rng;
 use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
 use crate::types::Small;
 
-use super::{Db, Entry, Keyspace};
+use super::{Db, Entry, Keyspace, Layout};
 
 /// maxmemory-policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -65,7 +65,7 @@ impl Policy {
         matches!(self, Policy::AllKeysLru | Policy::VolatileLru) || self.is_lfu()
     }
 
-    fn volatile(self) -> bool {
+    pub(crate) fn volatile(self) -> bool {
         matches!(
             self,
             Policy::VolatileLru
@@ -121,6 +121,16 @@ pub fn idle_seconds(access: u32, now_ms: u64) -> u64 {
     u64::from(((now_ms / 1000) as u32).wrapping_sub(access) & 0x00ff_ffff)
 }
 
+/// How little a key is used under LRU or LFU. The key with the highest value is evicted first.
+#[inline]
+pub(crate) fn idleness(access: u32, now_ms: u64, s: &Settings) -> u64 {
+    if s.policy.is_lfu() {
+        255 - u64::from(lfu_counter(access, now_ms, s))
+    } else {
+        idle_seconds(access, now_ms)
+    }
+}
+
 /// The access word of a key that is made now.
 pub fn fresh(now_ms: u64, s: &Settings) -> u32 {
     if s.policy.is_lfu() {
@@ -159,6 +169,10 @@ impl Keyspace {
         now_ms: u64,
         rng: &mut impl Rng,
     ) -> Option<(u32, Vec<u8>)> {
+        if self.layout == Layout::Compact {
+            return self.compact.victim(s, now_ms, rng);
+        }
+
         let victim = match s.policy {
             Policy::NoEviction => None,
             Policy::VolatileTtl => {
@@ -197,11 +211,7 @@ impl Keyspace {
         // Each as it is now: since it was remembered it may have been used, or be gone.
         let idle = |(db, key): &(u32, Small)| {
             let entry = self.entry(*db, key.as_bytes())?;
-            let idle = if s.policy.is_lfu() {
-                255 - u64::from(lfu_counter(entry.access, now_ms, s))
-            } else {
-                idle_seconds(entry.access, now_ms)
-            };
+            let idle = idleness(entry.access, now_ms, s);
             (!volatile || entry.expire_at != 0).then_some(idle)
         };
         let mut keys: Vec<(u64, (u32, Small))> = keys
@@ -249,7 +259,7 @@ impl Keyspace {
 
     /// A random key of a database; one that expires where `volatile`.
     fn sample(&self, db: u32, volatile: bool, rng: &mut impl Rng) -> Option<&Entry> {
-        let db = self.db(db);
+        let db = self.classic(db);
         if !volatile {
             return db.table.random(rng).map(|e| &**e);
         }
@@ -273,31 +283,6 @@ impl Keyspace {
             .find(self.seed.hash(key.as_bytes()), key.as_bytes())
             .map(|e| &**e)
     }
-
-    /// How many keys are there whose time has come.
-    pub fn expired(&self, now_ms: u64) -> u64 {
-        let of = |db: &Db| {
-            db.expires
-                .iter()
-                .take_while(|(at, _)| *at <= now_ms)
-                .count()
-        };
-        self.dbs.iter().map(of).sum::<usize>() as u64
-    }
-
-    /// Keys that have expired at a service time, soonest first, at most `max`.
-    pub fn due(&self, now_ms: u64, max: usize) -> Vec<(u32, Vec<u8>)> {
-        let mut due = Vec::new();
-        for (i, db) in self.dbs.iter().enumerate() {
-            for (at, key) in &db.expires {
-                if *at > now_ms || due.len() >= max {
-                    break;
-                }
-                due.push((i as u32, key.as_bytes().to_vec()));
-            }
-        }
-        due
-    }
 }
 
 #[cfg(test)]
@@ -306,9 +291,9 @@ mod tests {
     use rand::rngs::SmallRng;
 
     use super::*;
-    use crate::Effects;
     use crate::mutation::Mutation;
     use crate::types::Seed;
+    use crate::{Effects, Keys as _};
 
     const NOW: u64 = 1_000_000_000_000;
 
@@ -348,44 +333,46 @@ mod tests {
     /// No more keys than are looked at for each: the order is the true one.
     #[test]
     fn each_policy_has_its_order() {
-        // Seconds since the last use, how often it was used, seconds until it expires.
-        let keys = [
-            ("a", 0, 10, 9, 0),
-            ("b", 1, 50, 7, 100),
-            ("c", 0, 30, 1, 200),
-            ("d", 1, 20, 3, 0),
-            ("e", 0, 40, 5, 300),
-        ];
-        for (name, policy) in Policy::NAMES {
-            let s = Settings {
-                policy,
-                ..Settings::default()
-            };
-            let mut ks = Keyspace::new(2, Seed::new(1, 2));
-            for (key, db, idle, used, ttl) in keys {
-                let access = if policy.is_lfu() {
-                    fresh(NOW, &s) & !0xff | used
-                } else {
-                    lru_clock(NOW - 1000 * idle)
+        for layout in [Layout::Classic, Layout::Compact] {
+            // Seconds since the last use, how often it was used, seconds until it expires.
+            let keys = [
+                ("a", 0, 10, 9, 0),
+                ("b", 1, 50, 7, 100),
+                ("c", 0, 30, 1, 200),
+                ("d", 1, 20, 3, 0),
+                ("e", 0, 40, 5, 300),
+            ];
+            for (name, policy) in Policy::NAMES {
+                let s = Settings {
+                    policy,
+                    ..Settings::default()
                 };
-                let expire_at = if ttl == 0 { 0 } else { NOW + 1000 * ttl };
-                put(&mut ks, db, key, expire_at, access);
+                let mut ks = layout.keyspace(2, Seed::new(1, 2));
+                for (key, db, idle, used, ttl) in keys {
+                    let access = if policy.is_lfu() {
+                        fresh(NOW, &s) & !0xff | used
+                    } else {
+                        lru_clock(NOW - 1000 * idle)
+                    };
+                    let expire_at = if ttl == 0 { 0 } else { NOW + 1000 * ttl };
+                    put(&mut ks, db, key, expire_at, access);
+                }
+                let mut gone = evict(&mut ks, policy, usize::MAX);
+                if name.ends_with("random") {
+                    gone.sort();
+                }
+                let order = match policy {
+                    Policy::NoEviction => "",
+                    Policy::AllKeysLru => "becda",
+                    Policy::AllKeysLfu => "cdeba",
+                    Policy::AllKeysRandom => "abcde",
+                    Policy::VolatileLru => "bec",
+                    Policy::VolatileLfu => "ceb",
+                    Policy::VolatileRandom => "bce",
+                    Policy::VolatileTtl => "bce",
+                };
+                assert_eq!(gone.concat(), order, "{name}");
             }
-            let mut gone = evict(&mut ks, policy, usize::MAX);
-            if name.ends_with("random") {
-                gone.sort();
-            }
-            let order = match policy {
-                Policy::NoEviction => "",
-                Policy::AllKeysLru => "becda",
-                Policy::AllKeysLfu => "cdeba",
-                Policy::AllKeysRandom => "abcde",
-                Policy::VolatileLru => "bec",
-                Policy::VolatileLfu => "ceb",
-                Policy::VolatileRandom => "bce",
-                Policy::VolatileTtl => "bce",
-            };
-            assert_eq!(gone.concat(), order, "{name}");
         }
     }
 
@@ -393,42 +380,48 @@ mod tests {
     /// go, too.
     #[test]
     fn of_many_keys_those_go_that_were_not_used_for_long() {
-        let mut ks = Keyspace::new(1, Seed::new(1, 2));
-        for idle in 0..1000 {
-            let access = lru_clock(NOW - 1000 * idle);
-            put(&mut ks, 0, &idle.to_string(), 0, access);
+        for layout in [Layout::Classic, Layout::Compact] {
+            let mut ks = layout.keyspace(1, Seed::new(1, 2));
+            for idle in 0..1000 {
+                let access = lru_clock(NOW - 1000 * idle);
+                put(&mut ks, 0, &idle.to_string(), 0, access);
+            }
+            let gone = evict(&mut ks, Policy::AllKeysLru, 300);
+            let lately = |key: &&String| key.parse::<u64>().expect("a number") < 500;
+            let wrong = gone.iter().filter(lately).count();
+            assert!(wrong <= 5, "{wrong} of {gone:?}");
         }
-        let gone = evict(&mut ks, Policy::AllKeysLru, 300);
-        let lately = |key: &&String| key.parse::<u64>().expect("a number") < 500;
-        let wrong = gone.iter().filter(lately).count();
-        assert!(wrong <= 5, "{wrong} of {gone:?}");
     }
 
     #[test]
     fn what_was_used_since_it_was_nearly_evicted_stays() {
-        let mut ks = Keyspace::new(1, Seed::new(1, 2));
-        for (key, idle) in [("a", 30), ("b", 20), ("c", 10)] {
-            put(&mut ks, 0, key, 0, lru_clock(NOW - 1000 * idle));
+        for layout in [Layout::Classic, Layout::Compact] {
+            let mut ks = layout.keyspace(1, Seed::new(1, 2));
+            for (key, idle) in [("a", 30), ("b", 20), ("c", 10)] {
+                put(&mut ks, 0, key, 0, lru_clock(NOW - 1000 * idle));
+            }
+            assert_eq!(evict(&mut ks, Policy::AllKeysLru, 1), ["a"]);
+            ks.update_access(0, b"b", |access| *access = lru_clock(NOW));
+            assert_eq!(evict(&mut ks, Policy::AllKeysLru, 2), ["c", "b"]);
         }
-        assert_eq!(evict(&mut ks, Policy::AllKeysLru, 1), ["a"]);
-        ks.entry_mut(0, b"b").expect("it is there").access = lru_clock(NOW);
-        assert_eq!(evict(&mut ks, Policy::AllKeysLru, 2), ["c", "b"]);
     }
 
     /// They are found by the index of expiries, in which one stands far behind the others.
     #[test]
     fn of_few_keys_that_expire_the_last_to_do_so_is_no_likelier_to_go() {
-        let mut ks = Keyspace::new(1, Seed::new(1, 2));
-        for i in 0..4000 {
-            put(&mut ks, 0, &format!("stays:{i}"), 0, 0);
+        for layout in [Layout::Classic, Layout::Compact] {
+            let mut ks = layout.keyspace(1, Seed::new(1, 2));
+            for i in 0..4000 {
+                put(&mut ks, 0, &format!("stays:{i}"), 0, 0);
+            }
+            for i in 0..40 {
+                let access = lru_clock(NOW - 60_000);
+                put(&mut ks, 0, &format!("goes:{i}"), NOW + 1000 + i, access);
+            }
+            let far = NOW + 1_000_000_000_000;
+            put(&mut ks, 0, "used", far, lru_clock(NOW));
+            let gone = evict(&mut ks, Policy::VolatileLru, 30);
+            assert!(gone.iter().all(|key| key.starts_with("goes:")), "{gone:?}");
         }
-        for i in 0..40 {
-            let access = lru_clock(NOW - 60_000);
-            put(&mut ks, 0, &format!("goes:{i}"), NOW + 1000 + i, access);
-        }
-        let far = NOW + 1_000_000_000_000;
-        put(&mut ks, 0, "used", far, lru_clock(NOW));
-        let gone = evict(&mut ks, Policy::VolatileLru, 30);
-        assert!(gone.iter().all(|key| key.starts_with("goes:")), "{gone:?}");
     }
 }

@@ -7,14 +7,19 @@ use std::collections::BTreeSet;
 
 use crate::mutation::Mutation;
 use crate::types::Small;
-use crate::{Diverged, Effects, Keyspace, Value};
+use crate::{Diverged, Effects, Keys, Keyspace, Value};
 
 /// The hashes of one database that have expiring fields, soonest first.
 pub(super) type Hashes = BTreeSet<(u64, Small)>;
 
+/// The bytes of a hash's item in the index. B-tree nodes are about half full after appends.
+pub(super) fn listing_bytes(key: &Small) -> usize {
+    2 * size_of::<(u64, Small)>() + key.heap_bytes()
+}
+
 impl Keyspace {
     fn listed_hashes(&self, db: u32) -> Option<&Hashes> {
-        self.hashes_by_slot.get(self.db(db).slot as usize)
+        self.hashes_by_slot.get(self.classic(db).slot as usize)
     }
 
     pub(super) fn listed_hashes_mut(&mut self, db: u32) -> &mut Hashes {
@@ -61,8 +66,8 @@ impl Keyspace {
         let first = self.listed_hashes(db).and_then(Hashes::first);
         first.is_some_and(|(at, _)| *at <= now_ms)
             && self
-                .entry(db, key)
-                .and_then(|entry| entry.value.earliest_field_expiry())
+                .key(db, key)
+                .and_then(|key| key.earliest_field_expiry())
                 .is_some_and(|at| self.is_past(at, now_ms))
     }
 
@@ -71,7 +76,7 @@ impl Keyspace {
         &mut self,
         db: u32,
         by_ms: u64,
-        selected: impl Fn(&Small) -> bool,
+        selected: impl Fn(&[u8]) -> bool,
         fx: &mut Effects,
     ) -> Result<(), Diverged> {
         let hashes = self.listed_hashes(db).into_iter().flatten();

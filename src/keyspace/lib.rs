@@ -8,9 +8,12 @@
 
 pub mod apply;
 mod collections;
+mod compact;
 pub mod digest;
+mod entries;
 pub mod evict;
 mod field_expiry;
+pub mod keys;
 pub mod lazyfree;
 pub mod limits;
 mod lists;
@@ -34,9 +37,12 @@ use pontoon_common::limits::DATABASES_MAX;
 use pontoon_common::write_batch::WriteBatch;
 use pontoon_resp::number::parse_u64;
 
+use crate::compact::Compact;
 use crate::types::{Keyed, Limits, Place, Seed, Small, Table};
 
 pub use apply::Diverged;
+pub use compact::defrag::DefragPass;
+pub use keys::{KeyRef, Keys, Layout, Position};
 pub use lazyfree::{Freed, Garbage};
 pub use sequence::Sequence;
 pub use system::System;
@@ -82,7 +88,7 @@ impl Effects {
     /// Bytes that the effects take, about.
     pub fn weight(&self) -> usize {
         let steps = self.undo.as_ref().map_or(0, Undos::len);
-        self.rows.len() + steps * size_of::<Undo>()
+        self.rows.len() + steps * size_of::<undo::Step>()
     }
 
     /// Effects that can be taken back.
@@ -94,7 +100,7 @@ impl Effects {
     }
 }
 
-/// One database.
+/// One database. In the compact layout `table` and `expires` stay empty; see [`keys`].
 pub struct Db {
     /// Keys in hash order.
     pub table: Table<Box<Entry>>,
@@ -154,6 +160,9 @@ pub struct Keyspace {
     nearly_evicted: evict::Keys,
     /// The hashes with expiring fields, by the slot of their database.
     hashes_by_slot: Vec<field_expiry::Hashes>,
+    layout: Layout,
+    /// In the compact layout, one table for each of `dbs`.
+    compact: Compact,
 }
 
 impl Keyed for Box<Entry> {
@@ -165,16 +174,32 @@ impl Keyed for Box<Entry> {
 impl Keyspace {
     /// An empty data set of that many databases, where no setting says otherwise.
     pub fn new(databases: u32, seed: Seed) -> Self {
-        Keyspace {
+        Keyspace::with_layout(Layout::of_process(), databases, seed)
+    }
+
+    fn with_layout(layout: Layout, databases: u32, seed: Seed) -> Self {
+        let mut keyspace = Keyspace {
             seed,
             limits: Limits::new(seed),
             system: System::default(),
-            dbs: (0..databases).map(Db::new).collect(),
+            dbs: Vec::new(),
             none: Db::new(u32::MAX),
             configured: databases,
             next_gen: 1,
             nearly_evicted: evict::Keys::new(),
             hashes_by_slot: Vec::new(),
+            layout,
+            compact: Compact::default(),
+        };
+        keyspace.grow_to(databases);
+        keyspace
+    }
+
+    fn grow_to(&mut self, databases: u32) {
+        self.dbs.extend((self.databases()..databases).map(Db::new));
+        if self.layout == Layout::Compact {
+            let tables = self.compact.tables_mut();
+            tables.resize_with(self.dbs.len(), Default::default);
         }
     }
 
@@ -205,22 +230,24 @@ impl Keyspace {
     fn room_for(&mut self, db: u32) -> bool {
         let have = self.dbs.len() as u32;
         if db >= have && db < DATABASES_MAX {
-            self.dbs.extend((have..=db).map(Db::new));
+            self.grow_to(db + 1);
         }
         (db as usize) < self.dbs.len()
     }
 
     /// A database; an empty one stands for what nothing needed yet.
     pub fn db(&self, db: u32) -> &Db {
+        self.classic(db)
+    }
+
+    #[inline]
+    fn classic(&self, db: u32) -> &Db {
         self.dbs.get(db as usize).unwrap_or(&self.none)
     }
 
     /// The entry of a key, expired or not.
     pub fn entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
-        self.db(db)
-            .table
-            .find(self.seed.hash(key), key)
-            .map(|e| &**e)
+        self.entry_at(db, self.seed.hash(key), key)
     }
 
     /// Whether a running import has suspended key expiry, so that its source decides when keys go.
@@ -237,13 +264,13 @@ impl Keyspace {
 
     /// Whether a key is still held, and gone for clients at a service time.
     pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
-        let entry = self.entry(db, key);
+        let entry = self.key(db, key);
         entry.is_some_and(|e| e.expired(now_ms) && !self.imports(now_ms))
     }
 
     /// The entry of a key whose hash is known.
     pub fn entry_at(&self, db: u32, hash: u64, key: &[u8]) -> Option<&Entry> {
-        self.db(db).table.find(hash, key).map(|e| &**e)
+        Some(self.unpack(db, self.position(db, hash, key)?))
     }
 
     /// The entry at a place of a database, for noting an access; nothing else of it may be changed here.
@@ -262,7 +289,11 @@ impl Keyspace {
 
     /// Prefetches the keys with these hashes and their values, so that the cache misses overlap.
     pub fn fetch(&self, db: u32, hashes: &[u64]) {
-        let table = &self.db(db).table;
+        if let Some(table) = self.compact.table(db) {
+            return table.prefetch(hashes);
+        }
+
+        let table = &self.classic(db).table;
         let places = table.guess(hashes);
         for place in &places {
             pontoon_common::prefetch::prefetch::<Entry>(table.at(*place));
@@ -276,14 +307,14 @@ impl Keyspace {
 
     /// Keys in all databases.
     pub fn len(&self) -> usize {
-        self.dbs.iter().map(Db::len).sum()
+        (0..self.databases()).map(|db| self.db_size(db).keys).sum()
     }
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Estimated bytes of all keys and values: what maxmemory is held against.
+    /// The bytes of all keys, values and indexes, which `maxmemory` limits.
     pub fn bytes(&self) -> u64 {
         self.dbs.iter().map(|db| db.bytes).sum()
     }

@@ -1,9 +1,12 @@
-//! Loads the data set from the store's rows.
+//! Loads the data set from the store's rows. [`build`] produces the classic layout, and
+//! [`streaming`] the compact one.
 //!
 //! Each partition is read in key order on its own thread: first the keys, then the elements, which
 //! refer to their key by generation. Strings are hashed and digested on the reading thread and
 //! distributed so that the table is built in one step. Collections wait for all their elements. The
 //! result is compared with the digest recorded with the rows, which detects a lost or changed row.
+
+pub mod streaming;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,7 +15,7 @@ use pontoon_common::limits::DATABASES_MAX;
 
 use super::rows::{self, Kind};
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Keyspace, digest, streams};
+use super::{Keyspace, Layout, digest, streams};
 use crate::types::hash_table::{self, Table};
 use crate::types::{Hash, Limits, List, Seed, Set, Small, Str, Stream, ZSet};
 
@@ -165,9 +168,14 @@ fn room_for(ks: &mut Keyspace, db: u32) -> Result<(), Error> {
     }
 }
 
-/// Builds the data set of all parts, in the order of their key ranges.
-pub fn build(parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Keyspace, Error> {
-    let mut ks = Keyspace::new(recorded.databases, recorded.seed);
+/// A data set with the slots and system tables of all parts, and no keys.
+fn without_keys(
+    layout: Layout,
+    parts: &mut [Part],
+    recorded: &Recorded,
+    limits: Limits,
+) -> Result<Keyspace, Error> {
+    let mut ks = layout.keyspace(recorded.databases, recorded.seed);
     ks.limits = limits;
     ks.limits.seed = recorded.seed;
     ks.next_gen = recorded.next_gen;
@@ -175,13 +183,40 @@ pub fn build(parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Ke
         room_for(&mut ks, db.max(slot))?;
         ks.dbs[db as usize].slot = slot;
     }
-    let slots = ks.dbs.iter().enumerate().map(|(i, db)| (db.slot, i as u32));
-    let slots: HashMap<u32, u32> = slots.collect();
-    let database = |ks: &mut Keyspace, slot: u32| match slots.get(&slot) {
+    for (table, (name, value)) in parts.iter_mut().flat_map(|p| p.system.drain(..)) {
+        ks.system.set(table, &name, Some(value.into()));
+    }
+    Ok(ks)
+}
+
+fn databases_by_slot(ks: &Keyspace) -> HashMap<u32, u32> {
+    ks.dbs.iter().map(|db| db.slot).zip(0..).collect()
+}
+
+fn database_of(ks: &mut Keyspace, by_slot: &HashMap<u32, u32>, slot: u32) -> Result<u32, Error> {
+    match by_slot.get(&slot) {
         Some(db) => Ok(*db),
-        // One that a setting made, or makes, and nothing swapped.
+        // A database beyond the configured ones that was never swapped.
         None => room_for(ks, slot).map(|()| slot),
-    };
+    }
+}
+
+fn check_digest(ks: &Keyspace, recorded: &Recorded) -> Result<(), Error> {
+    let found = ks.digest();
+    if found != recorded.digest {
+        return Err(Error::Digest {
+            found,
+            recorded: recorded.digest,
+        });
+    }
+    Ok(())
+}
+
+/// Builds the data set of all parts, in the order of their key ranges.
+pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Keyspace, Error> {
+    let mut ks = without_keys(Layout::Classic, &mut parts, recorded, limits)?;
+    let by_slot = databases_by_slot(&ks);
+    let database = |ks: &mut Keyspace, slot: u32| database_of(ks, &by_slot, slot);
     let mut strings: BTreeMap<u32, Strings> = BTreeMap::new();
     let mut owners: HashMap<u64, (u32, Box<Entry>)> = HashMap::new();
     let mut elements = Vec::new();
@@ -198,9 +233,6 @@ pub fn build(parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Ke
             }
         }
         elements.extend(part.elements);
-        for (table, (name, value)) in part.system {
-            ks.system.set(table, &name, Some(value.to_vec().into()));
-        }
     }
     for (db, strings) in strings {
         let db = &mut ks.dbs[db as usize];
@@ -224,13 +256,7 @@ pub fn build(parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Ke
         digest::resum(&mut entry.value);
         ks.put_entry(db, entry);
     }
-    let found = ks.digest();
-    if found != recorded.digest {
-        return Err(Error::Digest {
-            found,
-            recorded: recorded.digest,
-        });
-    }
+    check_digest(&ks, recorded)?;
     Ok(ks)
 }
 

@@ -158,6 +158,21 @@ pub fn put_key(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
     });
 }
 
+/// Writes the same row as [`put_key`], for a short string that is not an [`Entry`].
+pub(crate) fn put_string(
+    slot: u32,
+    key: &[u8],
+    string: &[u8],
+    expire_at: u64,
+    rows: &mut WriteBatch,
+) {
+    rows.put_with(&[&[KEY], &slot.to_be_bytes(), key], |value| {
+        value.push(TYPE_STR);
+        put_u64(value, expire_at);
+        value.extend_from_slice(string);
+    });
+}
+
 /// Sets the row of an element.
 pub fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &mut WriteBatch) {
     let generation = generation.to_be_bytes();

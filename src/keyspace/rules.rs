@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use pontoon_common::ids::LogId;
 
+use crate::Keys;
 use crate::mutation::Mutation;
 use crate::system::Table;
 use crate::{Effects, Keyspace};
@@ -149,7 +150,7 @@ impl Replacement {
         }
         rules.write(ks, fx)?;
         // Otherwise no client could reach these keys.
-        let last_used = (0..ks.databases()).rfind(|db| !ks.db(*db).is_empty());
+        let last_used = (0..ks.databases()).rfind(|db| ks.db_size(*db).keys > 0);
         if let Some(db) = last_used.filter(|db| *db >= ks.selectable()) {
             let count = (db + 1).to_string();
             notes.push(format!(
@@ -174,7 +175,7 @@ fn forget_source(ks: &mut Keyspace, fx: &mut Effects) -> anyhow::Result<Option<S
         return Ok(None);
     }
     for db in 0..ks.databases() {
-        if !ks.db(db).is_empty() {
+        if ks.db_size(db).keys > 0 {
             ks.apply(&Mutation::FlushDb { db }, fx)?;
         }
     }

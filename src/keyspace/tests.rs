@@ -8,6 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use pontoon_common::write_batch::RowOp;
 
+use super::load::streaming::{Load, OnRow, RowSource};
 use super::load::{Part, Recorded, build};
 use super::*;
 use crate::mutation::Mutation;
@@ -192,6 +193,16 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
 #[derive(Default)]
 pub(crate) struct Rows(BTreeMap<Box<[u8]>, Box<[u8]>>);
 
+impl RowSource for Rows {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()> {
+        let rows = self.0.range(Box::<[u8]>::from(from)..);
+        for (key, value) in rows.take_while(|(key, _)| to.is_none_or(|to| ***key < *to)) {
+            on_row(key, value)?;
+        }
+        Ok(())
+    }
+}
+
 impl Rows {
     pub(crate) fn write(&mut self, rows: pontoon_common::write_batch::WriteBatch) {
         for row in rows.iter() {
@@ -221,15 +232,35 @@ impl Rows {
             next_gen: like.next_gen(),
             digest: like.digest(),
         };
-        build(parts, &recorded, like.limits).expect("the digest that was recorded")
+        let classic = build(parts, &recorded, like.limits).expect("the recorded digest");
+        let compact = self
+            .load_compact(recorded, like.limits)
+            .expect("the recorded digest");
+        match like.layout() {
+            Layout::Classic => classic,
+            Layout::Compact => compact,
+        }
+    }
+
+    fn load_compact(&self, recorded: Recorded, limits: Limits) -> anyhow::Result<Keyspace> {
+        let cuts: Vec<_> = self.0.keys().step_by(3).map(|key| key.to_vec()).collect();
+        let load = Load {
+            source: self,
+            cuts: &cuts,
+            threads: 2,
+            recorded,
+            limits,
+            access: 0,
+        };
+        load.run()
     }
 
     /// Whether every row belongs to this data. A load would ignore rows that have no key.
     pub(crate) fn hold_only(&self, ks: &Keyspace) -> bool {
         let (mut batch, mut expected) = (WriteBatch::default(), Rows::default());
-        for db in &ks.dbs {
-            for entry in db.table.iter() {
-                super::rows::put_all(db.slot, entry, &mut batch);
+        for (number, db) in (0..).zip(&ks.dbs) {
+            for key in ks.keys(number) {
+                super::rows::put_all(db.slot, &key.to_entry(), &mut batch);
             }
         }
         expected.write(batch);
@@ -241,8 +272,10 @@ impl Rows {
 
 /// Whether each database knows how many of its values have elements in the store.
 fn counts_generations(ks: &Keyspace) -> bool {
-    ks.dbs.iter().all(|db| {
-        let stored = db.table.iter().filter(|e| e.value.generation().is_some());
+    (0..).zip(&ks.dbs).all(|(number, db)| {
+        let stored = ks
+            .keys(number)
+            .filter(|k| k.to_entry().value.generation().is_some());
         stored.count() == db.generations
     })
 }
@@ -251,7 +284,7 @@ fn counts_generations(ks: &Keyspace) -> bool {
 pub(crate) fn lists_expiring_hashes(ks: &Keyspace) -> bool {
     let mut expected = Vec::new();
     for db in 0..ks.databases() {
-        for entry in ks.db(db).table.iter() {
+        for entry in ks.keys(db).map(KeyRef::to_entry) {
             let earliest = entry.value.earliest_field_expiry();
             expected.extend(earliest.map(|at| (db, at, entry.key.to_vec())));
         }
@@ -265,7 +298,11 @@ pub(crate) fn lists_expiring_hashes(ks: &Keyspace) -> bool {
 }
 
 pub(crate) fn empty() -> Keyspace {
-    let mut ks = Keyspace::new(2, Seed::new(1, 2));
+    empty_in(Layout::Compact)
+}
+
+pub(crate) fn empty_in(layout: Layout) -> Keyspace {
+    let mut ks = layout.keyspace(2, Seed::new(1, 2));
     ks.limits.stream_node_max_entries = 2;
     ks
 }
@@ -273,9 +310,13 @@ pub(crate) fn empty() -> Keyspace {
 #[test]
 fn digests_undos_followers_and_loads_agree() {
     let long: Vec<u8> = (0..50_000u32).map(|i| (i % 251) as u8).collect();
-    for seed in 0..60 {
+    for seed in 0..120 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut leader, mut follower, mut rows) = (empty(), empty(), Rows::default());
+        // Each layout is the model of the other.
+        let layouts = [Layout::Compact, Layout::Classic];
+        let mut leader = empty_in(layouts[seed as usize % 2]);
+        let mut follower = empty_in(layouts[1 - seed as usize % 2]);
+        let mut rows = Rows::default();
         for _ in 0..60 {
             let (digest, generation, bytes) = (leader.digest(), leader.next_gen(), leader.bytes());
             let mut fx = Effects::undoable();
@@ -290,6 +331,11 @@ fn digests_undos_followers_and_loads_agree() {
                 assert_eq!(
                     leader.digest(),
                     leader.digest_slow(),
+                    "seed {seed}: after {m:?}"
+                );
+                assert_eq!(
+                    leader.bytes(),
+                    leader.recount_bytes(),
                     "seed {seed}: after {m:?}"
                 );
                 assert!(counts_generations(&leader), "seed {seed}: after {m:?}");
@@ -337,7 +383,11 @@ fn digests_undos_followers_and_loads_agree() {
 #[test]
 fn a_step_to_take_back_is_small() {
     // Each write makes one, whatever it writes.
-    assert!(size_of::<Undo>() <= 96, "{} bytes", size_of::<Undo>());
+    assert!(
+        size_of::<undo::Step>() <= 96,
+        "{} bytes",
+        size_of::<undo::Step>()
+    );
 }
 
 #[test]
@@ -400,6 +450,12 @@ fn a_load_notices_a_lost_row() {
         build(vec![part], &recorded, ks.limits),
         Err(load::Error::Digest { .. })
     ));
+
+    let error = rows
+        .load_compact(recorded, ks.limits)
+        .err()
+        .expect("a row is lost");
+    assert!(matches!(error.downcast(), Ok(load::Error::Digest { .. })));
 }
 
 #[test]

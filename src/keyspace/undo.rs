@@ -6,9 +6,15 @@ use std::sync::Arc;
 
 use crate::types::{INLINE_MAX, Limits, List, Small, Str};
 
+use super::compact::record::Record;
+use super::entries::Contents;
 use super::lists::range_sum;
 use super::value::{Coll, Entry, Value};
 use super::{Db, Keyspace, digest, lazyfree, streams};
+
+/// Bytes of images in one batch. Further records are saved one by one, because a growing vector
+/// would need twice its size.
+const IMAGES_LEN_MAX: usize = 1 << 20;
 
 /// The key of a step of one element. A long one is shared by the steps of a command, of which there may be a million.
 pub enum Key {
@@ -164,8 +170,37 @@ impl Undo {
                 replaced: Some(was),
                 ..
             } => lazyfree::objects_of(was),
+            _ => 0,
+        }
+    }
+}
+
+/// One step of the undo log. [`Undo`] is released and cannot gain variants, so new ones go here.
+pub(super) enum Step {
+    Released(Undo),
+    /// A key was created. Its name is the last `len` bytes of the images.
+    Created {
+        db: u32,
+        len: usize,
+    },
+    /// A record was replaced or deleted. It is the last `len` bytes of the images.
+    Record {
+        db: u32,
+        expire_at: u64,
+        len: usize,
+    },
+    Flushed {
+        db: u32,
+        was: Box<Contents>,
+    },
+}
+
+impl Step {
+    fn objects(&self) -> u64 {
+        match self {
+            Step::Released(step) => step.objects(),
             // Each key counts, as in Redis.
-            Undo::Db { was, .. } => was.table.len() as u64,
+            Step::Flushed { was, .. } => was.keys() as u64,
             _ => 0,
         }
     }
@@ -174,8 +209,8 @@ impl Undo {
 /// The steps of a batch, in the order of their execution.
 #[derive(Default)]
 pub struct Undos {
-    steps: Vec<Undo>,
-    /// What [`Undo::StrBytes`] writes back, end to end: no allocation and no release for each of the strings.
+    steps: Vec<Step>,
+    /// The bytes that steps restore, end to end, so that a step needs no allocation of its own.
     images: Vec<u8>,
     /// The large values in the steps.
     objects: u64,
@@ -219,14 +254,46 @@ impl Undos {
     }
 
     pub(super) fn push(&mut self, step: Undo) {
+        self.push_step(Step::Released(step));
+    }
+
+    #[inline]
+    pub(super) fn push_step(&mut self, step: Step) {
         self.objects += step.objects();
         self.steps.push(step);
+    }
+
+    pub(super) fn push_created(&mut self, db: u32, key: &[u8]) {
+        self.images.extend_from_slice(key);
+        self.push_step(Step::Created { db, len: key.len() });
+    }
+
+    /// Saves a record that is about to be replaced or deleted.
+    pub(super) fn push_record(&mut self, db: u32, record: &Record<'_>) {
+        if self.images.len() >= IMAGES_LEN_MAX {
+            return self.push(Undo::Entry {
+                db,
+                key: Small::new(record.key),
+                entry: Some(Box::new(record.unpack())),
+            });
+        }
+
+        record.append_to(&mut self.images);
+        self.push_step(Step::Record {
+            db,
+            expire_at: record.expire_at,
+            len: record.encoded_len(),
+        });
+    }
+
+    pub(super) fn push_flushed(&mut self, db: u32, was: Box<Contents>) {
+        self.push_step(Step::Flushed { db, was });
     }
 
     /// Notes the bytes of a string that is about to be overwritten.
     pub(super) fn push_bytes(&mut self, db: u32, key: &[u8], expire_at: u64, bytes: &[u8]) {
         self.images.extend_from_slice(bytes);
-        self.steps.push(Undo::StrBytes {
+        self.push(Undo::StrBytes {
             db,
             key: Small::new(key),
             expire_at,
@@ -247,7 +314,26 @@ impl Keyspace {
             && let Some(step) = undos.steps.pop()
         {
             undos.objects -= step.objects();
-            self.undo_one(step, &mut undos.images);
+            self.undo_step(step, &mut undos.images);
+        }
+    }
+
+    fn undo_step(&mut self, step: Step, images: &mut Vec<u8>) {
+        match step {
+            Step::Released(step) => self.undo_one(step, images),
+            Step::Created { db, len } => {
+                let start = images.len() - len;
+                self.take_entry(db, &images[start..]);
+                images.truncate(start);
+            }
+            Step::Record { db, expire_at, len } => {
+                let start = images.len() - len;
+                let record = Record::read(&images[start..], expire_at);
+                self.take_entry(db, record.key);
+                self.put_entry(db, Box::new(record.unpack()));
+                images.truncate(start);
+            }
+            Step::Flushed { db, was } => drop(self.replace_database(db, *was)),
         }
     }
 
@@ -317,8 +403,8 @@ impl Keyspace {
                 });
             }
             Undo::Expire { db, key, at } => self.set_expiry(db, key.as_bytes(), at),
-            Undo::Db { db, was } => self.dbs[db as usize] = *was,
-            Undo::SwapDb { a, b } => self.dbs.swap(a as usize, b as usize),
+            Undo::Db { .. } => unreachable!("a flush is recorded as Step::Flushed"),
+            Undo::SwapDb { a, b } => self.swap_databases(a, b),
             Undo::System { table, name, was } => {
                 self.system.set(table, &name, was);
             }

@@ -5,6 +5,8 @@ use crate::types::{Hash, List, Set, Small, Str, Stream, ZSet, alloc_size};
 
 /// Strings up to this many bytes are one row of the store; longer ones are kept in chunks.
 pub const STR_ROW_MAX: usize = 16 * 1024;
+/// A key's share of the classic layout's hash table.
+pub(crate) const TABLE_SLOT_BYTES: usize = 14;
 
 /// A collection, or a string kept in chunks: data with what the store and the digest need.
 #[derive(Debug, Clone)]
@@ -167,9 +169,8 @@ impl Entry {
 
     /// Estimated bytes of the key, its value and its place in the table.
     pub fn bytes(&self) -> u64 {
-        const TABLE_SLOT: usize = 14;
         (alloc_size(size_of::<Entry>())
-            + TABLE_SLOT
+            + TABLE_SLOT_BYTES
             + self.key.heap_bytes()
             + self.value.heap_bytes()) as u64
     }

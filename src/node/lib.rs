@@ -108,6 +108,10 @@ async fn serve_on(
         settings(&config),
         ground.clock(),
     );
+    // The simulation has no plan, and must have no thread that depends on real time.
+    if pontoon_common::memory::is_planned() {
+        pontoon_engine::defrag::spawn(Arc::downgrade(&engine))?;
+    }
     if let Some(boot) = ground.boot()
         && config.role != config::Role::Witness
     {

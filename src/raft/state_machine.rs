@@ -17,6 +17,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use pontoon_common::background;
 use pontoon_common::write_batch::WriteBatch;
 use pontoon_engine::{Engine, Role};
+use pontoon_keyspace::Layout;
+use pontoon_keyspace::load::streaming::{Load, OnRow, RowSource};
 use pontoon_keyspace::load::{self, Part, Recorded};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::system::Table;
@@ -437,6 +439,19 @@ pub fn role_name(role: Role, voter: bool) -> &'static str {
         Role::Standby => "learner",
     }
 }
+
+struct StoredRows<'a>(&'a Store);
+
+impl RowSource for StoredRows<'_> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()> {
+        pontoon_store::scan_range(self.0, from, to, &mut |key, value| {
+            on_row(key, value).map_err(|error| error.to_string())?;
+            Ok(true)
+        })?;
+        Ok(())
+    }
+}
+
 /// Loads all rows of a store at `at`, with that many databases and threads. What is loaded has the digest that was recorded.
 /// `eviction`: as the node has it where the rows do not say.
 fn load_data(
@@ -459,9 +474,6 @@ fn load_data(
         digest: at.digest,
     };
     let cuts = store.cuts()?;
-    let parts: Vec<parking_lot::Mutex<Part>> = (0..=cuts.len())
-        .map(|_| parking_lot::Mutex::new(Part::new(seed)))
-        .collect();
     // How keys were used is not kept: each counts as made when the store was written. What that means is the policy's.
     let policy = rows::system_row(Table::Settings as u8, b"maxmemory-policy");
     if let Some(name) = store.row(&policy)? {
@@ -469,6 +481,22 @@ fn load_data(
         eviction.policy = policy.unwrap_or(eviction.policy);
     }
     let access = evict::fresh(at.service_time_ms, &eviction);
+
+    if Layout::of_process() == Layout::Compact {
+        let load = Load {
+            source: &StoredRows(store),
+            cuts: &cuts,
+            threads,
+            recorded,
+            limits: data_limits,
+            access,
+        };
+        return load.run();
+    }
+
+    let parts: Vec<parking_lot::Mutex<Part>> = (0..=cuts.len())
+        .map(|_| parking_lot::Mutex::new(Part::new(seed)))
+        .collect();
     store.load(threads, &cuts, |part, key, value| {
         parts[part]
             .lock()

@@ -38,6 +38,7 @@ use pontoon_engine::command::generic::view;
 use pontoon_engine::command::propagate::Unit;
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, Writer};
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::put_request;
 
 use self::full_sync::{Copies, FullSync};
@@ -352,7 +353,7 @@ pub(crate) fn copy_for(
     let ks = &core.ks;
     let databases = if only.is_some() { 0 } else { ks.databases() };
     let mut additions = Additions::default();
-    for entry in (0..databases).flat_map(|db| ks.db(db).table.iter()) {
+    for entry in (0..databases).flat_map(|db| ks.keys(db).map(KeyRef::to_entry)) {
         let value = view(&entry.value);
         let is_new = Dialect::Redis72.loss(value).is_some();
         match value {
@@ -371,12 +372,12 @@ pub(crate) fn copy_for(
     }
     writer.functions(&functions)?;
     for number in 0..databases {
-        let db = ks.db(number);
-        if db.is_empty() {
+        let db = ks.db_size(number);
+        if db.keys == 0 {
             continue;
         }
-        writer.database(number, db.len() as u64, db.expires.len() as u64)?;
-        for entry in db.table.iter() {
+        writer.database(number, db.keys as u64, db.expiring as u64)?;
+        for entry in ks.keys(number).map(KeyRef::to_entry) {
             let (key, value) = (entry.key.as_bytes(), view(&entry.value));
             writer.key(number, key, value, entry.expire_at, &ks.limits)?;
         }

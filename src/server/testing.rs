@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use pontoon_engine::command::Settings;
 use pontoon_engine::command::testing::render;
 use pontoon_engine::{Engine, Outcome};
-use pontoon_keyspace::Keyspace;
+use pontoon_keyspace::Layout;
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::types::Seed;
 use pontoon_net::transport::Stream;
@@ -60,7 +60,7 @@ pub fn server_knowing(
     facts: Arc<dyn Fn() -> RaftStats + Send + Sync>,
 ) -> Arc<Server> {
     let keyspace = || {
-        let mut keyspace = Keyspace::new(16, Seed::new(1, 2));
+        let mut keyspace = Layout::Compact.keyspace(16, Seed::new(1, 2));
         keyspace.set_cluster_version(version::known());
         keyspace
     };

@@ -39,6 +39,7 @@ use tokio::sync::{oneshot, watch};
 
 pub use self::backend::Backend;
 pub use error::Error;
+pub use load::scan_range;
 pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
 pub use position::Position;
 pub use reader::{Cursor, Reader};

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use pontoon_common::background::{NICENESS, lower_priority};
 
-use super::Error;
-use super::backend::Directory;
+use super::backend::{Directory, OnRow};
 use super::rocks::FIRST_ROW;
+use super::{Error, Store};
 
 /// Gives every row to `on_row` with the number of its part. `cuts`, ascending, divide the keys: part 0 holds
 /// those before the first cut, part `i` those from cut `i - 1` on. Returns how many rows there were.
@@ -59,6 +59,19 @@ where
         result
     })?;
     Ok(rows.into_inner())
+}
+
+/// Visits the rows on disk from `from` and before `to`, in ascending order. Blocks.
+///
+/// # Errors
+/// As [`Store::load`].
+pub fn scan_range(
+    store: &Store,
+    from: &[u8],
+    to: Option<&[u8]>,
+    on_row: &mut OnRow<'_>,
+) -> Result<(), Error> {
+    store.shared.db()?.scan(from, to, on_row)
 }
 
 fn load_part(

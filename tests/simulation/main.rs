@@ -75,6 +75,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
+    pontoon_keyspace::Layout::Compact.select();
     let args = Args::parse();
     let ran = match args.world {
         Some(seed) => world_here(seed, &args),

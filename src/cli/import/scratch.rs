@@ -26,6 +26,7 @@ use pontoon_keyspace::rdb::{Value, ValueRef};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_keyspace::{KeyRef, Keys};
 use pontoon_resp::number::parse_u64;
 use pontoon_resp::{Proto, ReplyBuffer};
 use pontoon_script::{Ended, Host, Run, Script, Vm, sha1_hex};
@@ -243,7 +244,8 @@ impl Scratch {
     pub fn keys(&self) -> impl Iterator<Item = Key> + '_ {
         let keyspace = &self.engine.keyspace;
         (0..keyspace.databases()).flat_map(move |db| {
-            keyspace.db(db).table.iter().map(move |entry| Key {
+            let entries = keyspace.keys(db).map(KeyRef::to_entry);
+            entries.map(move |entry| Key {
                 db,
                 key: entry.key.as_bytes().to_vec(),
                 value: match generic::view(&entry.value) {

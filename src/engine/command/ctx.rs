@@ -14,8 +14,8 @@ use rand::rngs::SmallRng;
 
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::types::{Hash, List, Place, Set, Str, Stream, ZSet};
-use pontoon_keyspace::{Entry, Keyspace, Value, evict};
+use pontoon_keyspace::types::{Hash, List, Set, Str, Stream, ZSet};
+use pontoon_keyspace::{Entry, KeyRef, Keys, Keyspace, Position, Value, evict};
 
 use super::acl::User;
 use super::batch::{Event, PendingBatch};
@@ -200,7 +200,7 @@ impl Ctx<'_> {
     /// databases reaches.
     fn before(&mut self, m: &Mutation<'_>) {
         let (ks, now, source) = (&*self.ks, self.now, self.source);
-        let state = |db, key: &[u8]| match ks.entry(db, key) {
+        let state = |db, key: &[u8]| match ks.key(db, key) {
             None => State::Absent,
             Some(entry) if entry.expired(now) && !source => State::Expired,
             Some(_) => State::Present,
@@ -240,7 +240,7 @@ impl Ctx<'_> {
         if matches!(&self.deleted, Some((d, k)) if *d == db && **k == *key) {
             return None;
         }
-        self.ks.entry(db, key).is_none().then_some((db, key))
+        self.ks.key(db, key).is_none().then_some((db, key))
     }
 
     fn wrote(&mut self, db: u32, key: &[u8], told: Told) {
@@ -274,7 +274,7 @@ impl Ctx<'_> {
         };
         self.tracking.touch(key, self.client, sender);
         if !self.watches.is_empty() {
-            let after = match self.ks.entry(db, key) {
+            let after = match self.ks.key(db, key) {
                 Some(_) => State::Present,
                 None => State::Absent,
             };
@@ -297,7 +297,12 @@ impl Ctx<'_> {
     /// Whether a key is gone for this command: it has expired, or all its fields have.
     #[inline]
     pub fn is_gone(&self, entry: &Entry) -> bool {
-        entry.expired(self.now) && !self.source && !self.ks.imports(self.now)
+        self.has_expired(KeyRef::Entry(entry))
+    }
+
+    #[inline]
+    pub(crate) fn has_expired(&self, key: KeyRef<'_>) -> bool {
+        key.expired(self.now) && !self.source && !self.ks.imports(self.now)
     }
 
     /// Prepares a look at a key: deletes it if it has expired, and makes the reply wait for what
@@ -305,8 +310,9 @@ impl Ctx<'_> {
     pub fn prepare(&mut self, db: u32, key: &[u8]) {
         let hash = self.ks.seed.hash(key);
         self.wait = self.wait.max(self.gate.key(db, hash));
-        let entry = self.ks.entry_at(db, hash, key);
-        if entry.is_some_and(|e| has_due(e, self.now)) {
+        self.ks.drop_unpacked();
+        let position = self.ks.position(db, hash, key);
+        if position.is_some_and(|at| has_due(self.ks.key_at(db, at), self.now)) {
             self.delete_due(db, key);
         }
     }
@@ -321,8 +327,8 @@ impl Ctx<'_> {
         if self.standby || held || self.settings.follows {
             return;
         }
-        let entry = self.ks.entry(db, key);
-        if entry.is_some_and(|e| self.is_past(e.expire_at)) {
+        let stored = self.ks.key(db, key);
+        if stored.is_some_and(|key| self.is_past(key.expire_at())) {
             self.expire_now(db, key);
         } else {
             self.expire_due_fields(db, key, EXPIRE_FIELDS_PER_LOOKUP_MAX);
@@ -355,11 +361,11 @@ impl Ctx<'_> {
     /// Looks at a key for reading: counts a hit or a miss and notes the access.
     pub fn lookup(&mut self, key: &[u8]) -> Option<&Entry> {
         let place = self.look_and_count(key)?;
-        Some(self.ks.db(self.db).table.at(place))
+        Some(self.ks.unpack(self.db, place))
     }
 
     #[inline]
-    fn look_and_count(&mut self, key: &[u8]) -> Option<Place> {
+    fn look_and_count(&mut self, key: &[u8]) -> Option<Position> {
         let place = self.look(key);
         if place.is_some() {
             self.stats.hits += 1;
@@ -373,32 +379,62 @@ impl Ctx<'_> {
     /// Looks at a key for writing: notes the access, counts neither hit nor miss.
     pub fn lookup_write(&mut self, key: &[u8]) -> Option<&Entry> {
         let place = self.look(key)?;
-        Some(self.ks.db(self.db).table.at(place))
+        Some(self.ks.unpack(self.db, place))
     }
 
     /// Looks at a key for reading without noting an access (EXISTS, TYPE, TTL).
     pub fn lookup_untouched(&mut self, key: &[u8]) -> Option<&Entry> {
+        let place = self.look_untouched(key)?;
+        Some(self.ks.unpack(self.db, place))
+    }
+
+    fn look_untouched(&mut self, key: &[u8]) -> Option<Position> {
         let no_touch = std::mem::replace(&mut self.no_touch, true);
-        self.lookup(key);
+        let place = self.look_and_count(key);
         self.no_touch = no_touch;
-        self.peek(self.db, key)
+        place
+    }
+
+    /// Like [`Ctx::lookup`], without unpacking a record. The next three follow the same pattern.
+    #[inline]
+    pub(crate) fn find(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
+        let place = self.look_and_count(key)?;
+        Some(self.ks.key_at(self.db, place))
+    }
+
+    #[inline]
+    pub(crate) fn find_write(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
+        let place = self.look(key)?;
+        Some(self.ks.key_at(self.db, place))
+    }
+
+    pub(crate) fn find_untouched(&mut self, key: &[u8]) -> Option<KeyRef<'_>> {
+        let place = self.look_untouched(key)?;
+        Some(self.ks.key_at(self.db, place))
+    }
+
+    pub(crate) fn peek_key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {
+        self.ks.key(db, key).filter(|key| !self.has_expired(*key))
     }
 
     /// Where the entry of a key is that is there for this command.
-    fn look(&mut self, key: &[u8]) -> Option<Place> {
+    fn look(&mut self, key: &[u8]) -> Option<Position> {
         let hash = self.ks.seed.hash(key);
         self.wait = self.wait.max(self.gate.key(self.db, hash));
-        let table = &self.ks.db(self.db).table;
-        let mut place = table.place(hash, key)?;
-        if has_due(table.at(place), self.now) {
+        self.ks.drop_unpacked();
+
+        let mut place = self.ks.position(self.db, hash, key)?;
+        let stored = self.ks.key_at(self.db, place);
+        let mut access = stored.access();
+        if has_due(stored, self.now) {
             self.delete_due(self.db, key);
-            self.peek(self.db, key)?;
-            place = self.ks.db(self.db).table.place(hash, key)?;
+            self.peek_key(self.db, key)?;
+            place = self.ks.position(self.db, hash, key)?;
         }
+
         if !self.no_touch && !self.standby {
-            let entry = self.ks.entry_at_mut(self.db, place);
-            let eviction = &self.settings.eviction;
-            evict::touch(&mut entry.access, self.now, eviction, self.rng);
+            evict::touch(&mut access, self.now, &self.settings.eviction, self.rng);
+            self.ks.set_access(self.db, place, access);
         }
         Some(place)
     }
@@ -509,7 +545,7 @@ impl Ctx<'_> {
 
     /// Deletes a key where it is present; says whether it was. Makes no notification.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        if self.lookup_write(key).is_none() {
+        if self.look(key).is_none() {
             return Ok(false);
         }
         self.apply(Mutation::Del { db: self.db, key })?;
@@ -540,9 +576,8 @@ impl Ctx<'_> {
 
 /// Whether the time of a key, or of one of its fields, has come.
 #[inline]
-fn has_due(entry: &Entry, now: u64) -> bool {
-    let first_field = || as_hash(&entry.value)?.earliest();
-    (1..=now).contains(&entry.expire_at) || first_field().is_some_and(|at| at <= now)
+fn has_due(key: KeyRef<'_>, now: u64) -> bool {
+    (1..=now).contains(&key.expire_at()) || key.earliest_field_expiry().is_some_and(|at| at <= now)
 }
 
 fn typed<'a, T>(

@@ -18,6 +18,7 @@ use pontoon_keyspace::mutation::codec::Reader;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Effects, Keyspace};
+use pontoon_keyspace::{Keys, Layout};
 use pontoon_resp::{self as resp, Proto, ReplyBuffer, Value, parse_value};
 
 use super::batch::Event;
@@ -75,14 +76,14 @@ impl Shell {
 
     /// The same at a given cluster version.
     pub fn at_version(version: u32) -> Shell {
-        let keyspace = || {
-            let mut ks = Keyspace::new(16, Seed::new(1, 2));
+        let keyspace = |layout: Layout| {
+            let mut ks = layout.keyspace(16, Seed::new(1, 2));
             ks.set_cluster_version(version);
             ks
         };
         Shell {
-            ks: keyspace(),
-            follower: keyspace(),
+            ks: keyspace(Layout::Compact),
+            follower: keyspace(Layout::Classic),
             gate: UncommittedKeys::default(),
             watches: Watches::default(),
             tracking: Tracking::default(),
@@ -293,8 +294,7 @@ impl Shell {
             assert_eq!(ks.digest(), after, "{name}: applied from its mutations");
         }
         // Undoing may leave room in a value that it had not before, so the count is held against what is there.
-        let entries = (0..self.ks.databases()).flat_map(|db| self.ks.db(db).table.iter());
-        let bytes: u64 = entries.map(|e| e.bytes()).sum();
+        let bytes = self.ks.recount_bytes();
         assert_eq!(self.ks.bytes(), bytes, "{name}: the bytes counted");
     }
 }

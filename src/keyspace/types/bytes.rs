@@ -9,7 +9,7 @@ use std::hash;
 use std::ops::Deref;
 
 use super::hash_table::Keyed;
-use super::size::alloc_size;
+use super::size::{alloc_size, relocate_bytes};
 
 /// Bytes that fit without an allocation.
 pub const INLINE_MAX: usize = 22;
@@ -44,6 +44,12 @@ impl Small {
         match &self.0 {
             Repr::Inline { len, bytes } => &bytes[..usize::from(*len)],
             Repr::Heap(bytes) => bytes,
+        }
+    }
+
+    pub(crate) fn relocate(&mut self) {
+        if let Repr::Heap(bytes) = &mut self.0 {
+            relocate_bytes(bytes);
         }
     }
 

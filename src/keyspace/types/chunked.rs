@@ -54,6 +54,14 @@ impl<T> Chunked<T> {
         &mut self.chunks[index / CHUNK][index % CHUNK]
     }
 
+    /// The items from `number * LEN` on, `LEN` at most; panics beyond the end.
+    #[inline]
+    pub(crate) fn group<const LEN: usize>(&self, number: usize) -> &[T] {
+        const { assert!(CHUNK.is_multiple_of(LEN)) };
+        let rest = &self.chunks[number * LEN / CHUNK][number * LEN % CHUNK..];
+        &rest[..rest.len().min(LEN)]
+    }
+
     /// Adds an item at the end.
     pub fn push(&mut self, item: T) {
         let chunk = self.len / CHUNK;

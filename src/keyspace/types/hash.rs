@@ -269,6 +269,23 @@ impl Hash {
         }
     }
 
+    /// Appends the image for a record, if this is a listpack of at most `max_len` bytes.
+    pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
+        matches!(&self.0, Repr::Pack(pack) if pack.write_record(max_len, out))
+    }
+
+    pub(crate) fn from_record(image: &[u8]) -> Self {
+        Self(Repr::Pack(Pack::from_record(image)))
+    }
+
+    /// Moves a part of a large value to new blocks, and returns the cursor of the next part.
+    pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
+        match &mut self.0 {
+            Repr::Table(large) => large.pairs.table.relocate(cursor, Pair::relocate),
+            Repr::Pack(_) => None,
+        }
+    }
+
     fn enlarge(&mut self, seed: Seed) {
         let mut large = Large::new(seed);
         for (field, value, at) in self.iter_with_expiry() {

@@ -22,7 +22,7 @@ use pontoon_common::prefetch::prefetch;
 
 use super::Seed;
 use super::chunked::Chunked;
-use super::size::{reserve_class, shrink_class, vec_bytes};
+use super::size::{relocate, reserve_class, shrink_class, vec_bytes};
 
 /// Items of a bucket, at most, unless too many hashes have a long prefix in common.
 const BUCKET_MAX: usize = 96;
@@ -112,41 +112,12 @@ impl<T: Keyed> Table<T> {
     /// Where items with these hashes most likely lie, found without looking at any: what is not there may be left out,
     /// or another item stand for it. Each step asks for the memory that the next one needs, of all hashes at once.
     pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
-        let raw = &self.raw;
-        let mut places = SmallVec::new();
-        if raw.directory.is_empty() {
-            return places;
-        }
-        let bucket_of = |hash: u64| {
-            let id = raw.directory[raw.slot(hash)];
-            (id, raw.buckets.at(id as usize))
-        };
-        for &hash in hashes {
-            prefetch(bucket_of(hash).1);
-        }
-        for &hash in hashes {
-            prefetch(&bucket_of(hash).1.tags[..]);
-        }
-        // A single key has no other keys' misses to overlap with, so its item is loaded with the tags.
-        if let [hash] = *hashes {
-            prefetch(&bucket_of(hash).1.items[..]);
-        }
-        for &hash in hashes {
-            let (id, bucket) = bucket_of(hash);
-            if let Some(index) = bucket.index(hash as u16, |_| true) {
-                prefetch(&bucket.items[index]);
-                places.push(Place {
-                    bucket: id,
-                    index: index as u32,
-                });
-            }
-        }
-        places
+        self.raw.guess(hashes)
     }
 
     /// The item at a place.
     pub fn at(&self, place: Place) -> &T {
-        &self.raw.buckets.at(place.bucket as usize).items[place.index as usize]
+        self.raw.at(place)
     }
 
     /// The item at a place, to change; its key must stay as it is.
@@ -228,6 +199,15 @@ impl<T: Keyed> Table<T> {
         (bucket.depth, &bucket.items)
     }
 
+    /// See [`Raw::relocate`].
+    pub(super) fn relocate(
+        &mut self,
+        number: usize,
+        relocate_item: impl FnMut(&mut T),
+    ) -> Option<usize> {
+        self.raw.relocate(number, relocate_item)
+    }
+
     /// Heap bytes of the table, without what items own.
     pub fn heap_bytes(&self) -> usize {
         self.raw.heap_bytes()
@@ -236,7 +216,7 @@ impl<T: Keyed> Table<T> {
 
 /// The table itself, for items of which it knows nothing: the caller compares and hashes.
 #[derive(Debug)]
-pub(super) struct Raw<T> {
+pub(crate) struct Raw<T> {
     /// Slots, `2^depth` of them: which bucket. Empty as long as there is none.
     directory: Vec<u32>,
     depth: u32,
@@ -355,6 +335,52 @@ impl<T> Raw<T> {
         self.len
     }
 
+    /// See [`Table::guess`].
+    pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
+        let mut places = SmallVec::new();
+        if self.directory.is_empty() {
+            return places;
+        }
+        let bucket_of = |hash: u64| {
+            let id = self.directory[self.slot(hash)];
+            (id, self.buckets.at(id as usize))
+        };
+        for &hash in hashes {
+            prefetch(bucket_of(hash).1);
+        }
+        for &hash in hashes {
+            prefetch(&bucket_of(hash).1.tags[..]);
+        }
+        // A single key has no other keys' misses to overlap with, so its item is loaded with the tags.
+        if let [hash] = *hashes {
+            prefetch(&bucket_of(hash).1.items[..]);
+        }
+        for &hash in hashes {
+            let (id, bucket) = bucket_of(hash);
+            if let Some(index) = bucket.index(hash as u16, |_| true) {
+                prefetch(&bucket.items[index]);
+                places.push(Place {
+                    bucket: id,
+                    index: index as u32,
+                });
+            }
+        }
+        places
+    }
+
+    pub fn at(&self, place: Place) -> &T {
+        &self.buckets.at(place.bucket as usize).items[place.index as usize]
+    }
+
+    /// Moves one bucket to new blocks, for defragmentation. Returns the next bucket's number.
+    pub fn relocate(&mut self, number: usize, relocate_item: impl FnMut(&mut T)) -> Option<usize> {
+        let bucket = (number < self.buckets.len()).then(|| self.buckets.at_mut(number))?;
+        relocate(&mut bucket.items);
+        relocate(&mut bucket.tags);
+        bucket.items.iter_mut().for_each(relocate_item);
+        Some(number + 1)
+    }
+
     fn place(&self, hash: u64, eq: impl FnMut(&T) -> bool) -> Option<Place> {
         let bucket = *self.directory.get(self.slot(hash))?;
         let index = self.buckets.at(bucket as usize).index(hash as u16, eq)?;
@@ -401,7 +427,7 @@ impl<T> Raw<T> {
     }
 
     /// See [`Table::of_parts`].
-    fn of_parts(mut parts: Vec<Vec<(u64, T)>>) -> Self {
+    pub fn of_parts(mut parts: Vec<Vec<(u64, T)>>) -> Self {
         let mut raw = Self::default();
         let len: usize = parts.iter().map(Vec::len).sum();
         if len == 0 {

@@ -99,6 +99,36 @@ impl IntSet {
         }
     }
 
+    /// The bytes of each integer.
+    pub(super) fn width(&self) -> usize {
+        match &self.0 {
+            Repr::Narrow(_) => 2,
+            Repr::Middle(_) => 4,
+            Repr::Wide(_) => 8,
+        }
+    }
+
+    pub(super) fn write_bytes(&self, out: &mut Vec<u8>) {
+        match &self.0 {
+            Repr::Narrow(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
+            Repr::Middle(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
+            Repr::Wide(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
+        }
+    }
+
+    /// Reverses [`IntSet::write_bytes`].
+    pub(super) fn from_bytes(width: usize, bytes: &[u8]) -> Self {
+        fn read<const N: usize, T>(bytes: &[u8], decode: impl Fn([u8; N]) -> T) -> Vec<T> {
+            bytes.as_chunks().0.iter().copied().map(decode).collect()
+        }
+
+        Self(match width {
+            2 => Repr::Narrow(read(bytes, i16::from_le_bytes)),
+            4 => Repr::Middle(read(bytes, i32::from_le_bytes)),
+            _ => Repr::Wide(read(bytes, i64::from_le_bytes)),
+        })
+    }
+
     fn search(&self, value: i64) -> Result<usize, usize> {
         match &self.0 {
             Repr::Narrow(v) => v.binary_search_by(|&i| i64::from(i).cmp(&value)),

@@ -17,7 +17,7 @@ pub mod hash_table;
 pub mod intset;
 pub mod limits;
 pub mod list;
-mod packed;
+pub(crate) mod packed;
 pub mod seed;
 pub mod set;
 pub mod size;

@@ -56,6 +56,23 @@ pub fn get(buf: &[u8], at: usize) -> (&[u8], usize) {
     (&buf[at..end], end)
 }
 
+/// Appends the image of a packed collection, if it has at most `max_len` bytes: a number that
+/// describes it, and its entries.
+pub fn put_image(out: &mut Vec<u8>, header: usize, entries: &[u8], max_len: usize) -> bool {
+    let fits = entries.len() <= max_len;
+    if fits {
+        put_len(out, header as u64);
+        out.extend_from_slice(entries);
+    }
+    fits
+}
+
+/// The header and the entries of an image.
+pub fn get_image(image: &[u8]) -> (usize, &[u8]) {
+    let (header, at) = get_len(image, 0);
+    (header as usize, &image[at..])
+}
+
 /// Whether two names are the same. Those of one collection often begin alike: their ends tell most apart, without the call that
 /// comparing all of them is.
 #[inline]

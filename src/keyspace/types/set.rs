@@ -208,6 +208,39 @@ impl Set {
         }
     }
 
+    /// Appends the image for a record, if this is a small set of at most `max_len` bytes.
+    pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
+        // The header's low bit distinguishes the two encodings.
+        match &self.0 {
+            Repr::Ints(ints) if ints.len() * ints.width() <= max_len => {
+                packed::put_len(out, (ints.width() << 1 | 1) as u64);
+                ints.write_bytes(out);
+                true
+            }
+            Repr::Pack { buf, len } => packed::put_image(out, len << 1, buf, max_len),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn from_record(image: &[u8]) -> Self {
+        let (header, entries) = packed::get_image(image);
+        Self(match header & 1 {
+            1 => Repr::Ints(IntSet::from_bytes(header >> 1, entries)),
+            _ => Repr::Pack {
+                buf: entries.to_vec(),
+                len: header >> 1,
+            },
+        })
+    }
+
+    /// Moves a part of a large value to new blocks, and returns the cursor of the next part.
+    pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
+        match &mut self.0 {
+            Repr::Table(large) => large.table.relocate(cursor, Small::relocate),
+            _ => None,
+        }
+    }
+
     /// Makes room in an intset for a member that does not fit: a listpack if all fit there.
     fn leave_ints(&mut self, member: &[u8], limits: &Limits) {
         let fits = self.len() < limits.set_max_listpack_entries

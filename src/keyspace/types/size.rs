@@ -2,6 +2,9 @@
 //!
 //! Invariant: `alloc_size(n) >= n`, and the function is monotonic.
 
+/// The largest block that shares its pages with others, in bytes.
+pub(crate) const SHARED_PAGE_BLOCK_MAX: usize = 14 * 1024;
+
 /// Bytes that jemalloc hands out for a request of `n` bytes: 8, then steps of 16 to 128, then four
 /// classes to each doubling (jemalloc(3), "size classes"). Zero costs nothing.
 pub const fn alloc_size(n: usize) -> usize {
@@ -35,6 +38,20 @@ pub fn reserve_class<T>(v: &mut Vec<T>, extra: usize) {
 pub fn shrink_class<T>(v: &mut Vec<T>) {
     if v.capacity() > 16 && v.len() < v.capacity() / 2 {
         v.shrink_to((alloc_size(v.len() * size_of::<T>()) / size_of::<T>()).max(4));
+    }
+}
+
+/// Moves a vector's items to a new block of the same capacity, for defragmentation.
+pub(crate) fn relocate<T>(v: &mut Vec<T>) {
+    let mut moved = Vec::with_capacity(v.capacity());
+    moved.append(v);
+    *v = moved;
+}
+
+/// Copies bytes to a new block, for defragmentation. Longer ones have pages of their own.
+pub(crate) fn relocate_bytes(bytes: &mut Box<[u8]>) {
+    if bytes.len() <= SHARED_PAGE_BLOCK_MAX {
+        *bytes = Box::from(&**bytes);
     }
 }
 

@@ -6,12 +6,14 @@
 //! its delivery time is 0.
 
 mod claim_order;
+mod memory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::Limits;
+use super::size::reserve_class;
 pub(crate) use claim_order::{ClaimOrder, OrderedGroup, Place};
 
 /// An entry's id: milliseconds in the upper half, a sequence number in the lower.
@@ -52,6 +54,9 @@ impl Chunk {
 
     fn insert(&mut self, i: usize, id: Id, fields: &[u8]) {
         let at = self.start(i);
+        reserve_class(&mut self.bytes, fields.len());
+        reserve_class(&mut self.ids, 1);
+        reserve_class(&mut self.ends, 1);
         self.bytes.splice(at..at, fields.iter().copied());
         self.ids.insert(i, id);
         self.ends.insert(i, at as u32);
@@ -70,6 +75,7 @@ impl Chunk {
         for end in &mut self.ends[i..] {
             *end -= fields.len() as u32;
         }
+        self.shrink();
         fields
     }
 
@@ -82,6 +88,7 @@ impl Chunk {
         for end in &mut self.ends {
             *end -= bytes as u32;
         }
+        self.shrink();
         bytes
     }
 
@@ -162,6 +169,8 @@ pub struct Stream {
     pending_max: Id,
     len: usize,
     heap: usize,
+    /// The consumers of all groups.
+    consumers: usize,
 }
 
 impl Stream {
@@ -402,6 +411,7 @@ impl Stream {
 
     /// Reverses [`Stream::take_group`]. The stream has the same entries as it had then.
     pub(crate) fn restore_group(&mut self, name: &[u8], group: Box<OrderedGroup>) {
+        self.consumers += group.group.consumers.len();
         self.heap += group.group.cost() + name.len();
         self.groups.insert(name.into(), group);
     }
@@ -412,6 +422,7 @@ impl Stream {
 
     pub(crate) fn take_group(&mut self, name: &[u8]) -> Option<Box<OrderedGroup>> {
         let group = self.groups.remove(name)?;
+        self.consumers -= group.group.consumers.len();
         self.heap -= group.group.cost() + name.len();
         Some(group)
     }
@@ -436,6 +447,7 @@ impl Stream {
             pending: BTreeSet::new(),
         };
         group.consumers.insert(name.into(), consumer);
+        self.consumers += 1;
         self.heap += NAMED_COST + name.len();
         Some(None)
     }
@@ -453,6 +465,7 @@ impl Stream {
             order.remove(*id);
             pending.extend(group.pending.remove_entry(id));
         }
+        self.consumers -= 1;
         self.heap -= NAMED_COST + name.len() + PENDING_COST * pending.len();
         Some((consumer, pending))
     }

@@ -83,6 +83,11 @@ impl Str {
         Self(Repr::Buffer(Box::new(bytes)))
     }
 
+    /// Whether the value was changed in place.
+    pub(crate) fn is_edited(&self) -> bool {
+        matches!(self.0, Repr::Buffer(..))
+    }
+
     /// Prefetches a short value, or the start of a longer one.
     #[inline]
     pub(crate) fn prefetch(&self) {

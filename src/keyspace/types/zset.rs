@@ -269,6 +269,28 @@ impl ZSet {
         }
     }
 
+    /// Appends the image for a record, if this is a listpack of at most `max_len` bytes.
+    pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
+        matches!(&self.0, Repr::Pack { buf, len } if packed::put_image(out, *len, buf, max_len))
+    }
+
+    pub(crate) fn from_record(image: &[u8]) -> Self {
+        let (len, entries) = packed::get_image(image);
+        Self(Repr::Pack {
+            buf: entries.to_vec(),
+            len,
+        })
+    }
+
+    /// Moves a part of a large value to new blocks, and returns the cursor of the next part.
+    pub(crate) fn relocate(&mut self, cursor: usize) -> Option<usize> {
+        let Repr::Tree(large) = &mut self.0 else {
+            return None;
+        };
+        let member = |id: &mut u32| large.slots.at_mut(*id as usize).member.relocate();
+        large.index.relocate(cursor, member)
+    }
+
     fn enlarge(&mut self, seed: Seed) {
         let mut large = Box::new(Large {
             seed,

@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 use pontoon_engine::command::args::int;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_keyspace::Keys;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::slot;
 
@@ -311,11 +312,9 @@ fn keys_of(x: &mut Exec<'_>, wanted: u16, max: usize) -> Vec<Vec<u8>> {
     let (now, wait) = (ctx.now, ctx.wait);
     let keys = ctx
         .ks
-        .db(0)
-        .table
-        .iter()
-        .filter(|e| !e.expired(now) && slot::of(e.key.as_bytes()) == wanted)
-        .map(|e| e.key.as_bytes().to_vec())
+        .keys(0)
+        .filter(|e| !e.expired(now) && slot::of(e.name()) == wanted)
+        .map(|e| e.name().to_vec())
         .take(max)
         .collect();
     x.wait = x.wait.max(wait);

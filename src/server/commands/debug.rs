@@ -16,6 +16,7 @@ use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Spec;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::{Entry, Value, evict};
@@ -456,11 +457,11 @@ fn htstats(x: &mut Exec<'_>, db: &[u8], out: &mut ReplyBuffer) -> Result<(), Com
         .ok()
         .filter(|&db| db < x.core.ks.selectable())
         .ok_or(CommandError::new("ERR Out of range database"))?;
-    let db = x.core.ks.db(db);
+    let db = x.core.ks.db_size(db);
     let text = format!(
         "[Dictionary HT]\n{}[Expires HT]\n{}",
-        table_stats(db.len()),
-        table_stats(db.expires.len())
+        table_stats(db.keys),
+        table_stats(db.expiring)
     );
     out.verbatim(*b"txt", text.as_bytes());
     Ok(())

@@ -4,6 +4,7 @@
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_keyspace::Keys;
 use pontoon_resp::ReplyBuffer;
 
 use super::info::{Memory, human};
@@ -105,7 +106,7 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
     ];
     let ks = &x.core.ks;
     let used: Vec<u32> = (0..ks.databases())
-        .filter(|&i| !ks.db(i).is_empty())
+        .filter(|&i| ks.db_size(i).keys > 0)
         .collect();
     let write = |out: &mut ReplyBuffer, rows: &[(&str, Value)]| {
         for (name, value) in rows {
@@ -120,15 +121,13 @@ fn stats(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Com
     out.map(first.len() + used.len() + last.len());
     write(out, &first);
     for i in used {
-        let db = ks.db(i);
+        let db = ks.db_size(i);
         out.bulk(format!("db.{i}").as_bytes());
         out.map(3);
         out.bulk(b"overhead.hashtable.main");
-        out.len_int(db.table.heap_bytes());
+        out.len_int(db.index_bytes);
         out.bulk(b"overhead.hashtable.expires");
-        out.len_int(
-            db.expires.len() * std::mem::size_of::<(u64, pontoon_keyspace::types::Small)>(),
-        );
+        out.len_int(db.expiry_bytes);
         out.bulk(b"overhead.hashtable.slot-to-keys");
         out.int(0);
     }

@@ -29,6 +29,7 @@ use tokio::sync::{Semaphore, watch};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::table::{Flags, Spec};
 use pontoon_engine::command::{CommandError, Ctx};
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 
@@ -243,7 +244,7 @@ fn copying(core: &EngineState) -> bool {
 /// Removes all that a source has given: its databases and functions.
 fn empty(ctx: &mut Ctx<'_>) -> Result<(), CommandError> {
     for db in 0..ctx.ks.databases() {
-        if !ctx.ks.db(db).is_empty() {
+        if ctx.ks.db_size(db).keys > 0 {
             ctx.apply(Mutation::FlushDb { db })?;
         }
     }

@@ -4,6 +4,7 @@
 //! deletes a bounded number of fields, or the whole key with one mutation if no field is live. An
 //! expired field is deleted before it is written again, so a Redis replica never builds on it.
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Hash;
 
@@ -24,7 +25,7 @@ impl Ctx<'_> {
         let Some(place) = self.look_and_count(key) else {
             return Ok(None);
         };
-        let entry = self.ks.db(self.db).table.at(place);
+        let entry = self.ks.unpack(self.db, place);
         let hash = as_hash(&entry.value).ok_or(CommandError::WRONG_TYPE)?;
         let until = if self.has_expired_fields(hash) {
             self.now
@@ -44,7 +45,7 @@ impl Ctx<'_> {
         let Some(place) = self.look(key) else {
             return Ok(false);
         };
-        let entry = self.ks.db(self.db).table.at(place);
+        let entry = self.ks.unpack(self.db, place);
         let hash = as_hash(&entry.value).ok_or(CommandError::WRONG_TYPE)?;
         if self.has_expired_fields(hash) {
             let is_due = |field: &&[u8]| hash.expiry(field).is_some_and(|at| self.is_past(at));

@@ -1,5 +1,6 @@
 //! DBSIZE, FLUSHDB, FLUSHALL, SWAPDB.
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
@@ -12,7 +13,7 @@ pub(super) fn dbsize(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     ctx.look_at_all();
-    out.len_int(ctx.ks.db(ctx.db).len());
+    out.len_int(ctx.ks.db_size(ctx.db).keys);
     Ok(())
 }
 
@@ -26,7 +27,7 @@ fn mode(args: Args<'_>) -> Result<(), CommandError> {
 }
 
 fn flush(ctx: &mut Ctx<'_>, db: u32) -> Result<(), CommandError> {
-    if ctx.ks.db(db).is_empty() {
+    if ctx.ks.db_size(db).keys == 0 {
         return Ok(());
     }
     ctx.apply(Mutation::FlushDb { db })

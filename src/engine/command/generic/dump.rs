@@ -3,6 +3,7 @@
 //! A payload is decoded completely before anything is changed, so an invalid one changes nothing.
 //! As in both servers, RESTORE keeps hash fields whose time has passed, and they then expire.
 
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::rdb::{self, Dialect, ValueRef, kind, payload};
 use pontoon_keyspace::types::Stream;
@@ -102,8 +103,8 @@ pub fn used(
     } else {
         idle_seconds.map(|idle| evict::lru_clock(now.saturating_sub(idle.saturating_mul(1000))))
     };
-    if let (Some(access), Some(entry)) = (access, ctx.ks.entry_mut(db, key)) {
-        entry.access = access;
+    if let Some(access) = access {
+        ctx.ks.update_access(db, key, |word| *word = access);
     }
 }
 

@@ -145,7 +145,7 @@ fn time(
     out: &mut ReplyBuffer,
     show: impl Fn(u64, u64) -> u64,
 ) -> Result<(), CommandError> {
-    let at = ctx.lookup_untouched(args[1]).map(|e| e.expire_at);
+    let at = ctx.find_untouched(args[1]).map(|e| e.expire_at());
     out.int(match at {
         None => -2,
         Some(0) => -1,

@@ -14,7 +14,7 @@ pub(super) fn del(
     let mut gone = 0;
     for key in &args[1..] {
         ctx.prepare(ctx.db, key);
-        if ctx.peek(ctx.db, key).is_some() {
+        if ctx.peek_key(ctx.db, key).is_some() {
             ctx.delete(key)?;
             ctx.notify(notify::GENERIC, "del", key);
             gone += 1;
@@ -31,7 +31,7 @@ pub(super) fn exists(
 ) -> Result<(), CommandError> {
     let mut there = 0;
     for key in &args[1..] {
-        there += i64::from(ctx.lookup_untouched(key).is_some());
+        there += i64::from(ctx.find_untouched(key).is_some());
     }
     out.int(there);
     Ok(())
@@ -46,7 +46,7 @@ pub(super) fn touch(
     let no_touch = std::mem::replace(&mut ctx.no_touch, false);
     let mut there = 0;
     for key in &args[1..] {
-        there += i64::from(ctx.lookup(key).is_some());
+        there += i64::from(ctx.find(key).is_some());
     }
     ctx.no_touch = no_touch;
     out.int(there);
@@ -59,8 +59,8 @@ pub(super) fn kind(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let name = ctx
-        .lookup_untouched(args[1])
-        .map_or("none", |e| e.value.type_name());
+        .find_untouched(args[1])
+        .map_or("none", |e| e.type_name());
     out.simple(name);
     Ok(())
 }

@@ -102,7 +102,7 @@ pub(super) fn memory_usage(
     }
     let db = ctx.db;
     ctx.prepare(db, args[2]);
-    match ctx.peek(db, args[2]) {
+    match ctx.peek_key(db, args[2]) {
         Some(e) => out.int(e.bytes() as i64),
         None => out.null(),
     }

@@ -1,5 +1,7 @@
 //! KEYS, SCAN and RANDOMKEY: commands that search a whole database.
 
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::types::Small;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::glob;
 
@@ -24,9 +26,9 @@ pub(super) fn keys(
             found = 1;
         }
     } else {
-        for entry in ctx.ks.db(db).table.iter() {
-            let key = entry.key.as_bytes();
-            if !ctx.is_gone(entry) && (all || glob::matches(pattern, key)) {
+        for entry in ctx.ks.keys(db) {
+            let key = entry.name();
+            if !ctx.has_expired(entry) && (all || glob::matches(pattern, key)) {
                 out.bulk(key);
                 found += 1;
             }
@@ -46,28 +48,24 @@ pub(super) fn scan(
     ctx.look_at_all();
     let db = ctx.db;
     let (mut names, mut expired, mut live) = (Vec::new(), Vec::new(), 0);
-    let next = ctx
-        .ks
-        .db(db)
-        .table
-        .scan(&ctx.ks.seed, cursor, options.count, |entry| {
-            let key = entry.key.as_bytes();
-            if !options.matches(key) {
-                return;
-            }
-            if ctx.is_gone(entry) {
-                expired.push(entry.key.clone());
-                return;
-            }
-            live += 1;
-            let name = entry.value.type_name().as_bytes();
-            if options
-                .kind
-                .is_none_or(|kind| kind.eq_ignore_ascii_case(name))
-            {
-                names.push(entry.key.clone());
-            }
-        });
+    let next = ctx.ks.scan(db, cursor, options.count, |entry| {
+        let key = entry.name();
+        if !options.matches(key) {
+            return;
+        }
+        if ctx.has_expired(entry) {
+            expired.push(Small::new(entry.name()));
+            return;
+        }
+        live += 1;
+        let name = entry.type_name().as_bytes();
+        if options
+            .kind
+            .is_none_or(|kind| kind.eq_ignore_ascii_case(name))
+        {
+            names.push(Small::new(entry.name()));
+        }
+    });
     // To learn its type Redis looks each key up, and counts that.
     if options.kind.is_some() {
         ctx.stats.hits += live;
@@ -96,21 +94,21 @@ pub(super) fn randomkey(
     ctx.look_at_all();
     let db = ctx.db;
     for draw in 0.. {
-        let Some(entry) = ctx.ks.db(db).table.random(ctx.rng) else {
+        let Some(entry) = ctx.ks.random_key(db, ctx.rng) else {
             break;
         };
-        let key = entry.key.clone();
-        let expired = ctx.is_gone(entry);
+        let key = Small::new(entry.name());
+        let expired = ctx.has_expired(entry);
         // Hashes whose fields have all expired are left to background expiry.
-        if expired && draw >= DRAWS_MAX && !ctx.is_past(entry.expire_at) {
-            let live = ctx.ks.db(db).table.iter().find(|e| !ctx.is_gone(e));
-            out.bulk_or_null(live.map(|e| e.key.as_bytes()));
+        if expired && draw >= DRAWS_MAX && !ctx.is_past(entry.expire_at()) {
+            let live = ctx.ks.keys(db).find(|e| !ctx.has_expired(*e));
+            out.bulk_or_null(live.map(|e| e.name()));
             return Ok(());
         }
         if expired {
             ctx.prepare(db, key.as_bytes());
         }
-        let stays = expired && ctx.ks.entry(db, key.as_bytes()).is_some();
+        let stays = expired && ctx.ks.key(db, key.as_bytes()).is_some();
         if !expired || stays && draw >= DRAWS_MAX {
             out.bulk(key.as_bytes());
             return Ok(());

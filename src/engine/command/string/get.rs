@@ -1,6 +1,5 @@
 //! Reading whole values: GET, MGET, and GETDEL and GETEX, which also change the key.
 
-use pontoon_keyspace::Value;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::ReplyBuffer;
 
@@ -20,24 +19,20 @@ pub fn reply_value(
     key: &[u8],
     out: &mut ReplyBuffer,
 ) -> Result<bool, CommandError> {
-    let value = ctx.string(key)?;
-    match value {
-        Some(value) => out.bulk(&value.as_bytes()),
-        None => out.null(),
-    }
-    Ok(value.is_some())
+    let Some(stored) = ctx.find(key) else {
+        out.null();
+        return Ok(false);
+    };
+    out.bulk(&stored.string().ok_or(CommandError::WRONG_TYPE)?);
+    Ok(true)
 }
 
 /// MGET key [key ...]: what is no string is a null.
 pub fn mget(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     out.array(args.len() - 1);
     for key in &args[1..] {
-        match ctx
-            .lookup(key)
-            .map(|entry| &entry.value)
-            .and_then(Value::as_str)
-        {
-            Some(value) => out.bulk(&value.as_bytes()),
+        match ctx.find(key).and_then(|stored| stored.string()) {
+            Some(value) => out.bulk(&value),
             None => out.null(),
         }
     }

@@ -92,12 +92,12 @@ impl<'a> Set<'a> {
         if self.get {
             reply_value(ctx, self.key, out)?;
         }
-        let entry = ctx.lookup_write(self.key);
-        let was = entry.map(|entry| entry.expire_at);
+        let was = ctx.find_write(self.key).map(|stored| stored.expire_at());
         match self.when {
             When::Absent if was.is_some() => return Ok(false),
             When::Present if was.is_none() => return Ok(false),
             When::Compares(comparison) => {
+                let entry = ctx.peek(ctx.db, self.key);
                 let value = entry.map(|e| e.value.as_str().ok_or(CommandError::WRONG_TYPE));
                 if !comparison.holds(value.transpose()?)? {
                     return Ok(false);
@@ -197,7 +197,7 @@ pub fn msetnx(
 ) -> Result<(), CommandError> {
     let pairs = pairs("msetnx", args)?;
     for pair in pairs.chunks_exact(2) {
-        if ctx.lookup_write(pair[0]).is_some() {
+        if ctx.find_write(pair[0]).is_some() {
             out.int(0);
             return Ok(());
         }
@@ -227,7 +227,7 @@ pub fn msetex(
     }
     // An invalid expiry is reported even if the condition fails.
     lifetime.resolve(ctx.now, "msetex")?;
-    let fails = |pair: &[&[u8]]| ctx.lookup_write(pair[0]).is_some() != (when == When::Present);
+    let fails = |pair: &[&[u8]]| ctx.find_write(pair[0]).is_some() != (when == When::Present);
     if when != When::Always && pairs.chunks_exact(2).any(fails) {
         out.int(0);
         return Ok(());
@@ -251,7 +251,7 @@ fn pairs<'a>(command: &str, args: Args<'a>) -> Result<Args<'a>, CommandError> {
 
 fn set_all(ctx: &mut Ctx<'_>, pairs: Args<'_>) -> Result<(), CommandError> {
     for pair in pairs.chunks_exact(2) {
-        ctx.lookup_write(pair[0]);
+        ctx.find_write(pair[0]);
         ctx.set_string(pair[0], pair[1], 0)?;
         ctx.notify(notify::STRING, "set", pair[0]);
     }

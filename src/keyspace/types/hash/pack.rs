@@ -53,6 +53,22 @@ impl Pack {
         vec_bytes(&self.buf)
     }
 
+    /// Appends the image for a record, unless a field expires or it is longer than `max_len`.
+    pub fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
+        let header = self.len() << 1 | usize::from(self.oversized);
+        self.expiring == 0 && packed::put_image(out, header, &self.buf, max_len)
+    }
+
+    pub fn from_record(image: &[u8]) -> Self {
+        let (header, entries) = packed::get_image(image);
+        Pack {
+            buf: entries.to_vec(),
+            len: (header >> 1) as u16,
+            expiring: 0,
+            oversized: header & 1 == 1,
+        }
+    }
+
     /// The expiry time that follows a value, and the offset of the next field.
     #[inline]
     fn time_at(&self, value_end: usize) -> (u64, usize) {

@@ -6,7 +6,7 @@
 
 use crate::types::hash_table::Keyed;
 use crate::types::packed;
-use crate::types::size::alloc_size;
+use crate::types::size::{alloc_size, relocate_bytes};
 
 #[derive(Clone, Debug)]
 pub struct Pair(Box<[u8]>);
@@ -51,6 +51,10 @@ impl Pair {
     pub fn overwrite(&mut self, value: &[u8]) {
         let start = self.0.len() - value.len();
         self.0[start..].copy_from_slice(value);
+    }
+
+    pub fn relocate(&mut self) {
+        relocate_bytes(&mut self.0);
     }
 
     pub fn heap_bytes(&self) -> usize {

@@ -19,6 +19,7 @@ use pontoon_common::rlimit::open_files_limit;
 use pontoon_engine::EngineState;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
@@ -240,7 +241,7 @@ fn nothing_beyond(x: &Exec<'_>, count: &str) -> Result<(), String> {
     let ks = &x.core.ks;
     let first = number::parse_u64(count.as_bytes()).unwrap_or(0);
     let mut beyond = (0..ks.databases()).filter(|db| u64::from(*db) >= first);
-    match beyond.find(|db| !ks.db(*db).is_empty()) {
+    match beyond.find(|db| ks.db_size(*db).keys > 0) {
         Some(db) => Err(format!(
             "database {db} is not empty; run FLUSHDB on it first"
         )),

@@ -137,7 +137,11 @@ pub fn section(x: &Exec<'_>, text: &mut String) {
     field(text, "mem_cluster_links", 0);
     field(text, "mem_aof_buffer", 0);
     field(text, "mem_allocator", "jemalloc");
-    field(text, "active_defrag_running", 0);
+    field(
+        text,
+        "active_defrag_running",
+        u8::from(pontoon_engine::defrag::is_running()),
+    );
     field(text, "lazyfree_pending_objects", x.core.freed.pending());
     field(text, "lazyfreed_objects", x.core.freed.freed());
 }

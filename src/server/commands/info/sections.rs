@@ -7,6 +7,7 @@ use hdrhistogram::Histogram;
 
 use pontoon_engine::Role;
 use pontoon_engine::command::table::SPECS;
+use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 
 use super::{REDIS_VERSION, field};
@@ -174,9 +175,8 @@ fn stale(x: &Exec<'_>) -> f64 {
     let now = x.core.now_ms();
     let (mut late, mut all) = (0_u32, 0_u32);
     for i in 0..x.core.ks.databases() {
-        let sample = x.core.ks.db(i).table.iter().take(STALE_SAMPLES);
-        for entry in sample.filter(|e| e.expire_at != 0) {
-            late += u32::from(entry.expired(now));
+        for at in x.core.ks.sample_expiries(i, STALE_SAMPLES) {
+            late += u32::from(at <= now);
             all += 1;
         }
     }
@@ -239,9 +239,13 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
             "active_defrag_misses",
             "active_defrag_key_hits",
             "active_defrag_key_misses",
-            "total_active_defrag_time",
             "current_active_defrag_time",
         ],
+    );
+    field(
+        text,
+        "total_active_defrag_time",
+        pontoon_engine::defrag::total_ms(),
     );
     field(text, "tracking_total_keys", x.core.tracking.keys());
     field(text, "tracking_total_items", x.core.tracking.items());
@@ -441,29 +445,20 @@ pub fn cluster(x: &Exec<'_>, text: &mut String) {
     field(text, "cluster_enabled", u8::from(x.server.live.redirects()));
 }
 
-/// Expiring keys that an average is taken over, at each end.
-const TTL_SAMPLES: usize = 500;
+/// Expiring keys that an average is taken over.
+const TTL_SAMPLES: usize = 1000;
 
 pub fn keyspace(x: &Exec<'_>, text: &mut String) {
     let now = x.core.now_ms();
     for i in 0..x.core.ks.databases() {
-        let db = x.core.ks.db(i);
-        if db.is_empty() {
+        let db = x.core.ks.db_size(i);
+        if db.keys == 0 {
             continue;
         }
-        // An estimate: the soonest and the latest stand for all.
-        let ends = db
-            .expires
-            .iter()
-            .take(TTL_SAMPLES)
-            .chain(db.expires.iter().rev().take(TTL_SAMPLES));
-        let ttls: Vec<u64> = ends.map(|(at, _)| at.saturating_sub(now)).collect();
-        let average = ttls.iter().sum::<u64>() / ttls.len().max(1) as u64;
-        let mut line = format!(
-            "keys={},expires={},avg_ttl={average}",
-            db.len(),
-            db.expires.len()
-        );
+        let times = x.core.ks.sample_expiries(i, TTL_SAMPLES);
+        let ttls = times.iter().map(|at| u128::from(at.saturating_sub(now)));
+        let average = ttls.sum::<u128>() / times.len().max(1) as u128;
+        let mut line = format!("keys={},expires={},avg_ttl={average}", db.keys, db.expiring);
         // Only where the feature is in use: some parsers expect exactly Redis 7.2's three items.
         let hashes = x.core.ks.expiring_hashes(i);
         if hashes > 0 {

@@ -1,0 +1,109 @@
+//! Background defragmentation, on primaries and standbys alike.
+//!
+//! Slabs do not fragment, but the blocks of larger values do. When the allocator's pages hold too
+//! much unused space, this thread runs a [`DefragPass`] over the data.
+//!
+//! Invariant: the thread holds the engine's lock for about `SLICE` at a time.
+
+use std::sync::Weak;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tikv_jemalloc_ctl::{Access, AsName, epoch, stats};
+
+use pontoon_common::memory;
+use pontoon_keyspace::DefragPass;
+
+use crate::Engine;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const SLICE: Duration = Duration::from_micros(500);
+/// The pause after each slice, which leaves clients three quarters of the lock's time.
+const PAUSE: Duration = Duration::from_micros(1500);
+/// A pass starts when the unused space has grown by this many bytes, and by this share of what is
+/// allocated.
+const WASTE_BYTES_MIN: usize = 8 << 20;
+const WASTE_PERCENT_MIN: usize = 5;
+
+static IS_RUNNING: AtomicBool = AtomicBool::new(false);
+static TOTAL_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Starts the thread. It exits when the engine is dropped.
+pub fn spawn(engine: Weak<Engine>) -> std::io::Result<()> {
+    thread::Builder::new().name("defrag".into()).spawn(move || {
+        if let Err(error) = watch(&engine) {
+            tracing::warn!(%error, "cannot read the allocator's statistics; defragmentation is off");
+        }
+    })?;
+    Ok(())
+}
+
+pub fn is_running() -> bool {
+    IS_RUNNING.load(Relaxed)
+}
+
+/// The duration of all completed passes, in milliseconds.
+pub fn total_ms() -> u64 {
+    TOTAL_MS.load(Relaxed)
+}
+
+fn watch(engine: &Weak<Engine>) -> tikv_jemalloc_ctl::Result<()> {
+    // The thread's cache would hand out each block that was just vacated.
+    b"thread.tcache.enabled\0"[..].name().write(false)?;
+
+    // Unused space that a pass could not reclaim must not start the next one.
+    let mut unreclaimable = 0;
+    while engine.strong_count() > 0 {
+        thread::sleep(CHECK_INTERVAL);
+        let (allocated, waste) = measure()?;
+        unreclaimable = waste.min(unreclaimable);
+        let tolerated = WASTE_BYTES_MIN.max(allocated / 100 * WASTE_PERCENT_MIN);
+        if waste < unreclaimable + tolerated {
+            continue;
+        }
+
+        run_pass(engine);
+        memory::purge()?;
+
+        // Deletions during a pass leave new gaps behind it, so only a pass that changed little
+        // shows what is unreclaimable.
+        let (_, left) = measure()?;
+        if left.abs_diff(waste) < tolerated / 4 {
+            unreclaimable = left;
+        }
+    }
+    Ok(())
+}
+
+/// The allocated bytes, and the unused bytes in the pages that hold them.
+fn measure() -> tikv_jemalloc_ctl::Result<(usize, usize)> {
+    epoch::advance()?;
+    let allocated = stats::allocated::read()?;
+    Ok((allocated, stats::active::read()?.saturating_sub(allocated)))
+}
+
+fn run_pass(engine: &Weak<Engine>) {
+    let started = Instant::now();
+    IS_RUNNING.store(true, Relaxed);
+
+    let mut pass = DefragPass::default();
+    while engine.upgrade().is_some_and(|e| run_slice(&e, &mut pass)) {
+        thread::sleep(PAUSE);
+    }
+
+    TOTAL_MS.fetch_add(started.elapsed().as_millis() as u64, Relaxed);
+    IS_RUNNING.store(false, Relaxed);
+}
+
+/// Returns whether the pass has more to do.
+fn run_slice(engine: &Engine, pass: &mut DefragPass) -> bool {
+    let mut state = engine.lock();
+    let deadline = Instant::now() + SLICE;
+    while pass.step(&mut state.ks) {
+        if Instant::now() >= deadline {
+            return true;
+        }
+    }
+    false
+}

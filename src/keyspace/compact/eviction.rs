@@ -1,0 +1,187 @@
+//! Chooses keys to evict in the compact layout.
+//!
+//! Slabs are dense, so a sample is a random slot number and needs no hashing. Expiring keys have
+//! slabs of their own, so the volatile policies cost no more than the others. The samples for
+//! several evictions are drawn together, so that their cache misses overlap.
+//!
+//! Invariant: a candidate is evicted only if its slot still has the access word that was sampled.
+//! Another key may have moved into the slot, but that key is then just as idle.
+
+use std::ops::ControlFlow;
+
+use rand::Rng;
+
+use super::Compact;
+use super::slab::Slab;
+use super::table::{CompactTable, Handle};
+use crate::evict::{self, Policy, Settings};
+use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
+use crate::types::hash_table::below;
+
+/// Evictions that share one round of samples.
+const ROUND_EVICTIONS_MAX: usize = 8;
+/// A round has one eviction for this many keys, so that a small data set is sampled afresh for each.
+const KEYS_PER_ROUND_EVICTION: usize = 1024;
+
+#[derive(Default)]
+pub struct Pool {
+    /// The idlest is last.
+    candidates: Vec<Candidate>,
+    evictions_left: usize,
+    policy: Policy,
+}
+
+#[derive(Clone, Copy)]
+struct Candidate {
+    db: u32,
+    handle: Handle,
+    access: u32,
+    idleness: u32,
+}
+
+impl Candidate {
+    /// The slab of the candidate's slot, if the slot is in use and the policy may evict from it.
+    fn slab<'a>(&self, tables: &'a [CompactTable], policy: Policy) -> Option<&'a Slab> {
+        let slab = tables[self.db as usize].slabs.get(self.handle.slab())?;
+        (self.handle.index() < slab.len() && is_eligible(slab, policy)).then_some(slab)
+    }
+}
+
+impl Compact {
+    /// The database and name of the next key to evict; `None` if the policy allows none.
+    pub fn victim(
+        &mut self,
+        settings: &Settings,
+        now_ms: u64,
+        rng: &mut impl Rng,
+    ) -> Option<(u32, Vec<u8>)> {
+        let (db, handle) = match settings.policy {
+            Policy::NoEviction => None,
+            Policy::VolatileTtl => self.soonest_to_expire(),
+            Policy::AllKeysRandom | Policy::VolatileRandom => {
+                let mut chosen = None;
+                sample(&self.tables, settings.policy, 1, rng, |db, handle| {
+                    chosen = Some((db, handle));
+                });
+                chosen
+            }
+            _ => self.idlest(settings, now_ms, rng),
+        }?;
+        Some((db, self.tables[db as usize].at(handle).name().to_vec()))
+    }
+
+    fn soonest_to_expire(&self) -> Option<(u32, Handle)> {
+        let tables = self.tables.iter().enumerate();
+        let times = tables.filter_map(|(db, table)| Some((table.earliest_expiry()?, db)));
+        let (time, db) = times.min()?;
+
+        let first = self.tables[db].visit_due(time, ControlFlow::Break);
+        Some((db as u32, first.break_value()?))
+    }
+
+    fn idlest(
+        &mut self,
+        settings: &Settings,
+        now_ms: u64,
+        rng: &mut impl Rng,
+    ) -> Option<(u32, Handle)> {
+        let pool = &mut self.pool;
+        loop {
+            if pool.evictions_left == 0 || pool.policy != settings.policy {
+                pool.refill(&self.tables, settings, now_ms, rng);
+            }
+            let candidate = pool.candidates.pop()?;
+            pool.evictions_left -= 1;
+
+            let slab = candidate.slab(&self.tables, settings.policy);
+            if slab.is_some_and(|slab| slab.access(candidate.handle.index()) == candidate.access) {
+                return Some((candidate.db, candidate.handle));
+            }
+        }
+    }
+}
+
+impl Pool {
+    /// Adds a round of samples to the best of the remaining candidates, and ranks them all.
+    fn refill(
+        &mut self,
+        tables: &[CompactTable],
+        settings: &Settings,
+        now_ms: u64,
+        rng: &mut impl Rng,
+    ) {
+        let policy = settings.policy;
+        let candidates = &mut self.candidates;
+        candidates.drain(..candidates.len().saturating_sub(EVICT_REMEMBERED_MAX));
+
+        let keys = eligible_keys(tables, policy);
+        let evictions = (keys / KEYS_PER_ROUND_EVICTION).clamp(1, ROUND_EVICTIONS_MAX);
+        let samples = evictions * settings.samples.clamp(1, EVICT_SAMPLES_MAX);
+        sample(tables, policy, samples, rng, |db, handle| {
+            tables[db as usize].slabs[handle.slab()].prefetch_access(handle.index());
+            candidates.push(Candidate {
+                db,
+                handle,
+                access: 0,
+                idleness: 0,
+            });
+        });
+
+        candidates.retain_mut(|candidate| {
+            let Some(slab) = candidate.slab(tables, policy) else {
+                return false;
+            };
+            candidate.access = slab.access(candidate.handle.index());
+            candidate.idleness = evict::idleness(candidate.access, now_ms, settings) as u32;
+            true
+        });
+        // Samples arrive in slab order, so ties would otherwise always go against the same slab.
+        let salt: u32 = rng.random::<u32>() | 1;
+        let shuffled = |c: &Candidate| (c.handle.index() as u32 ^ c.db).wrapping_mul(salt);
+        candidates.sort_unstable_by_key(|c| u64::from(c.idleness) << 32 | u64::from(shuffled(c)));
+
+        for next in candidates.iter().rev().take(evictions) {
+            tables[next.db as usize].slabs[next.handle.slab()].prefetch(next.handle.index());
+        }
+        self.evictions_left = evictions.min(candidates.len());
+        self.policy = policy;
+    }
+}
+
+fn is_eligible(slab: &Slab, policy: Policy) -> bool {
+    slab.class.expires || !policy.volatile()
+}
+
+fn eligible_keys(tables: &[CompactTable], policy: Policy) -> usize {
+    if policy.volatile() {
+        tables.iter().map(|table| table.usage().expiring).sum()
+    } else {
+        tables.iter().map(CompactTable::len).sum()
+    }
+}
+
+/// Divides the eligible slots into `count` equal ranges, and visits a random slot of each. It
+/// visits all slots if there are no more than that.
+fn sample(
+    tables: &[CompactTable],
+    policy: Policy,
+    count: usize,
+    rng: &mut impl Rng,
+    mut visit: impl FnMut(u32, Handle),
+) {
+    let keys = eligible_keys(tables, policy);
+    let count = count.min(keys);
+    let positions = (0..count).map(|range| (range * keys + below(rng, keys)) / count);
+    let mut positions = positions.peekable();
+
+    let mut passed = 0;
+    for (db, table) in tables.iter().enumerate() {
+        let slabs = table.slabs.iter().enumerate();
+        for (number, slab) in slabs.filter(|(_, slab)| is_eligible(slab, policy)) {
+            while let Some(position) = positions.next_if(|at| *at < passed + slab.len()) {
+                visit(db as u32, Handle::new(number, position - passed));
+            }
+            passed += slab.len();
+        }
+    }
+}

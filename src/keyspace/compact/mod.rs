@@ -1,0 +1,165 @@
+//! The compact layout of keys, which the binary uses.
+//!
+//! A small key is a `record` in a `slab` of equal slots, and any other is an [`Entry`] in a slab of
+//! entries. A database's `table` indexes its slabs by hash. Code that asks for an `Entry` gets an
+//! unpacked copy of a record, so commands and mutations are written once for both forms. Only the
+//! most frequent operations (`strings`, `eviction`, and reads through `KeyRef`) use records directly.
+//!
+//! Invariant: every change of a table drops the unpacked copies, so none is ever stale.
+
+pub mod defrag;
+mod eviction;
+pub mod record;
+pub mod slab;
+mod strings;
+pub mod table;
+#[cfg(test)]
+mod tests;
+pub mod times;
+
+use std::sync::OnceLock;
+
+use self::record::Record;
+use self::slab::Item;
+use self::table::{CompactTable, Handle};
+use crate::keys::KeyRef;
+use crate::types::Seed;
+use crate::value::Entry;
+
+/// The tables of all databases. There are none in the classic layout.
+#[derive(Default)]
+pub struct Compact {
+    tables: Vec<CompactTable>,
+    /// The first record that was unpacked since the last change. Most commands read only one key.
+    unpacked: OnceLock<Unpacked>,
+    /// Further ones, of a command that reads several keys at once.
+    more_unpacked: OnceLock<Box<boxcar::Vec<Unpacked>>>,
+    /// The payload of the record that is being packed.
+    buffer: Vec<u8>,
+    pool: eviction::Pool,
+}
+
+struct Unpacked {
+    source: (u32, Handle),
+    entry: Entry,
+}
+
+impl Compact {
+    #[inline]
+    pub fn table(&self, db: u32) -> Option<&CompactTable> {
+        self.tables.get(db as usize)
+    }
+
+    #[inline]
+    pub fn tables(&self) -> &[CompactTable] {
+        &self.tables
+    }
+
+    #[inline]
+    pub fn tables_mut(&mut self) -> &mut Vec<CompactTable> {
+        self.drop_unpacked();
+        &mut self.tables
+    }
+
+    #[inline]
+    pub fn table_mut(&mut self, db: u32) -> &mut CompactTable {
+        &mut self.tables_mut()[db as usize]
+    }
+
+    #[inline]
+    pub fn drop_unpacked(&mut self) {
+        if self.unpacked.take().is_some() {
+            self.more_unpacked.take();
+        }
+    }
+
+    /// A key as an entry, which for a record is a copy that lives until the next change.
+    pub fn entry(&self, db: u32, handle: Handle) -> &Entry {
+        let record = match self.tables[db as usize].at(handle) {
+            KeyRef::Entry(entry) => return entry,
+            KeyRef::Record(record) => record,
+        };
+        let source = (db, handle);
+        let unpack = || Unpacked {
+            source,
+            entry: record.unpack(),
+        };
+
+        let first = self.unpacked.get_or_init(unpack);
+        if first.source == source {
+            return &first.entry;
+        }
+
+        let more = self.more_unpacked.get_or_init(Box::default);
+        match more.count().checked_sub(1).and_then(|last| more.get(last)) {
+            Some(last) if last.source == source => &last.entry,
+            _ => &more[more.push(unpack())].entry,
+        }
+    }
+
+    /// Inserts an entry whose key is absent.
+    pub fn insert(&mut self, db: u32, hash: u64, entry: Entry, seed: &Seed) {
+        self.drop_unpacked();
+        let table = &mut self.tables[db as usize];
+        with_item(entry, &mut self.buffer, |item| {
+            table.insert(hash, item, seed)
+        });
+    }
+
+    pub fn remove(&mut self, db: u32, hash: u64, key: &[u8], seed: &Seed) -> Option<Entry> {
+        let handle = self.tables[db as usize].find(hash, key)?;
+        let unpacked = self.take_unpacked(db, handle);
+        self.table_mut(db).remove(hash, handle, seed).or(unpacked)
+    }
+
+    /// Changes a key, and moves it to the slab in which it then belongs.
+    pub fn change<R>(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        seed: &Seed,
+        edit: impl FnOnce(&mut Entry) -> R,
+    ) -> Option<R> {
+        let hash = seed.hash(key);
+        let handle = self.tables[db as usize].find(hash, key)?;
+        let unpacked = self.take_unpacked(db, handle);
+        let table = &mut self.tables[db as usize];
+
+        if let Some(mut entry) = unpacked {
+            let result = edit(&mut entry);
+            with_item(entry, &mut self.buffer, |item| {
+                table.replace(hash, handle, item, seed);
+            });
+            return Some(result);
+        }
+
+        let (result, must_move) = table.edit(handle, |entry| {
+            let had_expiry = entry.expire_at != 0;
+            let result = edit(entry);
+            let can_pack = Record::pack(entry, &mut self.buffer).is_some();
+            (result, can_pack || had_expiry != (entry.expire_at != 0))
+        })?;
+        if must_move && let Some(entry) = table.remove(hash, handle, seed) {
+            self.insert(db, hash, entry, seed);
+        }
+        Some(result)
+    }
+
+    /// Drops the unpacked copies, and returns one of this key if it is a record.
+    fn take_unpacked(&mut self, db: u32, handle: Handle) -> Option<Entry> {
+        self.more_unpacked.take();
+        match (self.unpacked.take(), self.tables[db as usize].at(handle)) {
+            (_, KeyRef::Entry(_)) => None,
+            (Some(first), _) if first.source == (db, handle) => Some(first.entry),
+            (_, KeyRef::Record(record)) => Some(record.unpack()),
+        }
+    }
+}
+
+/// Passes an entry to `store` in the form in which it is kept.
+pub fn with_item<R>(entry: Entry, buffer: &mut Vec<u8>, store: impl FnOnce(Item<'_>) -> R) -> R {
+    match Record::pack(&entry, buffer) {
+        Some(record) => store(Item::Record(record)),
+        None => store(Item::Entry(entry)),
+    }
+}

@@ -1,0 +1,280 @@
+//! A small key and its value as one run of bytes.
+//!
+//! A record is the access word (4 bytes), the kind (1), the lengths of the key and the payload
+//! (LEB128), the key and the payload. The access word has 8 unused bits for further eviction
+//! state, and the kind has room for 250 more types. The slab stores the expiry time.
+//!
+//! A string's payload is its bytes. A collection's is its generation, the sum of its elements'
+//! digests unless that is quick to recompute, and the image that its type writes.
+//!
+//! Invariants: unpacking returns an entry with the same content, encoding and digest. Records
+//! exist only in memory, so the format has no version and reads do not validate it.
+
+use crate::types::{Hash, INLINE_MAX, List, Set, Small, Str, ZSet, alloc_size, packed};
+use crate::value::{Coll, Entry, TABLE_SLOT_BYTES, Value};
+use crate::{compact::slab, digest};
+
+/// The longest record, in bytes. Most commands work on an unpacked copy, so this bounds their cost.
+pub const RECORD_LEN_MAX: usize = 8192;
+/// The longest packed value that is edited in parts, in bytes. Each edit copies it twice.
+const EDITED_LEN_MAX: usize = 512;
+/// A collection of up to this many elements does not store its sum.
+const RESUMMED_ELEMENTS_MAX: usize = 4;
+
+pub const ACCESS_LEN: usize = 4;
+const FIXED_LEN: usize = ACCESS_LEN + 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    String,
+    /// A string that was changed in place, which OBJECT ENCODING reports as "raw".
+    EditedString,
+    List,
+    Set,
+    Hash,
+    ZSet,
+}
+
+const KINDS: [Kind; 6] = [
+    Kind::String,
+    Kind::EditedString,
+    Kind::List,
+    Kind::Set,
+    Kind::Hash,
+    Kind::ZSet,
+];
+
+/// The parts of a record, borrowed from a slab or from the caller that is about to store it.
+#[derive(Clone, Copy, Debug)]
+pub struct Record<'a> {
+    pub kind: Kind,
+    pub key: &'a [u8],
+    pub payload: &'a [u8],
+    pub access: u32,
+    pub expire_at: u64,
+}
+
+impl<'a> Record<'a> {
+    /// A string as SET stores it; `None` if it is better kept as an entry.
+    #[inline]
+    pub fn of_string(key: &'a [u8], value: &'a [u8], expire_at: u64, access: u32) -> Option<Self> {
+        let record = Record {
+            kind: Kind::String,
+            key,
+            payload: value,
+            access,
+            expire_at,
+        };
+        record.saves_memory().then_some(record)
+    }
+
+    /// Packs an entry, with its payload in `buffer`; `None` if it is better kept as an entry.
+    pub fn pack(entry: &'a Entry, buffer: &'a mut Vec<u8>) -> Option<Self> {
+        buffer.clear();
+        let elements = entry.value.elements();
+        let kind = match &entry.value {
+            Value::Str(string) => pack_string(string, buffer),
+            Value::List(c) => pack(c, elements, List::write_record, buffer).then_some(Kind::List),
+            Value::Set(c) => pack(c, elements, Set::write_record, buffer).then_some(Kind::Set),
+            Value::Hash(c) => pack(c, elements, Hash::write_record, buffer).then_some(Kind::Hash),
+            Value::ZSet(c) => pack(c, elements, ZSet::write_record, buffer).then_some(Kind::ZSet),
+            Value::Long(_) | Value::Stream(_) => None,
+        }?;
+
+        let record = Record {
+            kind,
+            key: &entry.key,
+            payload: buffer,
+            access: entry.access,
+            expire_at: entry.expire_at,
+        };
+        record.saves_memory().then_some(record)
+    }
+
+    pub fn unpack(&self) -> Entry {
+        let payload = self.payload;
+        let mut value = match self.kind {
+            Kind::String => Value::Str(Str::new(payload)),
+            Kind::EditedString => Value::Str(Str::buffer(payload.to_vec())),
+            Kind::List => Value::List(unpack(payload, List::from_record)),
+            Kind::Set => Value::Set(unpack(payload, Set::from_record)),
+            Kind::Hash => Value::Hash(unpack(payload, Hash::from_record)),
+            Kind::ZSet => Value::ZSet(unpack(payload, ZSet::from_record)),
+        };
+        if value.elements() <= RESUMMED_ELEMENTS_MAX {
+            digest::resum(&mut value);
+        }
+
+        Entry {
+            key: Small::new(self.key),
+            value,
+            expire_at: self.expire_at,
+            access: self.access,
+        }
+    }
+
+    /// Reads the record at the start of `bytes`.
+    #[inline]
+    pub fn read(bytes: &'a [u8], expire_at: u64) -> Self {
+        let (key_len, at) = packed::get_len(bytes, FIXED_LEN);
+        let (payload_len, at) = packed::get_len(bytes, at);
+        let (key, rest) = bytes[at..].split_at(key_len as usize);
+
+        Record {
+            kind: KINDS[usize::from(bytes[ACCESS_LEN])],
+            key,
+            payload: &rest[..payload_len as usize],
+            access: read_access(bytes),
+            expire_at,
+        }
+    }
+
+    /// Writes the record at the start of `out`.
+    #[inline]
+    pub fn write(&self, out: &mut [u8]) {
+        write_access(out, self.access);
+        out[ACCESS_LEN] = self.kind as u8;
+        let at = write_len(out, FIXED_LEN, self.key.len());
+        let at = write_len(out, at, self.payload.len());
+
+        let (key, rest) = out[at..].split_at_mut(self.key.len());
+        key.copy_from_slice(self.key);
+        rest[..self.payload.len()].copy_from_slice(self.payload);
+    }
+
+    pub fn append_to(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.resize(start + self.encoded_len(), 0);
+        self.write(&mut out[start..]);
+    }
+
+    #[inline]
+    pub fn encoded_len(&self) -> usize {
+        let with_len = |bytes: &[u8]| packed::len_size(bytes.len() as u64) + bytes.len();
+        FIXED_LEN + with_len(self.key) + with_len(self.payload)
+    }
+
+    /// The value, if it is a string.
+    #[inline]
+    pub fn string(&self) -> Option<&'a [u8]> {
+        matches!(self.kind, Kind::String | Kind::EditedString).then_some(self.payload)
+    }
+
+    /// The generation, if it is a collection.
+    pub fn generation(&self) -> Option<u64> {
+        self.string()
+            .is_none()
+            .then(|| split_collection(self.payload).0)
+    }
+
+    pub fn type_name(&self) -> &'static str {
+        match self.kind {
+            Kind::String | Kind::EditedString => "string",
+            Kind::List => "list",
+            Kind::Set => "set",
+            Kind::Hash => "hash",
+            Kind::ZSet => "zset",
+        }
+    }
+
+    /// What the classic layout counts for this key. For a collection it is a close lower bound,
+    /// because the spare capacity of its vector is unknown.
+    #[inline]
+    pub fn classic_bytes(&self) -> usize {
+        let spilled = |bytes: &[u8]| match bytes.len() {
+            0..=INLINE_MAX => 0,
+            len => alloc_size(len),
+        };
+        let elements = || {
+            // An image starts with a count and a few bytes that its type keeps outside the vector.
+            const IMAGE_HEADER_LEN: usize = 4;
+            let (_, _, image) = split_collection(self.payload);
+            alloc_size(image.len().saturating_sub(IMAGE_HEADER_LEN))
+        };
+
+        let value = match self.kind {
+            Kind::String | Kind::EditedString => spilled(self.payload),
+            Kind::Set | Kind::Hash | Kind::ZSet => 48 + elements(),
+            Kind::List => 144 + elements(),
+        };
+        size_of::<Entry>() + TABLE_SLOT_BYTES + spilled(self.key) + value
+    }
+
+    /// A long value that just fills a size class of the allocator is smaller as an entry.
+    #[inline]
+    fn saves_memory(&self) -> bool {
+        let len = self.encoded_len();
+        len <= RECORD_LEN_MAX && slab::slot_len(len) + TABLE_SLOT_BYTES <= self.classic_bytes()
+    }
+}
+
+#[inline]
+pub fn read_access(record: &[u8]) -> u32 {
+    u32::from_le_bytes(*record.first_chunk().expect("a record has an access word"))
+}
+
+#[inline]
+pub fn write_access(record: &mut [u8], access: u32) {
+    record[..ACCESS_LEN].copy_from_slice(&access.to_le_bytes());
+}
+
+/// Writes a length in LEB128, and returns the offset after it.
+#[inline]
+fn write_len(out: &mut [u8], at: usize, len: usize) -> usize {
+    const { assert!(RECORD_LEN_MAX < 1 << 14, "a length takes two bytes at most") };
+    if len < 0x80 {
+        out[at] = len as u8;
+        return at + 1;
+    }
+
+    out[at] = len as u8 | 0x80;
+    out[at + 1] = (len >> 7) as u8;
+    at + 2
+}
+
+fn pack_string(string: &Str, out: &mut Vec<u8>) -> Option<Kind> {
+    let (kind, len_max) = if string.is_edited() {
+        (Kind::EditedString, EDITED_LEN_MAX)
+    } else {
+        (Kind::String, RECORD_LEN_MAX)
+    };
+
+    let bytes = string.as_bytes();
+    (bytes.len() <= len_max).then(|| {
+        out.extend_from_slice(&bytes);
+        kind
+    })
+}
+
+fn pack<T>(
+    collection: &Coll<T>,
+    elements: usize,
+    write_image: impl FnOnce(&T, usize, &mut Vec<u8>) -> bool,
+    out: &mut Vec<u8>,
+) -> bool {
+    let has_sum = elements > RESUMMED_ELEMENTS_MAX;
+    packed::put_len(out, collection.generation << 1 | u64::from(has_sum));
+    if has_sum {
+        out.extend_from_slice(&collection.sum.to_le_bytes());
+    }
+    write_image(&collection.data, EDITED_LEN_MAX, out)
+}
+
+fn unpack<T>(payload: &[u8], read_image: impl FnOnce(&[u8]) -> T) -> Box<Coll<T>> {
+    let (generation, sum, image) = split_collection(payload);
+    Box::new(Coll {
+        generation,
+        sum,
+        data: read_image(image),
+    })
+}
+
+/// The generation, the sum (0 if it is not stored) and the image in a collection's payload.
+fn split_collection(payload: &[u8]) -> (u64, u64, &[u8]) {
+    let (word, at) = packed::get_len(payload, 0);
+    let rest = &payload[at..];
+    match rest.split_first_chunk() {
+        Some((sum, image)) if word & 1 == 1 => (word >> 1, u64::from_le_bytes(*sum), image),
+        _ => (word >> 1, 0, rest),
+    }
+}

@@ -1,0 +1,79 @@
+//! Sets and deletes packed strings without unpacking them, which is most of what a cache does.
+//!
+//! Invariant: the digest and rows are the same as on the general path in `apply.rs`. A function
+//! that returns `None` has changed nothing, and leaves the mutation to that path.
+
+use super::record::Record;
+use super::slab::Item;
+use crate::keys::KeyRef;
+use crate::{Effects, Keyspace, digest, rows};
+
+impl Keyspace {
+    pub(crate) fn set_packed_string(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        value: &[u8],
+        expire_at: u64,
+        fx: &mut Effects,
+    ) -> Option<()> {
+        let table = self.compact.tables_mut().get_mut(db as usize)?;
+        let totals = &mut self.dbs[db as usize];
+        let mut record = Record::of_string(key, value, expire_at, fx.access)?;
+        let hash = self.seed.hash(key);
+
+        if let Some(handle) = table.find(hash, key) {
+            let old = packed_string(table.at(handle))?;
+            record.access = old.access;
+            totals.digest = totals.digest.wrapping_sub(digest_of(&old));
+            if let Some(undo) = &mut fx.undo {
+                undo.push_record(db, &old);
+            }
+            table.replace(hash, handle, Item::Record(record), &self.seed);
+        } else {
+            if let Some(undo) = &mut fx.undo {
+                undo.push_created(db, key);
+            }
+            table.insert(hash, Item::Record(record), &self.seed);
+        }
+
+        totals.digest = totals.digest.wrapping_add(digest_of(&record));
+        totals.bytes = table.bytes();
+        rows::put_string(totals.slot, key, value, expire_at, &mut fx.rows);
+        Some(())
+    }
+
+    pub(crate) fn delete_packed_string(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        fx: &mut Effects,
+    ) -> Option<()> {
+        let table = self.compact.tables_mut().get_mut(db as usize)?;
+        let totals = &mut self.dbs[db as usize];
+        let hash = self.seed.hash(key);
+        let handle = table.find(hash, key)?;
+        let old = packed_string(table.at(handle))?;
+
+        totals.digest = totals.digest.wrapping_sub(digest_of(&old));
+        if let Some(undo) = &mut fx.undo {
+            undo.push_record(db, &old);
+        }
+        fx.rows.delete(&rows::key_row(totals.slot, key));
+
+        table.remove(hash, handle, &self.seed);
+        totals.bytes = table.bytes();
+        Some(())
+    }
+}
+
+fn packed_string(key: KeyRef<'_>) -> Option<Record<'_>> {
+    match key {
+        KeyRef::Record(record) if record.string().is_some() => Some(record),
+        _ => None,
+    }
+}
+
+fn digest_of(string: &Record<'_>) -> u128 {
+    digest::string(string.key, string.payload, string.expire_at)
+}

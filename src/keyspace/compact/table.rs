@@ -1,0 +1,288 @@
+//! The keys of one database in the compact layout: slabs, and a hash index of their slots.
+//!
+//! Invariants: the index has exactly one handle for each slot in use. `usage` is the sum over all
+//! keys. A table without keys holds no memory.
+
+use std::ops::ControlFlow;
+
+use rand::RngCore;
+
+use super::slab::{Class, Item, Slab};
+use crate::keys::KeyRef;
+use crate::types::Seed;
+use crate::types::hash_table::Raw;
+use crate::value::Entry;
+
+/// The slot of a key. It is valid until the table changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(Rust, packed(2))]
+pub struct Handle {
+    slab: u16,
+    index: u32,
+}
+
+impl Handle {
+    #[inline]
+    pub(super) fn new(slab: usize, index: usize) -> Handle {
+        Handle {
+            slab: slab as u16,
+            index: u32::try_from(index).expect("a slab has fewer than 2^32 keys"),
+        }
+    }
+
+    #[inline]
+    pub(super) fn slab(self) -> usize {
+        self.slab.into()
+    }
+
+    #[inline]
+    pub(super) fn index(self) -> usize {
+        self.index as usize
+    }
+}
+
+/// Sums over a table's keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub bytes: u64,
+    pub classic_bytes: u64,
+    pub expiring: usize,
+}
+
+impl Usage {
+    #[inline]
+    pub fn add(&mut self, key: KeyRef<'_>) {
+        self.bytes += key.compact_bytes();
+        self.classic_bytes += key.classic_bytes();
+        self.expiring += usize::from(key.expire_at() != 0);
+    }
+
+    #[inline]
+    fn subtract(&mut self, key: KeyRef<'_>) {
+        self.bytes -= key.compact_bytes();
+        self.classic_bytes -= key.classic_bytes();
+        self.expiring -= usize::from(key.expire_at() != 0);
+    }
+}
+
+#[derive(Default)]
+pub struct CompactTable {
+    pub(super) index: Raw<Handle>,
+    /// In the order of their first use. There are fewer than 300 classes.
+    pub(super) slabs: Vec<Slab>,
+    /// The number of each class's slab, sorted by class.
+    classes: Vec<(Class, u16)>,
+    slab_bytes: usize,
+    usage: Usage,
+}
+
+impl CompactTable {
+    pub fn len(&self) -> usize {
+        self.index.len()
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    /// The bytes that belong to no single key.
+    #[inline]
+    pub fn overhead_bytes(&self) -> usize {
+        self.index.heap_bytes() + self.slab_bytes
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.usage.bytes + self.overhead_bytes() as u64
+    }
+
+    #[inline]
+    pub fn find(&self, hash: u64, key: &[u8]) -> Option<Handle> {
+        let is_key = |handle: &Handle| name(&self.slabs, *handle) == key;
+        self.index.find(hash, is_key).copied()
+    }
+
+    #[inline]
+    pub fn at(&self, handle: Handle) -> KeyRef<'_> {
+        self.slabs[handle.slab()].at(handle.index())
+    }
+
+    #[inline]
+    pub fn set_access(&mut self, handle: Handle, access: u32) {
+        self.slabs[handle.slab()].set_access(handle.index(), access);
+    }
+
+    /// Prefetches the keys with these hashes.
+    pub fn prefetch(&self, hashes: &[u64]) {
+        for place in self.index.guess(hashes) {
+            let handle = self.index.at(place);
+            self.slabs[handle.slab()].prefetch(handle.index());
+        }
+    }
+
+    /// Inserts a key that is absent.
+    pub fn insert(&mut self, hash: u64, item: Item<'_>, seed: &Seed) {
+        let handle = self.store(item);
+        let rehash = |handle: &Handle| seed.hash(name(&self.slabs, *handle));
+        self.index.insert(hash, handle, rehash);
+    }
+
+    /// Replaces a key by an item of the same name.
+    #[inline]
+    pub fn replace(&mut self, hash: u64, handle: Handle, item: Item<'_>, seed: &Seed) {
+        let slab = &mut self.slabs[handle.slab()];
+        if slab.class == Class::of(item.view()) {
+            self.usage.subtract(slab.at(handle.index()));
+            self.usage.add(item.view());
+            slab.overwrite(handle.index(), item);
+            return;
+        }
+
+        let moved_to = self.store(item);
+        self.redirect(hash, handle, moved_to);
+        self.release(handle, seed);
+    }
+
+    /// Removes a key. Returns it if it is an entry.
+    pub fn remove(&mut self, hash: u64, handle: Handle, seed: &Seed) -> Option<Entry> {
+        self.index.remove(hash, |other| *other == handle);
+        let entry = self.release(handle, seed);
+        if self.len() == 0 {
+            *self = CompactTable::default();
+        }
+        entry
+    }
+
+    /// Changes an entry in place; `None` if the slot holds none. If `edit` adds or removes the
+    /// expiry time, the caller must remove the key and insert it again.
+    pub fn edit<R>(&mut self, handle: Handle, edit: impl FnOnce(&mut Entry) -> R) -> Option<R> {
+        let slab = &mut self.slabs[handle.slab()];
+        let entry = slab.entry_mut(handle.index())?;
+        let old_expiry = entry.expire_at;
+
+        self.usage.subtract(KeyRef::Entry(entry));
+        let result = edit(entry);
+        self.usage.add(KeyRef::Entry(entry));
+
+        let expire_at = entry.expire_at;
+        if slab.class.expires && expire_at != old_expiry {
+            slab.times.set(handle.index(), expire_at);
+        }
+        Some(result)
+    }
+
+    /// Puts an item into its slab without indexing it. A load builds the index afterwards.
+    pub fn store(&mut self, item: Item<'_>) -> Handle {
+        let number = self.slab_for(Class::of(item.view()));
+        let slab = &mut self.slabs[number];
+        let handle = Handle::new(number, slab.len());
+
+        self.usage.add(item.view());
+        self.slab_bytes -= slab.slack_bytes();
+        slab.push(item);
+        self.slab_bytes += slab.slack_bytes();
+        handle
+    }
+
+    /// Indexes all stored items at once; see [`crate::types::Table::of_parts`].
+    pub fn build_index(&mut self, parts: Vec<Vec<(u64, Handle)>>) {
+        self.index = Raw::of_parts(parts);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = KeyRef<'_>> {
+        let slabs = self.slabs.iter();
+        slabs.flat_map(|slab| (0..slab.len()).map(|index| slab.at(index)))
+    }
+
+    /// See [`crate::types::Table::scan`].
+    pub fn scan(
+        &self,
+        seed: &Seed,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(KeyRef<'_>),
+    ) -> u64 {
+        let rehash = |handle: &Handle| seed.hash(name(&self.slabs, *handle));
+        self.index
+            .scan(cursor, count, rehash, |handle| visit(self.at(*handle)))
+    }
+
+    pub fn random(&self, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
+        self.index.random(rng).map(|handle| self.at(*handle))
+    }
+
+    pub fn earliest_expiry(&self) -> Option<u64> {
+        let slabs = self.slabs.iter();
+        slabs.filter_map(|slab| slab.times.earliest()).min()
+    }
+
+    /// Visits the keys that expire at or before `now_ms`, in no particular order.
+    pub fn visit_due<B>(
+        &self,
+        now_ms: u64,
+        mut visit: impl FnMut(Handle) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        for (number, slab) in self.slabs.iter().enumerate() {
+            let mut visit_slot = |index| visit(Handle::new(number, index));
+            slab.times.visit_due(now_ms, &mut visit_slot)?;
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// About `count` expiry times, evenly spread over the expiring keys.
+    pub fn sample_expiries(&self, count: usize) -> Vec<u64> {
+        let step = (self.usage.expiring / count).max(1);
+        let mut times = Vec::new();
+        let mut index = 0;
+        for slab in self.slabs.iter().filter(|slab| slab.class.expires) {
+            while index < slab.len() {
+                times.push(*slab.times.at(index));
+                index += step;
+            }
+            index -= slab.len();
+        }
+        times
+    }
+
+    #[inline]
+    fn slab_for(&mut self, class: Class) -> usize {
+        match self.classes.binary_search_by_key(&class, |(c, _)| *c) {
+            Ok(found) => self.classes[found].1.into(),
+            Err(position) => {
+                let number = self.slabs.len();
+                let slab = Slab::new(class);
+                self.slab_bytes += slab.fixed_bytes();
+                self.slabs.reserve_exact(1);
+                self.slabs.push(slab);
+                self.classes.insert(position, (class, number as u16));
+                number
+            }
+        }
+    }
+
+    /// Frees a slot that the index no longer refers to.
+    fn release(&mut self, handle: Handle, seed: &Seed) -> Option<Entry> {
+        let slab = &mut self.slabs[handle.slab()];
+        self.usage.subtract(slab.at(handle.index()));
+        self.slab_bytes -= slab.slack_bytes();
+        let entry = slab.swap_remove(handle.index());
+        self.slab_bytes += slab.slack_bytes();
+
+        let last = Handle::new(handle.slab(), slab.len());
+        if last != handle {
+            let moved = seed.hash(slab.name(handle.index()));
+            self.redirect(moved, last, handle);
+        }
+        entry
+    }
+
+    fn redirect(&mut self, hash: u64, from: Handle, to: Handle) {
+        let handle = self.index.find_mut(hash, |handle| *handle == from);
+        *handle.expect("every slot is in the index") = to;
+    }
+}
+
+#[inline]
+fn name(slabs: &[Slab], handle: Handle) -> &[u8] {
+    slabs[handle.slab()].name(handle.index())
+}

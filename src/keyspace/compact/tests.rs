@@ -1,0 +1,388 @@
+//! Seeded property tests of the compact layout: it behaves as the classic one does, it counts what
+//! jemalloc allocates, and defragmentation returns pages.
+
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tikv_jemalloc_ctl::{Access, AsName, thread};
+
+use crate::evict::{self, Policy};
+use crate::mutation::{Mutation, version};
+use crate::tests::Rows;
+use crate::types::Seed;
+use crate::{DefragPass, Effects, Keys, Keyspace, Layout};
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Shape {
+    String,
+    AppendedString,
+    List,
+    Set,
+    IntegerSet,
+    Hash,
+    ExpiringHash,
+    SortedSet,
+    Stream,
+    StreamWithGroup,
+}
+
+const SHAPES: [Shape; 10] = [
+    Shape::String,
+    Shape::AppendedString,
+    Shape::List,
+    Shape::Set,
+    Shape::IntegerSet,
+    Shape::Hash,
+    Shape::ExpiringHash,
+    Shape::SortedSet,
+    Shape::Stream,
+    Shape::StreamWithGroup,
+];
+
+/// Element `number` of a key, padded to `len` bytes.
+#[derive(Clone, Copy)]
+struct Element<'a> {
+    shape: Shape,
+    key: &'a [u8],
+    number: usize,
+    len: usize,
+}
+
+impl Element<'_> {
+    fn text(&self) -> Vec<u8> {
+        let mut text = (self.number * self.len.pow(3)).to_string().into_bytes();
+        if self.shape != Shape::IntegerSet {
+            text.resize(self.len.max(text.len() + 1), b'.');
+        }
+        text
+    }
+
+    #[rustfmt::skip]
+    fn add(&self, mut apply: impl FnMut(Mutation<'_>)) {
+        use Mutation::*;
+        let db = 0;
+        let key = self.key;
+        let value = &self.text()[..];
+        let field = &self.number.to_le_bytes()[..];
+        let id = self.number as u128 + 1;
+        let offset = (self.number * self.len) as u64;
+
+        apply(match self.shape {
+            Shape::String => StrSet { db, key, value, expire_at: 0 },
+            Shape::AppendedString => StrRange { db, key, offset, bytes: value },
+            Shape::List => ListPush { db, key, front: id.is_multiple_of(3), value },
+            Shape::Set | Shape::IntegerSet => SetAdd { db, key, member: value },
+            Shape::Hash | Shape::ExpiringHash => HashSet { db, key, field, value },
+            Shape::SortedSet => ZSetAdd { db, key, member: value, score: id as f64 / 2.0 },
+            Shape::Stream | Shape::StreamWithGroup => StreamAdd { db, key, id, fields: value },
+        });
+
+        if self.shape == Shape::ExpiringHash {
+            apply(HashExpire { db, key, field, at: 1 << 40 | offset });
+        }
+        if self.shape == Shape::StreamWithGroup {
+            let group = b"group";
+            let consumer = &field[..1];
+            apply(StreamGroup { db, key, group, last: id, read: None });
+            apply(StreamConsumer { db, key, group, consumer, seen: 1, active: None });
+            apply(StreamPending { db, key, group, consumer, id, time: 1, count: 1 });
+        }
+    }
+
+    #[rustfmt::skip]
+    fn remove(&self, mut apply: impl FnMut(Mutation<'_>)) {
+        use Mutation::*;
+        let db = 0;
+        let key = self.key;
+        let member = &self.text()[..];
+        let field = &self.number.to_le_bytes()[..];
+        let id = self.number as u128 + 1;
+
+        match self.shape {
+            Shape::String | Shape::AppendedString => {}
+            Shape::List => apply(ListRemove { db, key, index: self.number as u64 / 4 }),
+            Shape::Set | Shape::IntegerSet => apply(SetDel { db, key, member }),
+            Shape::Hash | Shape::ExpiringHash => apply(HashDel { db, key, field }),
+            Shape::SortedSet => apply(ZSetDel { db, key, member }),
+            Shape::Stream | Shape::StreamWithGroup => apply(StreamDel { db, key, id }),
+        }
+    }
+}
+
+fn empty(layout: Layout) -> Keyspace {
+    let mut keyspace = layout.keyspace(1, Seed::new(1, 2));
+    keyspace.set_cluster_version(version::known());
+    keyspace
+}
+
+fn apply(keyspace: &mut Keyspace, mutation: Mutation<'_>) {
+    keyspace
+        .apply(&mutation, &mut Effects::default())
+        .expect("the mutation fits");
+}
+
+/// The bytes that this thread has allocated and not freed.
+fn allocated() -> i64 {
+    let allocated = thread::allocatedp::read().expect("statistics").get();
+    let freed = thread::deallocatedp::read().expect("statistics").get();
+    allocated as i64 - freed as i64
+}
+
+fn defragment(keyspace: &mut Keyspace) {
+    let mut pass = DefragPass::default();
+    while pass.step(keyspace) {}
+}
+
+#[test]
+fn counted_bytes_follow_allocated_bytes_for_every_type() {
+    const FILL_BYTES: u64 = 2 << 20;
+    let mut misses = Vec::new();
+
+    for (seed, shape) in (0..).zip(SHAPES.repeat(4)) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let (elements_max, len_max) =
+            [(4, 40), (30, 60), (600, 100), (8, 6000)][seed as usize / 10];
+        let key_len = rng.random_range(8..60);
+        let name = |number: usize| format!("{number:key_len$}").into_bytes();
+        let mut sizes = Vec::with_capacity(1 << 17);
+
+        let mut keyspace = empty(Layout::Compact);
+        let before = allocated();
+        let mut check = |keyspace: &Keyspace, stage: &'static str| {
+            let ratio = (allocated() - before) as f64 / keyspace.bytes() as f64;
+            if !(0.85..1.15).contains(&ratio) {
+                misses.push((seed, shape, stage, ratio));
+            }
+        };
+
+        while keyspace.bytes() < FILL_BYTES {
+            let key = &name(sizes.len())[..];
+            let elements = rng.random_range(1..=elements_max);
+            let len = rng.random_range(len_max / 2..=len_max);
+            let first = if shape == Shape::String {
+                elements - 1
+            } else {
+                0
+            };
+            for number in first..elements {
+                Element {
+                    shape,
+                    key,
+                    number,
+                    len,
+                }
+                .add(|m| apply(&mut keyspace, m));
+            }
+            let at = rng.random_range(0..3);
+            apply(&mut keyspace, Mutation::Expire { db: 0, key, at });
+            sizes.push((elements, len));
+        }
+        check(&keyspace, "filled");
+
+        for (index, &(elements, len)) in sizes.iter().enumerate() {
+            let key = &name(index)[..];
+            for number in (1..elements).step_by(2) {
+                Element {
+                    shape,
+                    key,
+                    number,
+                    len,
+                }
+                .remove(|m| apply(&mut keyspace, m));
+            }
+            if rng.random_ratio(1, 3) {
+                apply(&mut keyspace, Mutation::Del { db: 0, key });
+            }
+        }
+        check(&keyspace, "thinned");
+
+        let digest = keyspace.digest();
+        defragment(&mut keyspace);
+        check(&keyspace, "defragmented");
+        assert_eq!(keyspace.digest_slow(), digest, "seed {seed}");
+        assert_eq!(keyspace.bytes(), keyspace.recount_bytes(), "seed {seed}");
+    }
+    assert!(misses.is_empty(), "allocated / counted: {misses:.2?}");
+}
+
+/// Everything that a client can see of the keys, in SCAN order.
+fn describe(keyspace: &Keyspace) -> Vec<(Vec<u8>, u64, u32, &'static str, &'static str)> {
+    let mut keys = Vec::new();
+    let mut cursor = 0;
+    loop {
+        cursor = keyspace.scan(0, cursor, 100, |key| {
+            let entry = keyspace.entry(0, key.name()).expect("SCAN returned it");
+            let encoding = entry.value.encoding();
+            keys.push((
+                entry.key.to_vec(),
+                key.expire_at(),
+                key.access(),
+                key.type_name(),
+                encoding,
+            ));
+        });
+        if cursor == 0 {
+            return keys;
+        }
+    }
+}
+
+#[test]
+fn thousands_of_changing_keys_match_the_classic_layout() {
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut compact = Layout::Compact.keyspace(1, Seed::new(1, 2));
+    let mut classic = Layout::Classic.keyspace(1, Seed::new(1, 2));
+    let mut rows = Rows::default();
+    let mut pass = DefragPass::default();
+
+    for step in 0..40_000 {
+        let mut apply_to_both = |mutation: Mutation<'_>| {
+            let [ours, model] = [&mut compact, &mut classic].map(|keyspace| {
+                let mut fx = Effects {
+                    access: step,
+                    ..Effects::default()
+                };
+                keyspace.apply(&mutation, &mut fx).ok().map(|()| fx.rows)
+            });
+            assert_eq!(ours.is_some(), model.is_some(), "step {step}");
+            rows.write(ours.unwrap_or_default());
+        };
+
+        let index = rng.random_range(0..3000);
+        let key = &format!("{index:width$}", width = index % 150).into_bytes()[..];
+        let element = Element {
+            shape: SHAPES[(index + usize::from(rng.random_ratio(1, 10))) % SHAPES.len()],
+            key,
+            number: rng.random_range(0..8),
+            len: [1, 1, 1, 9, 9, 9, 60, 60, 200, 4096][rng.random_range(0..10)],
+        };
+        match rng.random_range(0..16) {
+            0 => apply_to_both(Mutation::Del { db: 0, key }),
+            1 => apply_to_both(Mutation::Expire { db: 0, key, at: 0 }),
+            2..5 => apply_to_both(Mutation::Expire {
+                db: 0,
+                key,
+                at: rng.random_range(1..1000),
+            }),
+            5..8 => element.remove(apply_to_both),
+            _ => element.add(apply_to_both),
+        }
+        if !pass.step(&mut compact) {
+            pass = DefragPass::default();
+        }
+
+        assert_eq!(compact.digest(), classic.digest(), "step {step}");
+        if step % 2000 == 0 {
+            assert_eq!(describe(&compact), describe(&classic), "step {step}");
+            assert_eq!(compact.due(500, usize::MAX), classic.due(500, usize::MAX));
+            assert_eq!(compact.expired(300), classic.expired(300));
+            assert_eq!(compact.db_size(0).expiring, classic.db_size(0).expiring);
+            assert_eq!(compact.bytes(), compact.recount_bytes(), "step {step}");
+            assert!(compact.classic_bytes() <= classic.bytes(), "step {step}");
+        }
+    }
+
+    let loaded = rows.load(&compact);
+    assert!(rows.hold_only(&compact));
+    assert_eq!(loaded.digest_slow(), classic.digest());
+    assert_eq!(loaded.due(500, usize::MAX), classic.due(500, usize::MAX));
+    assert_eq!(describe(&loaded).len(), classic.len());
+}
+
+#[test]
+fn evicting_in_rounds_spares_recent_keys_and_those_without_a_ttl() {
+    const KEYS: u32 = 40_000;
+    let mut keyspace = empty(Layout::Compact);
+    for age in 0..KEYS {
+        let key = &age.to_le_bytes();
+        let value = &[b'v'; 300][..age as usize % 300];
+        apply(
+            &mut keyspace,
+            Mutation::StrSet {
+                db: 0,
+                key,
+                value,
+                expire_at: u64::from(age % 2),
+            },
+        );
+        keyspace.update_access(0, key, |access| *access = KEYS - age);
+    }
+
+    let settings = evict::Settings {
+        policy: Policy::VolatileLru,
+        ..evict::Settings::default()
+    };
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut ages = Vec::new();
+    while let Some((db, key)) = keyspace.victim(&settings, u64::from(KEYS) * 1000, &mut rng) {
+        apply(&mut keyspace, Mutation::Del { db, key: &key });
+        ages.push(u32::from_le_bytes(key.try_into().expect("four bytes")));
+    }
+
+    assert_eq!(ages.len(), 20_000);
+    assert!(ages.iter().all(|age| age % 2 == 1));
+    let recent = ages[..6000].iter().filter(|age| **age < KEYS / 2).count();
+    assert!(
+        recent <= 60,
+        "{recent} of the first 6,000 were recently used"
+    );
+}
+
+/// The bytes of the pages that an arena has in use.
+fn active_bytes(arena: u32) -> usize {
+    tikv_jemalloc_ctl::epoch::advance().expect("statistics");
+    let setting = format!("stats.arenas.{arena}.pactive\0");
+    let pages: usize = setting.as_bytes().name().read().expect("statistics");
+    let page_len: usize = b"arenas.page\0"[..].name().read().expect("statistics");
+    pages * page_len
+}
+
+#[test]
+fn defragmentation_returns_the_pages_of_removed_elements() {
+    // An arena of its own keeps other tests out of the measurement.
+    let arena: u32 = b"arenas.create\0"[..].name().read().expect("an arena");
+    b"thread.arena\0"[..]
+        .name()
+        .write(arena)
+        .expect("it exists");
+    b"thread.tcache.enabled\0"[..]
+        .name()
+        .write(false)
+        .expect("a setting");
+
+    for shape in [Shape::Hash, Shape::Set, Shape::SortedSet] {
+        for keys in [1, 4000] {
+            let mut keyspace = empty(Layout::Compact);
+            for remove in [false, true] {
+                for number in (0..4000).filter(|number| !remove || number % 5 != 0) {
+                    let key = &usize::to_le_bytes(number % keys);
+                    let element = Element {
+                        shape,
+                        key,
+                        number,
+                        len: 2500,
+                    };
+                    if remove {
+                        element.remove(|m| apply(&mut keyspace, m));
+                    } else {
+                        element.add(|m| apply(&mut keyspace, m));
+                    }
+                }
+            }
+
+            let counted = keyspace.bytes() as usize;
+            assert!(
+                active_bytes(arena) > 3 * counted,
+                "{shape:?} is not fragmented"
+            );
+            defragment(&mut keyspace);
+            let active = active_bytes(arena);
+            assert!(
+                active < counted * 3 / 2,
+                "{shape:?} in {keys} keys: {active} for {counted}"
+            );
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! The expiry times of a slab's keys, under a tree of minima.
+//!
+//! The tree finds due keys and the earliest key in logarithmic time, for half a byte per key.
+//!
+//! Invariants: level 0 holds the times in slot order. Item `i` of each further level is the minimum
+//! of group `i` of the level below. The top level has at most one item.
+
+use std::ops::ControlFlow;
+
+use crate::types::chunked::Chunked;
+
+/// Items under one item of the next level: two cache lines.
+const GROUP: usize = 16;
+
+#[derive(Default)]
+pub struct Times {
+    levels: Vec<Chunked<u64>>,
+}
+
+impl Times {
+    /// Bytes per key, with the tree's share rounded up.
+    pub const BYTES_PER_KEY: usize = 9;
+
+    #[inline]
+    pub fn at(&self, index: usize) -> &u64 {
+        self.levels[0].at(index)
+    }
+
+    pub fn push(&mut self, time: u64) {
+        if self.levels.is_empty() {
+            self.levels.push(Chunked::default());
+        }
+
+        let mut index = self.levels[0].len();
+        for level in &mut self.levels {
+            if index == level.len() {
+                level.push(time);
+            } else if time < *level.at(index) {
+                *level.at_mut(index) = time;
+            } else {
+                return;
+            }
+            index /= GROUP;
+        }
+
+        let top = self.levels.len() - 1;
+        if self.levels[top].len() > 1 {
+            let mut root = Chunked::default();
+            root.push(self.group_minimum(top, 0));
+            self.levels.push(root);
+        }
+    }
+
+    pub fn set(&mut self, mut index: usize, mut time: u64) {
+        for level in 0..self.levels.len() {
+            let old = std::mem::replace(self.levels[level].at_mut(index), time);
+            let Some(above) = self.levels.get(level + 1).filter(|_| old != time) else {
+                return;
+            };
+
+            index /= GROUP;
+            let minimum = *above.at(index);
+            if time >= minimum {
+                if old != minimum {
+                    return;
+                }
+                time = self.group_minimum(level, index);
+            }
+        }
+    }
+
+    /// Removes a time, and moves the last one to its index.
+    pub fn swap_remove(&mut self, index: usize) {
+        let mut len = self.levels[0].len() - 1;
+        self.set(index, *self.at(len));
+        self.set(len, u64::MAX);
+
+        for level in &mut self.levels {
+            if level.len() == len {
+                break;
+            }
+            level.pop();
+            len = len.div_ceil(GROUP);
+        }
+    }
+
+    pub fn earliest(&self) -> Option<u64> {
+        self.levels.last()?.iter().next().copied()
+    }
+
+    /// Visits the indexes of the times up to `now_ms`, from the highest down.
+    pub fn visit_due<B>(
+        &self,
+        now_ms: u64,
+        visit: &mut impl FnMut(usize) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        match self.earliest() {
+            Some(_) => self.visit_group(self.levels.len() - 1, 0, now_ms, visit),
+            None => ControlFlow::Continue(()),
+        }
+    }
+
+    fn visit_group<B>(
+        &self,
+        level: usize,
+        group: usize,
+        now_ms: u64,
+        visit: &mut impl FnMut(usize) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let times = self.levels[level].group::<GROUP>(group);
+        for offset in (0..times.len()).rev().filter(|&i| times[i] <= now_ms) {
+            let index = group * GROUP + offset;
+            match level {
+                0 => visit(index)?,
+                _ => self.visit_group(level - 1, index, now_ms, visit)?,
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn group_minimum(&self, level: usize, group: usize) -> u64 {
+        let times = self.levels[level].group::<GROUP>(group);
+        times.iter().copied().fold(u64::MAX, u64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+
+    #[test]
+    fn due_times_match_a_plain_vector_while_it_grows_and_shrinks() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut times = Times::default();
+        let mut model: Vec<u64> = Vec::new();
+
+        for step in 0..12_000 {
+            let time = rng.random_range(1..5000);
+            let push_chance = if step % 6000 < 2000 { 0.7 } else { 0.1 };
+            let index = rng.random_range(0..model.len().max(1));
+            if model.is_empty() || rng.random_bool(push_chance) {
+                times.push(time);
+                model.push(time);
+            } else if rng.random() {
+                times.set(index, time);
+                model[index] = time;
+            } else {
+                times.swap_remove(index);
+                model.swap_remove(index);
+            }
+
+            let now = rng.random_range(0..500);
+            let mut due = Vec::new();
+            let _ = times.visit_due::<()>(now, &mut |index| {
+                due.push(index);
+                ControlFlow::Continue(())
+            });
+            let expected = (0..model.len()).rev().filter(|&i| model[i] <= now);
+            assert!(expected.eq(due), "step {step}");
+            assert_eq!(times.earliest(), model.iter().min().copied(), "step {step}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Inserts, removes and edits entries in either layout. Mutations and undo are built on these.
+//!
+//! Invariant: each function keeps the digest, the counts and the expiry indexes consistent with the
+//! keys. None of them writes rows or undo steps.
+
+use crate::compact::table::CompactTable;
+use crate::keys::Layout;
+use crate::types::Small;
+use crate::value::Entry;
+use crate::{Db, Keyspace, digest};
+
+/// All keys of one database, and its totals.
+pub(crate) struct Contents {
+    db: Db,
+    compact: CompactTable,
+}
+
+impl Contents {
+    pub fn empty(slot: u32) -> Contents {
+        Contents {
+            db: Db::new(slot),
+            compact: CompactTable::default(),
+        }
+    }
+
+    pub fn keys(&self) -> usize {
+        self.db.table.len() + self.compact.len()
+    }
+}
+
+impl Keyspace {
+    /// Inserts an entry whose key is absent.
+    pub(super) fn put_entry(&mut self, db: u32, entry: Box<Entry>) {
+        self.relist_hash(db, &entry.key, None, entry.value.earliest_field_expiry());
+        let totals = &mut self.dbs[db as usize];
+        totals.digest = totals.digest.wrapping_add(digest::key(&entry));
+        totals.generations += usize::from(entry.value.generation().is_some());
+
+        let hash = self.seed.hash(&entry.key);
+        match self.layout {
+            Layout::Compact => {
+                self.compact.insert(db, hash, *entry, &self.seed);
+                totals.bytes = self.compact.table_mut(db).bytes();
+            }
+            Layout::Classic => {
+                totals.bytes += entry.bytes();
+                totals.move_expiry(&entry.key, 0, entry.expire_at);
+                totals.table.insert_new(hash, entry, &self.seed);
+            }
+        }
+    }
+
+    /// Removes an entry.
+    pub(super) fn take_entry(&mut self, db: u32, key: &[u8]) -> Option<Box<Entry>> {
+        let hash = self.seed.hash(key);
+        let totals = &mut self.dbs[db as usize];
+        let entry = match self.layout {
+            Layout::Compact => {
+                let entry = self.compact.remove(db, hash, key, &self.seed)?;
+                totals.bytes = self.compact.table_mut(db).bytes();
+                Box::new(entry)
+            }
+            Layout::Classic => {
+                let entry = totals.table.remove(hash, key)?;
+                totals.bytes -= entry.bytes();
+                totals.move_expiry(key, entry.expire_at, 0);
+                entry
+            }
+        };
+
+        totals.digest = totals.digest.wrapping_sub(digest::key(&entry));
+        totals.generations -= usize::from(entry.value.generation().is_some());
+        self.relist_hash(db, key, entry.value.earliest_field_expiry(), None);
+        Some(entry)
+    }
+
+    /// Changes an entry's value or expiry time. Its name and generation must stay as they are.
+    pub(super) fn change<R>(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        edit: impl FnOnce(&mut Entry) -> R,
+    ) -> Option<R> {
+        let totals = &mut self.dbs[db as usize];
+        let sum = &mut totals.digest;
+        let edit = |entry: &mut Entry| {
+            *sum = sum.wrapping_sub(digest::key(entry));
+            let result = edit(entry);
+            *sum = sum.wrapping_add(digest::key(entry));
+            result
+        };
+
+        match self.layout {
+            Layout::Compact => {
+                let result = self.compact.change(db, key, &self.seed, edit);
+                totals.bytes = self.compact.table_mut(db).bytes();
+                result
+            }
+            Layout::Classic => {
+                let entry = totals.table.find_mut(self.seed.hash(key), key)?;
+                let old_expiry = entry.expire_at;
+                totals.bytes -= entry.bytes();
+                let result = edit(entry);
+                totals.bytes += entry.bytes();
+
+                let expire_at = entry.expire_at;
+                totals.move_expiry(key, old_expiry, expire_at);
+                Some(result)
+            }
+        }
+    }
+
+    pub(super) fn set_expiry(&mut self, db: u32, key: &[u8], at: u64) {
+        self.change(db, key, |entry| entry.expire_at = at);
+    }
+
+    pub(super) fn swap_databases(&mut self, a: u32, b: u32) {
+        self.dbs.swap(a as usize, b as usize);
+        if self.layout == Layout::Compact {
+            self.compact.tables_mut().swap(a as usize, b as usize);
+        }
+    }
+
+    /// Replaces all keys of a database, and returns the old ones. The caller updates the index of
+    /// hashes with expiring fields.
+    pub(super) fn replace_database(&mut self, db: u32, mut contents: Contents) -> Contents {
+        std::mem::swap(&mut self.dbs[db as usize], &mut contents.db);
+        if self.layout == Layout::Compact {
+            std::mem::swap(self.compact.table_mut(db), &mut contents.compact);
+        }
+        contents
+    }
+}
+
+impl Db {
+    /// Updates the classic layout's expiry index. A time of 0 means none.
+    fn move_expiry(&mut self, key: &[u8], from: u64, to: u64) {
+        if from == to {
+            return;
+        }
+        if from != 0 {
+            self.expires.remove(&(from, Small::new(key)));
+        }
+        if to != 0 {
+            self.expires.insert((to, Small::new(key)));
+        }
+    }
+}

@@ -1,0 +1,407 @@
+//! Reads keys in either layout, without unpacking records.
+//!
+//! The classic layout keeps every key in the public fields [`Db::table`](crate::Db) and
+//! `Db::expires`, for programs written against a release. The binary selects the compact layout, in
+//! which those fields stay empty. Code outside this crate therefore reads through [`Keys`].
+
+use std::borrow::Cow;
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use rand::RngCore;
+
+use crate::compact::record::Record;
+use crate::compact::slab;
+use crate::compact::table::Handle;
+use crate::compact::times::Times;
+use crate::types::{Place, Seed, Small, Str, View};
+use crate::value::{Entry, TABLE_SLOT_BYTES, Value};
+use crate::{Keyspace, field_expiry};
+
+static COMPACT_BY_DEFAULT: AtomicBool = AtomicBool::new(false);
+
+/// How keys are held in memory. Rows, digests and SCAN cursors are the same for both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    Classic,
+    Compact,
+}
+
+impl Layout {
+    /// The layout of [`Keyspace::new`] in this process.
+    pub fn of_process() -> Layout {
+        if COMPACT_BY_DEFAULT.load(Relaxed) {
+            Layout::Compact
+        } else {
+            Layout::Classic
+        }
+    }
+
+    /// Selects this layout for the process. A binary calls it once, as it selects its allocator.
+    pub fn select(self) {
+        COMPACT_BY_DEFAULT.store(self == Layout::Compact, Relaxed);
+    }
+
+    /// An empty data set in this layout.
+    pub fn keyspace(self, databases: u32, seed: Seed) -> Keyspace {
+        Keyspace::with_layout(self, databases, seed)
+    }
+}
+
+/// Where a key is stored. It is valid until its database changes.
+#[derive(Clone, Copy, Debug)]
+pub enum Position {
+    Classic(Place),
+    Compact(Handle),
+}
+
+/// A key as it is stored.
+#[derive(Clone, Copy, Debug)]
+pub enum KeyRef<'a> {
+    Entry(&'a Entry),
+    Record(Record<'a>),
+}
+
+impl<'a> KeyRef<'a> {
+    #[inline]
+    pub fn name(&self) -> &'a [u8] {
+        match self {
+            KeyRef::Entry(entry) => &entry.key,
+            KeyRef::Record(record) => record.key,
+        }
+    }
+
+    /// The expiry time in milliseconds since 1970, or 0 for none.
+    #[inline]
+    pub fn expire_at(&self) -> u64 {
+        match self {
+            KeyRef::Entry(entry) => entry.expire_at,
+            KeyRef::Record(record) => record.expire_at,
+        }
+    }
+
+    #[inline]
+    pub fn access(&self) -> u32 {
+        match self {
+            KeyRef::Entry(entry) => entry.access,
+            KeyRef::Record(record) => record.access,
+        }
+    }
+
+    /// See [`Entry::expired`].
+    #[inline]
+    pub fn expired(&self, now_ms: u64) -> bool {
+        match self {
+            KeyRef::Entry(entry) => entry.expired(now_ms),
+            KeyRef::Record(record) => (1..=now_ms).contains(&record.expire_at),
+        }
+    }
+
+    /// See [`Value::earliest_field_expiry`]. A hash with expiring fields is never a record.
+    #[inline]
+    pub fn earliest_field_expiry(&self) -> Option<u64> {
+        match self {
+            KeyRef::Entry(entry) => entry.value.earliest_field_expiry(),
+            KeyRef::Record(_) => None,
+        }
+    }
+
+    /// The type as TYPE names it.
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            KeyRef::Entry(entry) => entry.value.type_name(),
+            KeyRef::Record(record) => record.type_name(),
+        }
+    }
+
+    /// The value, if it is a string.
+    #[inline]
+    pub fn string(&self) -> Option<View<'a>> {
+        match self {
+            KeyRef::Entry(entry) => entry.value.as_str().map(Str::as_bytes),
+            KeyRef::Record(record) => record.string().map(View::Bytes),
+        }
+    }
+
+    pub fn to_entry(self) -> Cow<'a, Entry> {
+        match self {
+            KeyRef::Entry(entry) => Cow::Borrowed(entry),
+            KeyRef::Record(record) => Cow::Owned(record.unpack()),
+        }
+    }
+
+    /// See [`Value::row_generations`].
+    pub(crate) fn row_generations(self) -> impl Iterator<Item = u64> + use<> {
+        let (of_entry, of_record) = match self {
+            KeyRef::Entry(entry) => (Some(entry.value.row_generations()), None),
+            KeyRef::Record(record) => (None, record.generation()),
+        };
+        of_entry.into_iter().flatten().chain(of_record)
+    }
+
+    /// The bytes that the key takes, with its share of the hash index.
+    pub fn bytes(&self) -> u64 {
+        const INDEX_BYTES_PER_KEY: u64 = 11;
+        self.compact_bytes() + INDEX_BYTES_PER_KEY
+    }
+
+    /// The bytes that the key takes in the compact layout, without the hash index.
+    #[inline]
+    pub(crate) fn compact_bytes(&self) -> u64 {
+        let expiry = usize::from(self.expire_at() != 0) * Times::BYTES_PER_KEY;
+        let stored = match self {
+            KeyRef::Record(record) => slab::slot_len(record.encoded_len()),
+            KeyRef::Entry(entry) => entry.bytes() as usize - TABLE_SLOT_BYTES + index_bytes(entry),
+        };
+        (stored + expiry) as u64
+    }
+
+    /// The bytes that the classic layout counts for the key.
+    #[inline]
+    pub(crate) fn classic_bytes(&self) -> u64 {
+        match self {
+            KeyRef::Entry(entry) => entry.bytes(),
+            KeyRef::Record(record) => record.classic_bytes() as u64,
+        }
+    }
+}
+
+/// The bytes of an entry's indexes, which [`Entry::bytes`] leaves out.
+fn index_bytes(entry: &Entry) -> usize {
+    match &entry.value {
+        Value::Hash(hash) if hash.data.expiring() > 0 => field_expiry::listing_bytes(&entry.key),
+        Value::Stream(stream) => stream.data.index_bytes(),
+        _ => 0,
+    }
+}
+
+/// The size of one database. Keys that have expired count until they are deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct DbSize {
+    pub keys: usize,
+    pub expiring: usize,
+    /// All bytes, including the two parts below.
+    pub bytes: u64,
+    pub index_bytes: usize,
+    pub expiry_bytes: usize,
+}
+
+/// The methods of [`Keyspace`] that are not part of the released API.
+pub trait Keys {
+    fn layout(&self) -> Layout;
+
+    fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position>;
+
+    fn key_at(&self, db: u32, position: Position) -> KeyRef<'_>;
+
+    /// A key, expired or not.
+    fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>>;
+
+    /// A key as an entry. The copy of a record is kept until the next change or
+    /// [`Keys::drop_unpacked`], so a loop over many keys should use [`KeyRef::to_entry`].
+    fn unpack(&self, db: u32, position: Position) -> &Entry;
+
+    fn drop_unpacked(&mut self);
+
+    fn set_access(&mut self, db: u32, position: Position, access: u32);
+
+    /// Updates the access word of a key, if it exists.
+    fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32));
+
+    fn db_size(&self, db: u32) -> DbSize;
+
+    /// All keys of a database, in no particular order.
+    fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>>;
+
+    /// See [`crate::types::Table::scan`].
+    fn scan(&self, db: u32, cursor: u64, count: usize, visit: impl FnMut(KeyRef<'_>)) -> u64;
+
+    fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>>;
+
+    /// About `count` of a database's expiry times, for estimates.
+    fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64>;
+
+    /// What [`Keyspace::bytes`] would be in the classic layout, or slightly less.
+    fn classic_bytes(&self) -> u64;
+
+    /// [`Keyspace::bytes`] computed from scratch, for tests.
+    fn recount_bytes(&self) -> u64;
+}
+
+impl Keys for Keyspace {
+    fn layout(&self) -> Layout {
+        self.layout
+    }
+
+    #[inline]
+    fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position> {
+        match self.compact.table(db) {
+            Some(table) => table.find(hash, key).map(Position::Compact),
+            None => self
+                .classic(db)
+                .table
+                .place(hash, key)
+                .map(Position::Classic),
+        }
+    }
+
+    #[inline]
+    fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
+        match position {
+            Position::Compact(handle) => self.compact.tables()[db as usize].at(handle),
+            Position::Classic(place) => KeyRef::Entry(self.classic(db).table.at(place)),
+        }
+    }
+
+    #[inline]
+    fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {
+        let position = self.position(db, self.seed.hash(key), key)?;
+        Some(self.key_at(db, position))
+    }
+
+    #[inline]
+    fn unpack(&self, db: u32, position: Position) -> &Entry {
+        match position {
+            Position::Compact(handle) => self.compact.entry(db, handle),
+            Position::Classic(place) => self.classic(db).table.at(place),
+        }
+    }
+
+    #[inline]
+    fn drop_unpacked(&mut self) {
+        self.compact.drop_unpacked();
+    }
+
+    #[inline]
+    fn set_access(&mut self, db: u32, position: Position, access: u32) {
+        match position {
+            Position::Compact(handle) => self.compact.table_mut(db).set_access(handle, access),
+            Position::Classic(place) => self.dbs[db as usize].table.at_mut(place).access = access,
+        }
+    }
+
+    fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32)) {
+        if let Some(position) = self.position(db, self.seed.hash(key), key) {
+            let mut access = self.key_at(db, position).access();
+            update(&mut access);
+            self.set_access(db, position, access);
+        }
+    }
+
+    fn db_size(&self, db: u32) -> DbSize {
+        let classic = self.classic(db);
+        match self.compact.table(db) {
+            Some(table) => DbSize {
+                keys: table.len(),
+                expiring: table.usage().expiring,
+                bytes: classic.bytes,
+                index_bytes: table.overhead_bytes(),
+                expiry_bytes: table.usage().expiring * Times::BYTES_PER_KEY,
+            },
+            None => DbSize {
+                keys: classic.table.len(),
+                expiring: classic.expires.len(),
+                bytes: classic.bytes,
+                index_bytes: classic.table.heap_bytes(),
+                expiry_bytes: classic.expires.len() * size_of::<(u64, Small)>(),
+            },
+        }
+    }
+
+    fn keys(&self, db: u32) -> impl Iterator<Item = KeyRef<'_>> {
+        let compact = self.compact.table(db).into_iter().flat_map(|t| t.iter());
+        let classic = self.classic(db).table.iter();
+        compact.chain(classic.map(|entry| KeyRef::Entry(entry)))
+    }
+
+    fn scan(&self, db: u32, cursor: u64, count: usize, mut visit: impl FnMut(KeyRef<'_>)) -> u64 {
+        let classic = &self.classic(db).table;
+        match self.compact.table(db) {
+            Some(table) => table.scan(&self.seed, cursor, count, visit),
+            None => classic.scan(&self.seed, cursor, count, |e| visit(KeyRef::Entry(e))),
+        }
+    }
+
+    fn random_key(&self, db: u32, rng: &mut impl RngCore) -> Option<KeyRef<'_>> {
+        match self.compact.table(db) {
+            Some(table) => table.random(rng),
+            None => self.classic(db).table.random(rng).map(|e| KeyRef::Entry(e)),
+        }
+    }
+
+    fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64> {
+        if let Some(table) = self.compact.table(db) {
+            return table.sample_expiries(count);
+        }
+
+        // A B-tree has no access by rank, so its two ends represent it.
+        let times = self.classic(db).expires.iter().map(|(at, _)| *at);
+        let latest = times.clone().rev().take(count / 2);
+        times.take(count / 2).chain(latest).collect()
+    }
+
+    fn classic_bytes(&self) -> u64 {
+        let tables = self.compact.tables().iter();
+        match self.layout {
+            Layout::Classic => self.bytes(),
+            Layout::Compact => tables.map(|table| table.usage().classic_bytes).sum(),
+        }
+    }
+
+    fn recount_bytes(&self) -> u64 {
+        let keys = (0..self.databases()).flat_map(|db| self.keys(db));
+        let overheads = self
+            .compact
+            .tables()
+            .iter()
+            .map(|t| t.overhead_bytes() as u64);
+        match self.layout {
+            Layout::Classic => keys.map(|key| key.classic_bytes()).sum(),
+            Layout::Compact => keys.map(|key| key.compact_bytes()).chain(overheads).sum(),
+        }
+    }
+}
+
+impl Keyspace {
+    /// The number of keys that have expired and are not yet deleted.
+    pub fn expired(&self, now_ms: u64) -> u64 {
+        let mut count = 0;
+        for db in &self.dbs {
+            count += db
+                .expires
+                .iter()
+                .take_while(|(at, _)| *at <= now_ms)
+                .count();
+        }
+        for table in self.compact.tables() {
+            let _ = table.visit_due::<()>(now_ms, |_| {
+                count += 1;
+                ControlFlow::Continue(())
+            });
+        }
+        count as u64
+    }
+
+    /// At most `max` keys that have expired, sorted by database and then by time.
+    pub fn due(&self, now_ms: u64, max: usize) -> Vec<(u32, Vec<u8>)> {
+        let mut due: Vec<(u32, u64, &[u8])> = Vec::new();
+        for (db, classic) in (0..).zip(&self.dbs) {
+            let keys = classic.expires.iter().take_while(|(at, _)| *at <= now_ms);
+            let keys = keys.take(max - due.len());
+            due.extend(keys.map(|(at, key)| (db, *at, key.as_bytes())));
+        }
+        for (db, table) in (0..).zip(self.compact.tables()) {
+            let _ = table.visit_due(now_ms, |handle| {
+                if due.len() == max {
+                    return ControlFlow::Break(());
+                }
+                let key = table.at(handle);
+                due.push((db, key.expire_at(), key.name()));
+                ControlFlow::Continue(())
+            });
+        }
+
+        due.sort_unstable();
+        due.iter().map(|(db, _, key)| (*db, key.to_vec())).collect()
+    }
+}

@@ -1,0 +1,412 @@
+//! Loads a data set into the compact layout, in little more memory than the result takes.
+//!
+//! The first pass reads the key rows. It stores strings at once, and sets the rows of collections
+//! aside in bins by generation. The second pass reads the element rows of a few bins at a time, and
+//! stores the finished collections. Both use several threads. The hash indexes are built last.
+//!
+//! Invariant: no element row is buffered, and a thread has a bounded number of unpacked keys.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use pontoon_common::background::{NICENESS, lower_priority};
+use pontoon_common::write_batch::RESERVED;
+
+use super::{Error, Part, Recorded, malformed};
+use crate::compact::record::Record;
+use crate::compact::slab::Item;
+use crate::compact::table::{CompactTable, Handle};
+use crate::compact::with_item;
+use crate::keys::Layout;
+use crate::rows::{self, Kind};
+use crate::types::{Limits, Small, Table, hash_table, packed};
+use crate::value::Entry;
+use crate::{Keyspace, digest, field_expiry};
+
+/// Consecutive generations in one bin.
+const BIN_GENERATIONS: u64 = if cfg!(test) { 4 } else { 8192 };
+/// A thread takes bins until it has this many collections, because each scan has a fixed cost.
+const SCAN_KEYS_MIN: usize = BIN_GENERATIONS as usize / 2;
+/// Keys that a thread collects before it takes the lock on the shared result.
+const BATCH_KEYS_MAX: usize = 256;
+
+/// Receives a row's key and value.
+pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + 'a;
+
+/// The rows of a store.
+pub trait RowSource: Sync {
+    /// Visits the rows from `from` and before `to`, in ascending order.
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()>;
+}
+
+/// What to load, and how.
+pub struct Load<'a> {
+    pub source: &'a dyn RowSource,
+    /// Ascending row keys that divide the rows into parts of similar size.
+    pub cuts: &'a [Vec<u8>],
+    pub threads: usize,
+    pub recorded: Recorded,
+    pub limits: Limits,
+    /// The access word of every key.
+    pub access: u32,
+}
+
+/// The threads' shared result.
+#[derive(Default)]
+struct Loaded {
+    by_slot: BTreeMap<u32, Database>,
+    bins: BTreeMap<u64, Bin>,
+}
+
+/// A database without its hash index.
+#[derive(Default)]
+struct Database {
+    table: CompactTable,
+    /// Hashes and handles, by [`Table::part`].
+    parts: Vec<Vec<(u64, Handle)>>,
+    digest: u128,
+    generations: usize,
+    expiring_hashes: field_expiry::Hashes,
+}
+
+/// The key rows of collections: row keys and values in turn.
+#[derive(Default)]
+struct Bin {
+    rows: Vec<u8>,
+    keys: usize,
+}
+
+/// A collection that is receiving its elements.
+struct Collection {
+    generation: u64,
+    slot: u32,
+    entry: Entry,
+}
+
+impl Load<'_> {
+    /// # Errors
+    /// Those of the source, and [`Error`] if the rows are malformed or have another digest.
+    pub fn run(&self) -> anyhow::Result<Keyspace> {
+        let mut keyspace = self.read_metadata()?;
+        let loaded = Mutex::new(Loaded::default());
+
+        let ranges = Mutex::new(self.key_ranges());
+        self.in_parallel(
+            || ranges.lock().pop(),
+            |(from, to)| self.read_keys(from, to, &loaded),
+        )?;
+        self.in_parallel(
+            || loaded.lock().next_bins(),
+            |bins| self.read_elements(bins, &keyspace.limits, &loaded),
+        )?;
+
+        let numbers = super::databases_by_slot(&keyspace);
+        for (slot, database) in loaded.into_inner().by_slot {
+            let db = super::database_of(&mut keyspace, &numbers, slot)?;
+            database.install(&mut keyspace, db);
+        }
+
+        super::check_digest(&keyspace, &self.recorded)?;
+        Ok(keyspace)
+    }
+
+    /// A data set without keys, from the rows that belong to no key.
+    fn read_metadata(&self) -> anyhow::Result<Keyspace> {
+        let ranges: [(u8, Option<&[u8]>); 3] = [
+            (RESERVED + 1, Some(&[rows::ELEMENT])),
+            (rows::ELEMENT + 1, Some(&[rows::KEY])),
+            (rows::KEY + 1, None),
+        ];
+        let mut part = Part::new(self.recorded.seed);
+        for (from, to) in ranges {
+            let mut on_row = |key: &[u8], value: &[u8]| part.row(key, value, self.access);
+            self.source.scan(&[from], to, &mut on_row)?;
+        }
+
+        let parts = &mut [part];
+        Ok(super::without_keys(
+            Layout::Compact,
+            parts,
+            &self.recorded,
+            self.limits,
+        )?)
+    }
+
+    fn key_ranges(&self) -> Vec<(&[u8], &[u8])> {
+        let mut bounds: Vec<&[u8]> = vec![&[rows::KEY]];
+        let cuts = self.cuts.iter().map(Vec::as_slice);
+        bounds.extend(cuts.filter(|cut| matches!(cut, [rows::KEY, _, ..])));
+        bounds.push(&[rows::KEY + 1]);
+
+        bounds.windows(2).map(|pair| (pair[0], pair[1])).collect()
+    }
+
+    fn read_keys(&self, from: &[u8], to: &[u8], loaded: &Mutex<Loaded>) -> anyhow::Result<()> {
+        let mut batch = Batch::new(self, loaded);
+        self.source.scan(from, Some(to), &mut |key, value| {
+            let (slot, name) = split_key_row(key)?;
+            let (expire_at, kind) = rows::read_key(value).ok_or_else(|| malformed(key))?;
+            match kind {
+                Kind::Str(string) => {
+                    match Record::of_string(name, string, expire_at, self.access) {
+                        Some(record) => batch.add_string(slot, record),
+                        None => batch.add_entry(slot, super::empty_entry(key, value, self.access)?),
+                    }
+                }
+                Kind::Long { generation, .. }
+                | Kind::List(generation)
+                | Kind::Set(generation)
+                | Kind::Hash(generation)
+                | Kind::ZSet(generation)
+                | Kind::Stream(generation) => batch.set_aside(generation, key, value),
+            }
+            Ok(())
+        })?;
+
+        batch.flush();
+        Ok(())
+    }
+
+    fn read_elements(
+        &self,
+        bins: Vec<Bin>,
+        limits: &Limits,
+        loaded: &Mutex<Loaded>,
+    ) -> anyhow::Result<()> {
+        let mut collections = self.empty_collections(bins)?;
+        let first = collections.first().map_or(0, |c| c.generation);
+        let last = collections.last().map_or(0, |c| c.generation);
+
+        // The expiry times of hash fields are in a second range.
+        for bit in [0, rows::EXPIRY_BIT] {
+            let from = rows::element_row(first | bit, &[]);
+            let to = rows::element_row((last | bit).saturating_add(1), &[]);
+            let mut rest = collections.iter_mut().peekable();
+            self.source.scan(&from, Some(&to), &mut |key, value| {
+                let (stored, name) = super::split_element_row(key).ok_or_else(|| malformed(key))?;
+                let generation = stored & !bit;
+                while rest.next_if(|c| c.generation < generation).is_some() {}
+
+                // Rows without a key belong to a deleted collection.
+                let Some(owner) = rest.peek_mut().filter(|c| c.generation == generation) else {
+                    return Ok(());
+                };
+                super::fill(&mut owner.entry.value, stored, name, value, limits)
+                    .ok_or_else(|| malformed(&owner.entry.key))
+            })?;
+        }
+
+        let mut batch = Batch::new(self, loaded);
+        for mut collection in collections {
+            digest::resum(&mut collection.entry.value);
+            batch.add_entry(collection.slot, collection.entry);
+        }
+        batch.flush();
+        Ok(())
+    }
+
+    /// The collections of some bins, sorted by generation.
+    fn empty_collections(&self, bins: Vec<Bin>) -> Result<Vec<Collection>, Error> {
+        let mut collections = Vec::with_capacity(bins.iter().map(|bin| bin.keys).sum());
+        for bin in bins {
+            let mut at = 0;
+            while at < bin.rows.len() {
+                let (key, value_at) = packed::get(&bin.rows, at);
+                let (value, end) = packed::get(&bin.rows, value_at);
+                at = end;
+
+                let entry = super::empty_entry(key, value, self.access)?;
+                collections.push(Collection {
+                    generation: entry.value.generation().ok_or_else(|| malformed(key))?,
+                    slot: split_key_row(key)?.0,
+                    entry,
+                });
+            }
+        }
+
+        collections.sort_unstable_by_key(|collection| collection.generation);
+        Ok(collections)
+    }
+
+    /// Runs the jobs that `next` returns. After a failure, the remaining jobs are discarded.
+    fn in_parallel<J>(
+        &self,
+        next: impl Fn() -> Option<J> + Sync,
+        run: impl Fn(J) -> anyhow::Result<()> + Sync,
+    ) -> anyhow::Result<()> {
+        let work = || {
+            // A node that loads may share its cores with one that serves.
+            lower_priority(NICENESS);
+            let result = std::iter::from_fn(&next).try_for_each(&run);
+            while next().is_some() {}
+            result
+        };
+
+        std::thread::scope(|scope| {
+            let workers: Vec<_> = (0..self.threads.max(1))
+                .map(|_| scope.spawn(work))
+                .collect();
+            workers.into_iter().try_for_each(|worker| {
+                let result = worker.join();
+                result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+        })
+    }
+}
+
+impl Loaded {
+    fn next_bins(&mut self) -> Option<Vec<Bin>> {
+        let mut bins = Vec::new();
+        let mut keys = 0;
+        while keys < SCAN_KEYS_MIN
+            && let Some((_, bin)) = self.bins.pop_first()
+        {
+            keys += bin.keys;
+            bins.push(bin);
+        }
+        (keys > 0).then_some(bins)
+    }
+
+    fn store(&mut self, summary: &Summary, item: Item<'_>) {
+        let database = self.by_slot.entry(summary.slot).or_default();
+        database.digest = database.digest.wrapping_add(summary.digest);
+        database.generations += usize::from(summary.has_generation);
+        if let Some(at) = item.view().earliest_field_expiry() {
+            let name = Small::new(item.view().name());
+            database.expiring_hashes.insert((at, name));
+        }
+
+        let handle = database.table.store(item);
+        database.parts.resize_with(hash_table::PARTS, Vec::new);
+        database.parts[Table::<Small>::part(summary.hash)].push((summary.hash, handle));
+    }
+}
+
+impl Database {
+    fn install(mut self, keyspace: &mut Keyspace, db: u32) {
+        self.table.build_index(self.parts);
+
+        let totals = &mut keyspace.dbs[db as usize];
+        totals.digest = self.digest;
+        totals.generations = self.generations;
+        totals.bytes = self.table.bytes();
+
+        *keyspace.compact.table_mut(db) = self.table;
+        *keyspace.listed_hashes_mut(db) = self.expiring_hashes;
+    }
+}
+
+/// What a thread computes for a key before it takes the lock.
+struct Summary {
+    slot: u32,
+    hash: u64,
+    digest: u128,
+    has_generation: bool,
+}
+
+/// A key in a [`Batch`]. Records and rows follow each other in its `bytes`.
+enum Pending {
+    Record { summary: Summary, expire_at: u64 },
+    Entry { summary: Summary, entry: Entry },
+    KeyRow { bin: u64, len: usize },
+}
+
+/// Keys that one thread has prepared.
+struct Batch<'a> {
+    load: &'a Load<'a>,
+    loaded: &'a Mutex<Loaded>,
+    keys: Vec<Pending>,
+    bytes: Vec<u8>,
+    payload: Vec<u8>,
+}
+
+impl<'a> Batch<'a> {
+    fn new(load: &'a Load<'a>, loaded: &'a Mutex<Loaded>) -> Self {
+        Batch {
+            load,
+            loaded,
+            keys: Vec::new(),
+            bytes: Vec::new(),
+            payload: Vec::new(),
+        }
+    }
+
+    fn add_string(&mut self, slot: u32, record: Record<'_>) {
+        let expire_at = record.expire_at;
+        let summary = Summary {
+            slot,
+            hash: self.load.recorded.seed.hash(record.key),
+            digest: digest::string(record.key, record.payload, expire_at),
+            has_generation: false,
+        };
+
+        record.append_to(&mut self.bytes);
+        self.push(Pending::Record { summary, expire_at });
+    }
+
+    fn add_entry(&mut self, slot: u32, entry: Entry) {
+        let expire_at = entry.expire_at;
+        let summary = Summary {
+            slot,
+            hash: self.load.recorded.seed.hash(&entry.key),
+            digest: digest::key(&entry),
+            has_generation: entry.value.generation().is_some(),
+        };
+
+        let pending = with_item(entry, &mut self.payload, |item| match item {
+            Item::Entry(entry) => Pending::Entry { summary, entry },
+            Item::Record(record) => {
+                record.append_to(&mut self.bytes);
+                Pending::Record { summary, expire_at }
+            }
+        });
+        self.push(pending);
+    }
+
+    fn set_aside(&mut self, generation: u64, key: &[u8], value: &[u8]) {
+        let start = self.bytes.len();
+        packed::put(&mut self.bytes, key);
+        packed::put(&mut self.bytes, value);
+
+        self.push(Pending::KeyRow {
+            bin: generation / BIN_GENERATIONS,
+            len: self.bytes.len() - start,
+        });
+    }
+
+    fn push(&mut self, key: Pending) {
+        self.keys.push(key);
+        if self.keys.len() == BATCH_KEYS_MAX {
+            self.flush();
+        }
+    }
+
+    fn flush(&mut self) {
+        let mut loaded = self.loaded.lock();
+        let mut bytes = &self.bytes[..];
+        for key in self.keys.drain(..) {
+            match key {
+                Pending::Entry { summary, entry } => loaded.store(&summary, Item::Entry(entry)),
+                Pending::Record { summary, expire_at } => {
+                    let record = Record::read(bytes, expire_at);
+                    loaded.store(&summary, Item::Record(record));
+                    bytes = &bytes[record.encoded_len()..];
+                }
+                Pending::KeyRow { bin, len } => {
+                    let bin = loaded.bins.entry(bin).or_default();
+                    bin.rows.extend_from_slice(&bytes[..len]);
+                    bin.keys += 1;
+                    bytes = &bytes[len..];
+                }
+            }
+        }
+        self.bytes.clear();
+    }
+}
+
+/// The slot and the name in the key of a key row.
+fn split_key_row(row: &[u8]) -> Result<(u32, &[u8]), Error> {
+    let (slot, name) = row[1..].split_first_chunk().ok_or_else(|| malformed(row))?;
+    Ok((u32::from_be_bytes(*slot), name))
+}
