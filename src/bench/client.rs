@@ -164,6 +164,12 @@ impl Client {
         Ok(())
     }
 
+    /// A numeric field of INFO that the server must have.
+    pub async fn info_number(&mut self, field: &str) -> anyhow::Result<u64> {
+        let number = self.info(field).await?.and_then(|text| text.parse().ok());
+        number.with_context(|| format!("INFO does not report {field}"))
+    }
+
     /// A number of INFO; `None` where the server does not give it.
     ///
     /// # Errors

@@ -60,6 +60,16 @@ impl Pontoon {
     /// # Errors
     /// When it does not.
     pub async fn start(dir: &Path, plan: Plan, wanted: &Wanted) -> anyhow::Result<Pontoon> {
+        Pontoon::start_binary(&std::env::current_exe()?, dir, plan, wanted).await
+    }
+
+    /// Like [`Pontoon::start`], with another build of Pontoon.
+    pub async fn start_binary(
+        binary: &Path,
+        dir: &Path,
+        plan: Plan,
+        wanted: &Wanted,
+    ) -> anyhow::Result<Pontoon> {
         let mut args = vec![
             "dev".to_string(),
             format!("--plan={}", plan.name()),
@@ -74,9 +84,8 @@ impl Pontoon {
         for (key, value) in &wanted.settings {
             args.push(format!("--set={key}={value}"));
         }
-        let program = std::env::current_exe()?;
         let printed = dir.with_extension("printed");
-        let mut process = Process::begin("pontoon dev", &program, &args, &printed)?;
+        let mut process = Process::begin("pontoon dev", binary, &args, &printed)?;
         wait_whole(dir, Some(&mut process)).await?;
         let service = StatusFile::read(dir)?;
         let credentials = Credentials::open(&service.cluster_id, supervisor::credentials(dir))?;

@@ -125,13 +125,19 @@ struct Sides {
     scratch: Scratch,
 }
 
-/// Carries it out.
-pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    let widest = args.pipeline.iter().max().copied().unwrap_or(1) * u64::from(args.data.value_size);
+/// Fails if the deepest pipeline exceeds `BATCH_LEN_MAX`.
+pub fn check_batch_len(pipelines: &[u64], value_size: u32) -> anyhow::Result<()> {
+    let widest = pipelines.iter().max().copied().unwrap_or(1) * u64::from(value_size);
     ensure!(
         widest <= BATCH_LEN_MAX,
         "--pipeline times --value-size is {widest} bytes, but the limit is {BATCH_LEN_MAX}"
     );
+    Ok(())
+}
+
+/// Runs the benchmark.
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    check_batch_len(&args.pipeline, args.data.value_size)?;
     let scratch = args.place.scratch()?;
     let programs: Vec<_> = [&args.redis_server]
         .into_iter()

@@ -14,7 +14,7 @@ const CONNECTIONS: u64 = 8;
 /// Coprime to every number of keys up to its own size: multiplied by it, the keys come in no order.
 const STRIDE: u64 = 1_000_000_007;
 /// The most keys, so that `STRIDE` is coprime to every number of them.
-const KEYS_MAX: u64 = 100_000_000;
+pub const KEYS_MAX: u64 = 100_000_000;
 
 /// What a server is filled with.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -91,7 +91,17 @@ pub async fn fill_as(
     name: &str,
     wanted: Wanted,
 ) -> anyhow::Result<()> {
-    let (keys, value_size) = (wanted.keys, wanted.value_size as usize);
+    let request = |number| kind.request(number, wanted.value_size as usize);
+    fill_with(target, name, wanted.keys, &request).await
+}
+
+/// Sends one request for each number below `keys`, in no order.
+pub async fn fill_with(
+    target: &Target,
+    name: &str,
+    keys: u64,
+    request: &impl Fn(u64) -> Vec<u8>,
+) -> anyhow::Result<()> {
     let began = Instant::now();
     let done = std::sync::atomic::AtomicU64::new(0);
     let one = |part: u64| {
@@ -103,7 +113,7 @@ pub async fn fill_as(
                 let until = (at + BATCH).min(keys);
                 let mut batch = Vec::new();
                 for n in at..until {
-                    batch.extend_from_slice(&kind.request(n * STRIDE % keys, value_size));
+                    batch.extend_from_slice(&request(n * STRIDE % keys));
                 }
                 client.ask_many(&batch, until - at).await?;
                 done.fetch_add(until - at, std::sync::atomic::Ordering::Relaxed);

@@ -11,18 +11,21 @@
 //! measures the generator's own limit. `cluster` and `redis` run the two sides, which `compare`,
 //! `memory`, `restart`, `scripts` and `field_expiry` compare. `failover`, `zones`, `catch_up`,
 //! `join`, `backup` and `export` measure Pontoon alone, the last three through `impact`.
+//! `per_key` and `eviction` compare a cache with Valkey, and `against` compares two Pontoon builds.
 
 /// Tells whoever waits what goes on, on standard error.
 macro_rules! progress {
     ($($text:tt)*) => { eprintln!("bench: {}", format_args!($($text)*)) };
 }
 
+mod against;
 mod backup;
 mod catch_up;
 mod client;
 mod cluster;
 mod compare;
 mod delay_proxy;
+mod eviction;
 mod export;
 mod failover;
 mod field_expiry;
@@ -32,6 +35,8 @@ mod join;
 mod load;
 mod memory;
 mod noop_server;
+mod pairs;
+mod per_key;
 mod process;
 mod redis;
 mod replies;
@@ -72,6 +77,9 @@ Examples:
   pontoon bench zones                 measure write latency over delayed links
   pontoon bench catch-up              restart a standby under peak writes
   pontoon bench memory                compare memory use with a million keys
+  pontoon bench per-key               compare bytes per key for shapes of data
+  pontoon bench eviction              compare writes into a full cache
+  pontoon bench against ./pontoon-old compare with another Pontoon binary
   pontoon bench restart               compare recovery time after kill -9
   pontoon bench failover --count 20   measure failover time
   pontoon bench join                  measure write latency while a node joins
@@ -90,6 +98,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum What {
     Memory(memory::Args),
+    PerKey(per_key::Args),
+    Eviction(eviction::Args),
+    Against(against::Args),
     Restart(restart::Args),
     Failover(failover::Args),
     Join(join::Args),
@@ -108,6 +119,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             match &args.what {
                 None => compare::run(&args.versus).await,
                 Some(What::Memory(args)) => memory::run(args).await,
+                Some(What::PerKey(args)) => per_key::run(args).await,
+                Some(What::Eviction(args)) => eviction::run(args).await,
+                Some(What::Against(args)) => against::run(args).await,
                 Some(What::Restart(args)) => restart::run(args).await,
                 Some(What::Failover(args)) => failover::run(args).await,
                 Some(What::Join(args)) => join::run(args).await,

@@ -72,7 +72,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for run in 0..args.runs {
-        let wanted = Wanted::draw(args, u64::from(run));
+        let wanted = Wanted::draw(args.data, args.gets, u64::from(run));
         redis.settled().await?;
         pontoon.settled().await?;
         let s = restart_redis(&mut redis, &args.redis_server, &wanted).await?;
@@ -121,19 +121,19 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 }
 
 /// What must be there again.
-struct Wanted {
+pub struct Wanted {
     requests: Vec<u8>,
     values: Vec<Vec<u8>>,
 }
 
 impl Wanted {
-    fn draw(args: &Args, seed: u64) -> Wanted {
+    pub fn draw(data: fill::Wanted, gets: u32, seed: u64) -> Wanted {
         let mut random = Random::new(seed);
         let (mut requests, mut values) = (Vec::new(), Vec::new());
-        for _ in 0..args.gets {
-            let number = random.below(args.data.keys);
+        for _ in 0..gets {
+            let number = random.below(data.keys);
             requests.extend_from_slice(&request(&[b"GET", &key(number)]));
-            values.push(value_of(number, args.data.value_size as usize));
+            values.push(value_of(number, data.value_size as usize));
         }
         Wanted { requests, values }
     }
@@ -177,7 +177,8 @@ async fn restart_redis(redis: &mut Redis, program: &Path, wanted: &Wanted) -> an
     wanted.right(redis.target(), began).await
 }
 
-async fn restart_pontoon(
+/// Kills the nodes, and returns the seconds until they serve the `wanted` values again.
+pub async fn restart_pontoon(
     pontoon: &Pontoon,
     target: &Target,
     wanted: &Wanted,

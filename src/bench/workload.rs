@@ -2,8 +2,8 @@
 //!
 //! - A request is a copy of a template with the key's digits and the value overwritten; nothing is
 //!   formatted.
-//! - Keys are 16 bytes and uniformly distributed. Values are random bytes, so they cannot be
-//!   compressed.
+//! - Keys are uniformly distributed, and have 16 bytes unless a workload says otherwise. Values are
+//!   random bytes, so they cannot be compressed.
 
 use clap::ValueEnum;
 
@@ -44,6 +44,8 @@ impl Random {
 pub enum Workload {
     /// SET of a random key
     Set,
+    /// SET of a random 36-byte key, with a TTL
+    SetTtl,
     /// GET of a random key
     Get,
     /// 90 % GET, 10 % SET
@@ -82,6 +84,7 @@ impl Workload {
     pub fn name(self) -> &'static str {
         match self {
             Workload::Set => "set",
+            Workload::SetTtl => "set-ttl",
             Workload::Get => "get",
             Workload::Get90 => "get90",
             Workload::Incr => "incr",
@@ -121,7 +124,9 @@ impl Workload {
         };
         let value = text(value_size);
         match self {
-            Workload::Set | Workload::Mset | Workload::Eval => b"+OK\r\n".to_vec(),
+            Workload::Set | Workload::SetTtl | Workload::Mset | Workload::Eval => {
+                b"+OK\r\n".to_vec()
+            }
             Workload::Get | Workload::Get90 => value,
             Workload::Incr
             | Workload::Incr1
@@ -148,6 +153,8 @@ const MANY: usize = 10;
 const OBJECTS: u64 = 1000;
 /// The channel that is published to.
 pub const CHANNEL: &[u8] = b"news";
+/// A TTL that outlasts every benchmark.
+pub const TTL_SECONDS: &[u8] = b"86400";
 /// The bytes of a key.
 pub const KEY_LEN: usize = 16;
 
@@ -196,16 +203,19 @@ impl Template {
     fn key(self, kind: &[u8; 4], range: u64) -> Self {
         let mut name = key(0);
         name[..4].copy_from_slice(kind);
-        let mut it = self.word(&name);
+        self.numbered(&name, range)
+    }
+
+    /// A word whose last twelve bytes are replaced by a number below `range`.
+    fn numbered(self, word: &[u8], range: u64) -> Self {
+        let mut it = self.word(word);
         it.keys.push((it.bytes.len() - 2 - KEY_LEN, range));
         it
     }
 
     /// A number of twelve digits below `range`.
     fn number(self, range: u64) -> Self {
-        let mut it = self.word(&key(0)[4..]);
-        it.keys.push((it.bytes.len() - 2 - KEY_LEN, range));
-        it
+        self.numbered(&key(0)[4..], range)
     }
 
     fn value(self, size: usize) -> Self {
@@ -246,6 +256,10 @@ impl Requests {
         };
         let templates = match mix {
             Workload::Set => vec![(100, set())],
+            Workload::SetTtl => {
+                let set = Template::begin(5).word(b"SET").numbered(&[b'k'; 36], keys);
+                vec![(100, set.value(value_size).word(b"EX").word(TTL_SECONDS))]
+            }
             Workload::Get => vec![(100, get())],
             Workload::Get90 => vec![(90, get()), (10, set())],
             Workload::Incr => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", keys))],

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from harness import peer_binary, pontoon
+from harness import BIN, peer_binary, pontoon
 
 pytestmark = [pytest.mark.alone, pytest.mark.long]
 BRIEFLY = ["--duration", 1, "--pairs", 1]
@@ -50,3 +50,23 @@ def test_a_standby_catches_up_under_peak_writes(bench):
     report = bench("catch-up", "--keys", 10_000, "--before", 1, "--outage", 1)
     assert report["rate"] > 0
     assert report["catch_up_s"] < report["load_s"]
+
+
+def test_memory_per_key_is_reported_for_every_shape(bench):
+    peer = ["--valkey-server", peer_binary("valkey-9.1")]
+    rows = bench("per-key", *peer, "--keys", 20_000, "--settle", 0)["rows"]
+    assert len(rows) == 7
+    # No shape has fewer bytes of its own.
+    assert all(row[side]["used_memory"] > 44 for row in rows for side in ("pontoon", "valkey"))
+
+
+def test_eviction_is_measured_under_both_policies(bench):
+    peer = ["--valkey-server", peer_binary("valkey-9.1")]
+    rows = bench("eviction", *BRIEFLY, *peer, "--memory", 64, "--warm-up", 0)["rows"]
+    assert [row["load"] for row in rows] == ["allkeys-lru", "volatile-lru"]
+
+
+def test_two_binaries_are_compared(bench):
+    report = bench("against", BIN, *BRIEFLY, "--keys", 1000, "--warm-up", 0, "--pause", 0)
+    assert len(report["rows"]) == 4
+    assert report["restart"]["ratio"]["median"] > 0

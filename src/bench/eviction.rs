@@ -1,0 +1,164 @@
+//! Compares the rate of writes into a full cache with Valkey's.
+//!
+//! Both servers have the same `maxmemory`, and are evicting before the first run. Every write adds
+//! a new key with a TTL. Each policy gets new servers.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use serde_json::json;
+
+use pontoon_control::plan::Plan;
+use pontoon_term::{ExitStatus, Output, print};
+
+use super::client::{Client, Target};
+use super::cluster::{self, Pontoon};
+use super::load::{Load, Shape};
+use super::pairs::{self, Row, Schedule, Server};
+use super::redis::Redis;
+use super::workdir::WorkDir;
+use super::workload::Workload;
+
+/// So many keys to choose from that a write practically never finds its key.
+const KEYS: u64 = 1_000_000_000_000;
+const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
+const POLICIES: [&str; 7] = [
+    "allkeys-lru",
+    "allkeys-lfu",
+    "allkeys-random",
+    "volatile-lru",
+    "volatile-lfu",
+    "volatile-random",
+    "volatile-ttl",
+];
+
+/// Compare SET with a TTL into a full cache with Valkey, on one node each
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("memory", |memory| memory.default_value("256")), after_help = "\
+Examples:
+  pontoon bench eviction
+  pontoon bench eviction --policy allkeys-lfu --memory 1024 --output json")]
+pub struct Args {
+    #[command(flatten)]
+    pontoon: cluster::Wanted,
+    /// Eviction policies to measure
+    #[arg(long, value_delimiter = ',', default_values = ["allkeys-lru", "volatile-lru"], value_parser = POLICIES)]
+    policy: Vec<String>,
+    /// Requests that a connection sends before it waits for replies
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=1024))]
+    pipeline: u64,
+    /// Size of each random value, in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 224, value_parser = clap::value_parser!(u32).range(1..=16_384))]
+    value_size: u32,
+    #[command(flatten)]
+    schedule: Schedule,
+    #[command(flatten)]
+    place: WorkDir,
+    /// Path of the server to compare with: Valkey or Redis
+    #[arg(
+        long,
+        alias = "redis-server",
+        value_name = "PATH",
+        default_value = "valkey-server"
+    )]
+    valkey_server: PathBuf,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+}
+
+/// Runs the benchmark.
+pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    let mut rows = Vec::new();
+    let mut version = String::new();
+    for policy in &args.policy {
+        let scratch = args.place.scratch()?;
+        let mut peer = Redis::start(&args.valkey_server, &scratch.folder("peer")?, None).await?;
+        version = peer.version().await?;
+
+        let mut wanted = args.pontoon.clone();
+        wanted
+            .settings
+            .push(("maxmemory_policy".into(), policy.clone()));
+        let pontoon =
+            Pontoon::start(&scratch.path.join("pontoon"), Plan::Hobbyist, &wanted).await?;
+        rows.push(measure(args, policy, &pontoon, &mut peer).await?);
+    }
+
+    let text = || {
+        format!(
+            "SET with a TTL into a full {} MiB plan, beside Valkey {version} with appendfsync \
+             always: keys of 36 bytes, values of {}, pipelines of {}\n\n{}",
+            args.pontoon.memory,
+            args.value_size,
+            args.pipeline,
+            pairs::table(&rows, "valkey")
+        )
+    };
+    print(args.output, text, || {
+        json!({
+            "valkey_version": version,
+            "memory_mib": args.pontoon.memory,
+            "value_size": args.value_size,
+            "pipeline": args.pipeline,
+            "rows": rows.iter().map(Row::json).collect::<Vec<_>>(),
+        })
+    });
+    Ok(ExitStatus::Yes)
+}
+
+async fn measure(
+    args: &Args,
+    policy: &str,
+    pontoon: &Pontoon,
+    peer: &mut Redis,
+) -> anyhow::Result<Row> {
+    let mut ours = Client::connect(&pontoon.leader()?.1).await?;
+    let maxmemory = ours.info_number("maxmemory").await?.to_string();
+    let limit = [
+        "CONFIG",
+        "SET",
+        "maxmemory",
+        &maxmemory,
+        "maxmemory-policy",
+        policy,
+    ];
+    Client::connect(peer.target())
+        .await?
+        .ask(&limit.map(str::as_bytes))
+        .await?;
+
+    progress!("{policy}: filling both servers");
+    let shape = args
+        .schedule
+        .shape(Workload::SetTtl, args.pipeline, KEYS, args.value_size);
+    let mut servers = [Server::Pontoon(pontoon), Server::Peer(peer)];
+    for server in &servers {
+        fill(&server.target()?, shape).await?;
+    }
+    pairs::measure(policy.into(), &mut servers, shape, args.schedule.pairs).await
+}
+
+/// Writes until the server evicts.
+async fn fill(target: &Target, shape: Shape) -> anyhow::Result<()> {
+    let burst = Shape {
+        pipeline: 32,
+        warm_up: Duration::ZERO,
+        duration: Duration::from_secs(1),
+        ..shape
+    };
+    let started = Instant::now();
+    let mut client = Client::connect(target).await?;
+
+    while client.info_number("evicted_keys").await? == 0 {
+        ensure!(
+            started.elapsed() < FILL_TIMEOUT,
+            "the server is not full after {FILL_TIMEOUT:?}; lower --memory"
+        );
+        Load::begin(target.clone(), burst, rand::random())?
+            .done()
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! Runs one load against two servers in alternation, and reports the ratio within each pair.
+//!
+//! The side that runs first alternates too, and no run starts while a server has background work.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use serde_json::{Value, json};
+
+use super::client::Target;
+use super::cluster::Pontoon;
+use super::load::{Load, Shape};
+use super::process::cpu_seconds;
+use super::redis::Redis;
+use super::stats::{Spread, ms, rate};
+use super::workload::Workload;
+
+/// The number and length of the runs.
+#[derive(Debug, clap::Args)]
+pub struct Schedule {
+    /// Number of connections
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    connections: u32,
+    /// Measured time of each run, in seconds
+    #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    duration: u64,
+    /// Warm-up time before each run, in seconds
+    #[arg(long, value_name = "S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=600))]
+    warm_up: u64,
+    /// Pairs of runs for each row
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=101))]
+    pub pairs: u32,
+}
+
+impl Schedule {
+    pub fn shape(&self, mix: Workload, pipeline: u64, keys: u64, value_size: u32) -> Shape {
+        Shape {
+            mix,
+            connections: self.connections as usize,
+            pipeline,
+            value_size: value_size as usize,
+            keys,
+            warm_up: Duration::from_secs(self.warm_up),
+            duration: Duration::from_secs(self.duration),
+            rate: None,
+        }
+    }
+}
+
+/// A running server of either kind.
+pub enum Server<'a> {
+    Pontoon(&'a Pontoon),
+    Peer(&'a mut Redis),
+}
+
+impl Server<'_> {
+    pub fn target(&self) -> anyhow::Result<Target> {
+        match self {
+            Server::Pontoon(pontoon) => Ok(pontoon.leader()?.1),
+            Server::Peer(peer) => Ok(peer.target().clone()),
+        }
+    }
+
+    pub fn pids(&self) -> anyhow::Result<Vec<u32>> {
+        match self {
+            Server::Pontoon(pontoon) => pontoon.pids(false),
+            Server::Peer(peer) => Ok(vec![peer.pid()]),
+        }
+    }
+
+    /// Waits until the server has written its backlog or rewritten its log.
+    pub async fn settled(&mut self) -> anyhow::Result<()> {
+        match self {
+            Server::Pontoon(pontoon) => pontoon.settled().await,
+            Server::Peer(peer) => peer.settled().await,
+        }
+    }
+}
+
+struct Run {
+    rate: f64,
+    p99_us: f64,
+    /// The server's CPU time for each reply.
+    cpu_us: f64,
+}
+
+/// The results of one load.
+pub struct Row {
+    load: String,
+    /// The median figures of this binary, and of the other server.
+    medians: [Run; 2],
+    ratio: Spread,
+}
+
+impl Row {
+    pub fn json(&self) -> Value {
+        let [ours, other] = self.medians.each_ref().map(
+            |run| json!({ "rate": run.rate.round(), "p99_us": run.p99_us, "cpu_us": run.cpu_us }),
+        );
+        json!({ "load": self.load, "pontoon": ours, "other": other, "ratio": self.ratio.json() })
+    }
+}
+
+/// The order of the two sides in a pair.
+pub fn order(pair: u32) -> [usize; 2] {
+    if pair.is_multiple_of(2) {
+        [0, 1]
+    } else {
+        [1, 0]
+    }
+}
+
+/// Compares the first server with the second.
+pub async fn measure(
+    load: String,
+    servers: &mut [Server<'_>; 2],
+    shape: Shape,
+    pairs: u32,
+) -> anyhow::Result<Row> {
+    let mut runs = [Vec::new(), Vec::new()];
+    for pair in 0..pairs {
+        progress!("{load}: pair {} of {pairs}", pair + 1);
+        for side in order(pair) {
+            for server in servers.iter_mut() {
+                server.settled().await?;
+            }
+            runs[side].push(run(&servers[side], shape, pair.into()).await?);
+        }
+    }
+
+    let [ours, others] = runs.each_ref().map(|runs| runs.iter().map(|run| run.rate));
+    let ratio = Spread::of_ratios(ours.zip(others)).context("a run received no replies")?;
+    let medians = runs.map(|runs| {
+        let median =
+            |of: fn(&Run) -> f64| Spread::of(runs.iter().map(of)).map_or(0.0, |s| s.median);
+        Run {
+            rate: median(|run| run.rate),
+            p99_us: median(|run| run.p99_us),
+            cpu_us: median(|run| run.cpu_us),
+        }
+    });
+    Ok(Row {
+        load,
+        medians,
+        ratio,
+    })
+}
+
+async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run> {
+    let pids = server.pids()?;
+    let mut load = Load::begin(server.target()?, shape, seed)?;
+    let warm = load.began().await? + shape.warm_up;
+    tokio::time::sleep_until(warm.into()).await;
+
+    let cpu_before = cpu_seconds(&pids);
+    let measured = load.done().await?;
+    Ok(Run {
+        rate: measured.rate(),
+        p99_us: measured.percentile(99.0),
+        cpu_us: (cpu_seconds(&pids) - cpu_before) * 1e6 / measured.replies.max(1) as f64,
+    })
+}
+
+/// Each of this binary's figures is followed by that of the server called `other`.
+pub fn table(rows: &[Row], other: &str) -> String {
+    let header = [
+        "", "rate/s", other, "ratio", "p99 ms", other, "CPU us", other,
+    ];
+    let mut cells = vec![header.map(String::from).to_vec()];
+    for row in rows {
+        let mut line = vec![row.load.clone()];
+        line.extend(row.medians.iter().map(|run| rate(run.rate)));
+        line.push(row.ratio.text());
+        line.extend(row.medians.iter().map(|run| ms(run.p99_us)));
+        line.extend(row.medians.iter().map(|run| format!("{:.1}", run.cpu_us)));
+        cells.push(line);
+    }
+    pontoon_term::table(&cells)
+}
