@@ -4,6 +4,7 @@
 //! The same seed and server draw the same commands. A failing sequence is shortened before it is
 //! shown.
 
+mod filler;
 mod fixed;
 mod grammar;
 mod known;
@@ -62,6 +63,9 @@ struct Args {
     /// Connects to a standby, which forwards every session to the primary; needs --nodes 3
     #[arg(long)]
     forwarded: bool,
+    /// Keeps a 256 MiB plan filled to 97% of maxmemory; FLUSHDB takes the place of FLUSHALL
+    #[arg(long, conflicts_with = "planted")]
+    nearly_full: bool,
     /// Fails where a command was drawn less often
     #[arg(long, default_value_t = 0)]
     each: u64,
@@ -106,7 +110,12 @@ fn main() -> anyhow::Result<ExitCode> {
         !args.forwarded || args.nodes > 1,
         "--forwarded needs a standby: add --nodes 3"
     );
-    let servers = Servers::start(&args.redis_server, args.nodes, args.forwarded)?;
+    let servers = Servers::start(
+        &args.redis_server,
+        args.nodes,
+        args.forwarded,
+        args.nearly_full,
+    )?;
     let peer = servers.connect(2)?.peer;
     let grammar = Grammar::new(peer, args.family.as_deref())?;
     if args.planted {
@@ -114,7 +123,8 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     let mut rng = StdRng::seed_from_u64(seed);
     let (mut tally, mut differences) = (Tally::default(), 0);
-    if args.nodes == 1 {
+    // The fixed sequences change maxmemory.
+    if args.nodes == 1 && !args.nearly_full {
         for sequence in fixed::all(&grammar) {
             let mut pair = servers.try_connect(args.resp.unwrap_or(3))?;
             // Not counted: they are no part of what a seed draws.
@@ -135,7 +145,10 @@ fn main() -> anyhow::Result<ExitCode> {
         } else {
             servers.try_connect(args.resp.unwrap_or(both))?
         };
-        let sequence = grammar.sequence(&mut rng);
+        let mut sequence = grammar.sequence(&mut rng);
+        if args.nearly_full {
+            filler::protect(&mut sequence);
+        }
         let found = match pair.run(&sequence, None, &mut tally) {
             // A busy machine may elect another primary at any time, and connections end: what ends them itself does so again.
             Err(error) if args.nodes > 1 => {
@@ -174,20 +187,25 @@ fn main() -> anyhow::Result<ExitCode> {
     for (rule, count) in servers.accepted.borrow().iter() {
         println!("accepted {count} times: {rule}");
     }
-    let refused: Vec<&str> = grammar
-        .names()
-        .filter(|name| !tally.done.contains(name))
-        .collect();
+    if args.nearly_full {
+        filler::check(&mut servers.connect(2)?.pontoon)?;
+    }
+
+    let names = || {
+        grammar
+            .names()
+            .filter(|name| !args.nearly_full || *name != "flushall")
+    };
+    let refused: Vec<&str> = names().filter(|name| !tally.done.contains(name)).collect();
     println!("answered by errors alone: {}", refused.join(", "));
     let many_errors = tally.errors * 2 > tally.commands;
     let least = args.each.max(u64::from(tally.commands >= 40_000));
     let count = |name: &str| tally.by_name.get(name).copied().unwrap_or(0);
-    if let Some(rarest) = grammar.names().min_by_key(|name| count(name)) {
-        let all = grammar.names().count();
+    if let Some(rarest) = names().min_by_key(|name| count(name)) {
+        let all = names().count();
         println!("the rarest of {all}: {rarest}, {} times", count(rarest));
     }
-    let mut seldom: Vec<(&str, u64)> = grammar
-        .names()
+    let mut seldom: Vec<(&str, u64)> = names()
         .map(|name| (name, count(name)))
         .filter(|(_, n)| *n < least)
         .collect();

@@ -60,8 +60,6 @@ impl Tally {
 const FRESH: &[&str] = &[
     "DISCARD",
     "UNWATCH",
-    "FLUSHALL",
-    "SELECT 0",
     "FUNCTION FLUSH",
     "SCRIPT FLUSH",
     "ACL DELUSER u1 u2",
@@ -72,8 +70,15 @@ const FRESH: &[&str] = &[
     "CONFIG SET set-max-intset-entries 512 list-max-listpack-size -2",
     // By itself: a 7.0 does not have it, and sets none of those beside it.
     "CONFIG SET set-max-listpack-entries 128",
+];
+/// Deletes the data, and lifts the limit that a fixed sequence may have set.
+const FLUSH_ALL: &[&str] = &[
+    "FLUSHALL",
+    "SELECT 0",
     "CONFIG SET maxmemory 0 maxmemory-policy noeviction",
 ];
+/// Deletes only the data of sequences, and keeps the filler and the limit.
+const FLUSH_USED: &[&str] = &["SELECT 1", "FLUSHDB", "SELECT 0", "FLUSHDB"];
 
 impl Pair<'_> {
     fn both(&mut self, words: &[&str]) -> anyhow::Result<(Reply, Reply)> {
@@ -87,7 +92,12 @@ impl Pair<'_> {
         plant: Option<&Plant>,
         tally: &mut Tally,
     ) -> anyhow::Result<Option<Difference>> {
-        for words in FRESH {
+        let flush = if self.servers.nearly_full {
+            FLUSH_USED
+        } else {
+            FLUSH_ALL
+        };
+        for words in FRESH.iter().chain(flush) {
             self.both(&words.split(' ').collect::<Vec<_>>())?;
         }
         let mut queued: Vec<Request> = Vec::new();

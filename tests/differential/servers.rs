@@ -15,10 +15,10 @@ use rustls::{ClientConnection, StreamOwned};
 
 use pontoon_net::tls;
 
-use crate::known;
 use crate::pair::Pair;
 use crate::peer::Peer;
 use crate::wire::Conn;
+use crate::{filler, known};
 
 /// How long a server may take to start.
 const START: Duration = Duration::from_secs(60);
@@ -34,6 +34,8 @@ pub struct Servers {
     redis_port: u16,
     /// Sessions go through a standby.
     forwarded: bool,
+    /// Pontoon holds the keys of `filler.rs`.
+    pub nearly_full: bool,
     /// How often each rule of `later.rs` accepted a difference.
     pub accepted: RefCell<BTreeMap<&'static str, u64>>,
 }
@@ -80,7 +82,12 @@ fn standby_port(service: &serde_json::Value) -> Option<u16> {
 }
 
 impl Servers {
-    pub fn start(redis_server: &Path, nodes: u8, forwarded: bool) -> anyhow::Result<Servers> {
+    pub fn start(
+        redis_server: &Path,
+        nodes: u8,
+        forwarded: bool,
+        nearly_full: bool,
+    ) -> anyhow::Result<Servers> {
         let dir = tempfile::tempdir()?;
         let (port, redis_port) = (free_port()?, free_port()?);
         let mut redis = Command::new(redis_server);
@@ -107,6 +114,9 @@ impl Servers {
             &port.to_string(),
         ]);
         pontoon.arg("--dir").arg(dir.path().join("p"));
+        if nearly_full {
+            pontoon.args(["--memory", filler::MEMORY_MIB]);
+        }
         let quiet = |c: &mut Command| c.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let redis = quiet(redis.current_dir(dir.path())).context("redis-server")?;
         let pontoon = quiet(&mut pontoon).context("pontoon");
@@ -117,9 +127,13 @@ impl Servers {
             port,
             redis_port,
             forwarded,
+            nearly_full,
             accepted: RefCell::default(),
         };
-        servers.connect(2).context("not started in time")?;
+        let mut pontoon = servers.connect(2).context("not started in time")?.pontoon;
+        if nearly_full {
+            filler::fill(&mut pontoon)?;
+        }
         Ok(servers)
     }
 

@@ -76,6 +76,7 @@ SCRIPTS = [
     script("differential", f"{DIFFERENTIAL} 15000 --seconds 90", "alone"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3", "alone"),
     script("differential", f"{DIFFERENTIAL} 2000 --seconds 30 --nodes 3 --forwarded", "alone"),
+    script("differential", f"{DIFFERENTIAL} 15000 --seconds 90 --nearly-full", "alone long"),
     script("storm", "chaos/run short", "alone root"),
     script("storm", "chaos/run storm --minutes 1", "alone long root"),
     script("storm", "chaos/run storm --minutes 1 --business", "alone long root"),
