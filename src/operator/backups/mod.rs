@@ -16,6 +16,8 @@ mod job;
 mod ledger;
 mod prune;
 mod record;
+#[cfg(test)]
+mod release_tests;
 mod report;
 mod restore;
 mod rules;

@@ -1,0 +1,46 @@
+//! The state and the backup record of each release still decode, and lose no field when rewritten.
+//!
+//! The files in `tests/e2e/releases/` set every field and use every variant of their release.
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::{Value, json};
+
+use super::ledger::Stored;
+use crate::state::State;
+
+/// Later releases may add fields.
+fn assert_contains(actual: &Value, expected: &Value, path: &str) {
+    match expected {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                assert_contains(&actual[name], field, &format!("{path}.{name}"));
+            }
+        }
+        Value::Array(items) => {
+            assert_eq!(actual.as_array().map(Vec::len), Some(items.len()), "{path}");
+            for (index, item) in items.iter().enumerate() {
+                assert_contains(&actual[index], item, &format!("{path}[{index}]"));
+            }
+        }
+        _ => assert_eq!(actual, expected, "{path}"),
+    }
+}
+
+#[test]
+fn the_state_of_release_6c20397_decodes() {
+    let text = include_str!("../../../tests/e2e/releases/6c20397/operator-state.json");
+    let state: State = serde_json::from_str(text).unwrap();
+    assert_contains(&json!(state), &text.parse().unwrap(), "state");
+}
+
+#[test]
+fn the_backup_record_of_release_6c20397_decodes() {
+    let text = include_str!("../../../tests/e2e/releases/6c20397/operator-backups.json");
+    let mut secret = Secret::default();
+    secret.metadata.name = Some("shop-backups-01234567".into());
+    secret.data = Some([("record.json".into(), ByteString(text.into()))].into());
+
+    let record = Stored::decode(secret).unwrap().record;
+    assert_contains(&json!(record), &text.parse().unwrap(), "record");
+}
