@@ -7,4 +7,7 @@ pub mod cli;
 mod compat;
 
 #[doc(hidden)]
-pub use compat::*;
+pub use compat::{
+    backup, base, command, config, console, data, engine, gateway, keyspace, log, mutation, node,
+    proto, psync, raft, rdb, resp, script, server, store, telemetry, tls,
+};

@@ -1,98 +1,213 @@
-"""Prints Rust code that names every public item of the library, for tests/public_paths.rs.
+"""Prints a program that uses every public item of the library, for tests/public_paths.rs.
 
+    . cluster/build-env
     python3 tests/e2e/upgrade/record_rust_api.py CHECKOUT > tests/e2e/releases/COMMIT/rust_api.in
 
-It reads rustdoc's JSON. A method with type parameters cannot be named without a call, so those
-appear as comments.
+The program calls every function with its argument types, takes every struct and enum apart, and
+implements every trait. A signature with a type that cannot be named is a comment, which only
+test_rust_api.py compares.
 """
 
-import json
-import os
-import subprocess
+import re
 import sys
-import tempfile
-from pathlib import Path
+
+from rustdoc import UNNAMED, Library, Printer, angled, declared, document, identity, tagged
+
+NO_GENERICS = {"params": [], "where_predicates": []}
+# Traits that are unstable, or that programs do not rely on.
+IGNORED_TRAITS = """Drop Freeze RefUnwindSafe StructuralPartialEq TrivialClone Unpin UnsafeUnpin
+    UnwindSafe""".split()
 
 
-def rustdoc_json(checkout):
-    """The documentation of every library of the workspace."""
-    # JSON output is unstable. Only rustdoc gets RUSTC_BOOTSTRAP: build scripts would rerun for it.
-    with tempfile.TemporaryDirectory() as scratch:
-        wrapper = Path(scratch, "rustdoc")
-        flags = "-Z unstable-options --output-format json --document-hidden-items"
-        wrapper.write_text(f'#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@" {flags}\n')
-        wrapper.chmod(0o755)
-        cargo = ["cargo", "doc", "--workspace", "--no-deps", "--locked", "--lib"]
-        subprocess.run(cargo, cwd=checkout, env={**os.environ, "RUSTDOC": wrapper}, check=True)
-    target = Path(os.environ.get("CARGO_TARGET_DIR", Path(checkout, "target")))
-    return [json.loads(file.read_text()) for file in target.glob("doc/pontoon*.json")]
+def block(code):
+    return f"{'// ' * (UNNAMED in code)}{{ {code} }}"
 
 
-def definitions(crates):
-    """Every item with the crate that defines it, by its path there and its kind."""
-    return {
-        (*summary["path"], summary["kind"]): (crate, crate["index"][id])
-        for crate in crates
-        for id, summary in crate["paths"].items()
-        if summary["crate_id"] == 0 and id in crate["index"]
-    }
+def type_parameters(generics):
+    return [p["name"] for p in declared(generics) if "lifetime" not in p["kind"]]
 
 
-def resolve(defined, crate, id):
-    """The crate and the item that a `use` names; the item is None for a third-party one."""
-    if item := crate["index"].get(str(id)):
-        return crate, item
-    summary = crate["paths"][str(id)]
-    if not summary["path"][0].startswith("pontoon"):
-        return crate, None
-    return defined[(*summary["path"], summary["kind"])]
+def call(printer, path, function, outer=NO_GENERICS, more_parameters=()):
+    """A function with the same signature that calls `path`."""
+    generics = function["generics"]
+    inputs = function["sig"]["inputs"]
+    parameters = [*more_parameters, *printer.parameters(outer), *printer.parameters(generics)]
+    types = [printer.type(type) for _, type in inputs]
+    output = printer.output(function["sig"]["output"])
+
+    # A method's result borrows from `self`. A free function has to say so.
+    if inputs and inputs[0][0] == "self":
+        borrowing = printer.but(elided="'this")
+        if "'this" in borrowing.output(function["sig"]["output"]):
+            parameters.append("'this")
+            types[0] = borrowing.type(inputs[0][1])
+            output = borrowing.output(function["sig"]["output"])
+
+    parameters.sort(key=lambda parameter: not parameter.startswith("'"))
+    names = [f"a{n}" for n in range(len(types))]
+    arguments = ", ".join(f"{name}: {type}" for name, type in zip(names, types, strict=True))
+    header = f"fn call{angled(parameters)}({arguments}){output}{printer.where(outer, generics)}"
+    callee = f"{path}::{angled(type_parameters(generics))}".removesuffix("::")
+    body = f"{callee}({', '.join(names)})"
+    if function["header"]["is_async"]:
+        return block(f"async {header} {{ {body}.await }}")
+    return block(f"{'const ' * function['header']['is_const']}{header} {{ {body} }}")
 
 
-def is_generic(inner):
-    return any("lifetime" not in parameter["kind"] for parameter in inner["generics"]["params"])
+def is_exhaustive(item):
+    return "non_exhaustive" not in item.json["attrs"]
 
 
-def members(index, path, inner):
-    """Code that names the variants, fields, methods and constants of a struct or an enum."""
+def arm(printer, path, item):
+    """A match arm for a struct or variant, which checks the type of each public field."""
+    kind, shape = tagged(item.inner["kind"])
+    if not shape:
+        return f"{path}{'()' * (kind == 'tuple')} => {{}}"
 
-    def named_fields(kind, shape):
-        ids = kind[shape]["fields"] if isinstance(kind, dict) and shape in kind else []
-        return "".join(f"{index[str(id)]['name']}: _, " for id in ids)
+    ids = shape if kind == "tuple" else shape["fields"]
+    fields = item.items(id for id in ids if id is not None)
+    patterns = [f"{field.name}: f{n}" for n, field in enumerate(fields)]
+    has_private = None in ids if kind == "tuple" else shape["has_stripped_fields"]
+    if has_private or not is_exhaustive(item):
+        patterns.append("..")
 
-    def pattern(name, fields):
-        return f"let _ = |x: {path}| matches!(x, {name} {{ {fields}.. }});"
-
-    lines = []
-    for variant in (index[str(id)] for id in inner.get("variants", [])):
-        fields = named_fields(variant["inner"]["variant"]["kind"], "struct")
-        lines.append(pattern(f"{path}::{variant['name']}", fields))
-    if fields := named_fields(inner.get("kind"), "plain"):
-        lines.append(pattern(path, fields))
-    for block in (index[str(id)]["inner"]["impl"] for id in inner["impls"]):
-        for item in (index[str(id)] for id in block["items"] if block["trait"] is None):
-            function = item["inner"].get("function")
-            comment = "// " if function and is_generic(function) else ""
-            lines.append(f"{comment}let _ = {path}::{item['name']};")
-    return ["// " + line.removeprefix("// ") for line in lines] if is_generic(inner) else lines
+    # A reference would also accept a field that only dereferences to the type.
+    checks = [f"let _: *const {printer.type(f.inner)} = f{n};" for n, f in enumerate(fields)]
+    return f"{path} {{ {', '.join(patterns)} }} => {{ {' '.join(checks)} }}"
 
 
-def walk(defined, path, crate, item):
-    [(kind, inner)] = item["inner"].items()
-    if kind == "module":
-        for child in (crate["index"][str(id)] for id in inner["items"]):
-            use = child["inner"].get("use")
-            owner, target = resolve(defined, crate, use["id"]) if use else (crate, child)
-            if use and use["is_glob"]:
-                yield from walk(defined, path, owner, target)
-            elif name := use["name"] if use else child["name"]:
-                yield f"use {path}::{name} as _;"
-                if target:
-                    yield from walk(defined, f"{path}::{name}", owner, target)
-    elif kind in ("struct", "enum"):
-        yield from members(crate["index"], path, inner)
+def applied(path, generics):
+    return path + angled([parameter["name"] for parameter in generics["params"]])
+
+
+def fields(printer, path, item):
+    """A match that fails when a variant or a field is added, removed or retyped."""
+    generics = item.inner["generics"]
+    printer = printer.but(self_type=applied(path, generics))
+    if item.kind == "struct":
+        arms = [arm(printer, path, item)]
+    else:
+        arms = [arm(printer, f"{path}::{v.name}", v) for v in item.items(item.inner["variants"])]
+        arms += [] if is_exhaustive(item) else ["_ => {}"]
+
+    header = f"fn fields{angled([*printer.parameters(generics)])}(x: &{printer.self_type})"
+    header += printer.where(generics)
+    return (
+        f"{'// ' * (UNNAMED in header)}{{ {header} {{ match x {{ {' '.join(sorted(arms))} }} }} }}"
+    )
+
+
+def same_type(printer, path, other, generics):
+    header = f"fn same{angled([*printer.parameters(generics)])}(x: *mut {applied(path, generics)})"
+    return block(f"{header} -> *mut {other}{printer.where(generics)} {{ x }}")
+
+
+def methods(printer, impl):
+    owner = printer.but(elided="'owner").type(impl.inner["for"])
+    printer = printer.but(self_type=owner)
+    lifetimes = ["'owner"] if "'owner" in owner else []
+    for item in impl.items(impl.inner["items"]):
+        path = f"<{owner}>::{item.name}"
+        if item.kind == "function":
+            yield call(printer, path, item.inner, impl.inner["generics"], lifetimes)
+        else:
+            yield f"let _: {printer.type(item.inner['type'])} = {path};"
+
+
+def implemented_traits(printer, impls):
+    """The compiler rejects a false bound without parameters, so lifetimes become 'static."""
+    traits = {}
+    for impl in (impl.inner for impl in impls):
+        if impl["blanket_impl"] or impl["is_negative"] or type_parameters(impl["generics"]):
+            continue
+        static = printer.but(elided="'static")
+        owner, trait = (
+            re.sub(r"'\w+", "'static", text)
+            for text in (static.type(impl["for"]), static.path(impl["trait"]))
+        )
+        if UNNAMED not in owner + trait and trait.rsplit("::")[-1] not in IGNORED_TRAITS:
+            traits.setdefault(owner, []).append(trait)
+
+    for owner, names in traits.items():
+        yield block(f"fn implements() where {owner}: {' + '.join(sorted(names))} {{}}")
+
+
+def required_item(printer, item):
+    """Implements an item of a trait, with the help of another implementation, `Other`."""
+    if item.kind == "assoc_type":
+        return f"type {item.name} = Other::{item.name};"
+    if item.kind == "assoc_const":
+        return f"const {item.name}: {printer.type(item.inner['type'])} = Other::{item.name};"
+
+    generics = item.inner["generics"]
+    inputs = item.inner["sig"]["inputs"]
+    arguments = ", ".join(f"{name}: {printer.type(type)}" for name, type in inputs)
+    output = printer.output(item.inner["sig"]["output"])
+    body = "loop {}"
+    if "(impl " in output:
+        names = ["loop {}" if name == "self" else name for name, _ in inputs]
+        body = f"Other::{item.name}({', '.join(names)})"
+
+    header = f"fn {item.name}{angled([*printer.parameters(generics)])}({arguments}){output}"
+    prefix = "async " * item.inner["header"]["is_async"]
+    return f"{prefix}{header}{printer.where(generics)} {{ {body} }}"
+
+
+def trait(printer, path, item):
+    """Calls every method, and implements the trait with only its required items."""
+    generics = item.inner["generics"]
+    name = applied(path, generics)
+    bound = f"Other: {name}"
+    required = []
+    for member in item.items(item.inner["items"]):
+        if member.kind == "function":
+            method = f"<Other as {name}>::{member.name}"
+            yield call(printer.but(self_type="Other"), method, member.inner, generics, [bound])
+        if not (member.inner.get("has_body") or member.inner.get("value")):
+            required.append(required_item(printer, member))
+
+    header = f"impl{angled([*printer.parameters(generics), bound])} {name} for Own<Other>"
+    header += f" where Self: {printer.bounds(item.inner['bounds'])}"
+    yield block(f"struct Own<T>(T); {header} {{ {' '.join(sorted(required))} }}")
+    if item.inner["is_dyn_compatible"] and not generics["params"]:
+        if not any(line.startswith("type ") for line in required):
+            yield f"let _: &dyn {path};"
+
+
+def uses(library, path, item):
+    printer = Printer(library, item.crate)
+    shortest = library.shortest_paths[identity(item.crate, item.id)]
+    match item.kind:
+        case "struct" | "enum" | "type_alias" if path != shortest:
+            generics = item.inner["generics"]
+            yield same_type(printer, path, applied(shortest, generics), generics)
+        case _ if path != shortest:
+            return
+        case "struct" | "enum":
+            impls = item.items(item.inner["impls"])
+            yield fields(printer, path, item)
+            yield from implemented_traits(printer, [i for i in impls if i.inner["trait"]])
+            for impl in impls:
+                if not impl.inner["trait"]:
+                    yield from methods(printer, impl)
+        case "type_alias":
+            yield same_type(printer, path, printer.type(item.inner["type"]), item.inner["generics"])
+        case "function":
+            yield call(printer, path, item.inner)
+        case "constant" | "static":
+            yield f"let _: {printer.type(item.inner['type'])} = {path};"
+        case "trait":
+            yield from trait(printer, path, item)
+
+
+def program(library):
+    lines = set()
+    for path, item in library.exports:
+        lines.add(f"use {path} as _;")
+        if item:
+            lines.update(uses(library, path, item))
+    return ["{", *sorted(lines), "}"]
 
 
 if __name__ == "__main__":
-    defined = definitions(rustdoc_json(sys.argv[1]))
-    code = set(walk(defined, "pontoon", *defined["pontoon", "module"]))
-    print("{", *sorted(code), "}", sep="\n")
+    print(*program(Library(document(sys.argv[1]))), sep="\n")

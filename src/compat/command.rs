@@ -1,0 +1,141 @@
+//! The released names under `pontoon::command`.
+
+pub use pontoon_engine::command::{
+    Args, Block, Blocking, CommandError, CommandError as Fail, Ctx, Cursor, Handler, PendingBatch,
+    PendingBatch as Turn, REPLY_TOO_LONG, Settings, Tracking, UncommittedKeys as Gate,
+    UncommittedKeys, handler, quoted,
+};
+pub mod acl {
+    pub use pontoon_engine::command::acl::{
+        Denied, Operator, RuleError, Selector, User, Users, Why, has_spaces, merged,
+    };
+}
+pub mod args {
+    pub use pontoon_engine::command::args::{
+        Cursor, database, float, int, int_between, int_from, is,
+    };
+}
+pub mod batch {
+    pub use pontoon_engine::command::batch::{Event, PendingBatch, Savepoint};
+}
+pub mod bitmap {
+    pub use pontoon_engine::command::bitmap::COMMANDS;
+}
+pub mod blocking {
+    pub use pontoon_engine::command::blocking::{
+        Block, BlockedReply, BlockedReply as Delivery, Blocking, Kind, Ran, ReplySlot as Parcel,
+        ReplySlot, UnservedRequest as Unserved, UnservedRequest, Waiter, own, timeout_ms,
+        timeout_seconds,
+    };
+}
+pub mod ctx {
+    pub use pontoon_engine::command::ctx::{
+        Ctx, State, Stats, Watches, as_hash, as_list, as_set, as_stream, as_zset,
+    };
+}
+pub mod error {
+    pub use pontoon_engine::command::error::{
+        CommandError, CommandError as Fail, REPLY_TOO_LONG, quoted,
+    };
+}
+pub mod gate {
+    pub use pontoon_engine::command::uncommitted::{UncommittedKeys as Gate, UncommittedKeys};
+}
+pub mod generic {
+    pub use pontoon_engine::command::generic::{COMMANDS, build, used, view};
+}
+pub mod geo {
+    pub use pontoon_engine::command::geo::COMMANDS;
+}
+pub mod hash {
+    pub use pontoon_engine::command::hash::{COMMANDS, LiveHash, REDIS_EXPIRE_AT_MAX};
+}
+pub mod help {
+    pub use pontoon_engine::command::help::reply;
+}
+pub mod hyperloglog {
+    pub use pontoon_engine::command::hyperloglog::COMMANDS;
+}
+pub mod list {
+    pub use pontoon_engine::command::list::{COMMANDS, End};
+    pub mod pop {
+        pub use pontoon_engine::command::list::pop::{
+            Multi, lmove, lmpop, move_one, pop, pop_first, rpoplpush, take,
+        };
+    }
+}
+pub mod propagate {
+    pub use pontoon_engine::command::propagate::{Done, Op, Record, Unit};
+}
+pub mod random {
+    pub use pontoon_engine::command::random::{Count, distinct, repeated};
+}
+pub mod scan {
+    pub use pontoon_engine::command::scan::{
+        NOSCORES, NOVALUES, NamesOnly, ScanArgs, cursor, nothing, options, options_with, reply,
+    };
+}
+pub mod set {
+    pub use pontoon_engine::command::set::COMMANDS;
+}
+pub mod settings {
+    pub use pontoon_engine::command::settings::Settings;
+    pub mod notify {
+        pub use pontoon_engine::command::settings::notify::{
+            ALL, EVICTED, EXPIRED, GENERIC, HASH, KEY_MISS, KEYEVENT, KEYSPACE, LIST, MODULE, NEW,
+            SET, STREAM, STRING, ZSET,
+        };
+    }
+}
+pub mod stream {
+    pub use pontoon_engine::command::stream::COMMANDS;
+}
+pub mod string {
+    pub use pontoon_engine::command::string::{COMMANDS, byte_range};
+}
+pub mod table {
+    pub use pontoon_engine::command::table::{
+        Argument, Begin, COUNT, Categories, Channels, CommandId, Find, Flags, Group, Key, KeySpec,
+        Keys, SPECS, Spec, Unknown, by_full_name, by_name, channels, handlers, keys, resolve,
+        routed_keys, wrong_arity,
+    };
+    pub mod key {
+        pub use pontoon_engine::command::table::key::{
+            ACCESS, DELETE, INCOMPLETE, INSERT, NOT_KEY, OW, RM, RO, RW, UPDATE, VARIABLE_FLAGS,
+            names,
+        };
+    }
+}
+pub mod testing {
+    pub use pontoon_engine::command::testing::{Shell, render};
+}
+pub mod tracking {
+    pub use pontoon_engine::command::tracking::{Invalidation, Options, Recipient, Tracking};
+}
+pub mod turn {
+    pub use pontoon_engine::command::batch::{
+        Event, PendingBatch, PendingBatch as Turn, Savepoint as Mark, Savepoint,
+    };
+}
+pub mod uncommitted {
+    pub use pontoon_engine::command::uncommitted::UncommittedKeys;
+}
+pub mod watch {
+    pub use pontoon_engine::command::watch::{State, Watches};
+}
+pub mod zset {
+    pub use pontoon_engine::command::zset::{COMMANDS, Member, Shape, emit, put, replace};
+    pub mod add {
+        pub use pontoon_engine::command::zset::add::{Options, add, zadd, zincrby};
+    }
+    pub mod range {
+        pub use pontoon_engine::command::zset::range::{
+            Bound, LexBound, Range, Span, limit, members,
+        };
+    }
+    pub mod remove {
+        pub use pontoon_engine::command::zset::remove::{
+            End, mpop_arguments, pop, pop_first, range, zmpop, zpop, zrem,
+        };
+    }
+}

@@ -1,0 +1,31 @@
+//! The released names under `pontoon::node`.
+
+pub use pontoon_node::{check, run, run_on};
+pub mod corruption {
+    pub use pontoon_node::corruption::{damage_in, note, refuse, scrub};
+}
+pub mod damage {
+    pub use pontoon_common::data_dir::CORRUPT_MARKER as MARK;
+    pub use pontoon_node::corruption::{damage_in, note, refuse, scrub};
+}
+pub mod env {
+    pub use pontoon_node::env::{Env, SystemEnv};
+}
+pub mod ground {
+    pub use pontoon_node::env::{Env, Env as Ground, SystemEnv as Machine, SystemEnv};
+}
+pub mod limits {
+    pub use pontoon_node::limits::RELAYS_QUEUED_MAX;
+}
+pub mod preflight {
+    pub use pontoon_node::preflight::{Findings, Purpose, inspect};
+}
+pub mod process {
+    pub use pontoon_node::process::prepare;
+}
+pub mod restore {
+    pub use pontoon_node::restore::{Restored, Target, restore, restore_with};
+}
+pub mod verify {
+    pub use pontoon_node::verify::verify;
+}
