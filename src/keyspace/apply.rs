@@ -12,7 +12,7 @@ use super::entries::Contents;
 use super::rows;
 use super::undo::Undo;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Effects, Keys, Keyspace, digest, lazyfree};
+use super::{Effects, Keys, Keyspace, lazyfree};
 
 /// Values of more bytes than this are freed in the background.
 const GARBAGE_BYTES: u64 = 64 * 1024;
@@ -44,6 +44,13 @@ fn diverged(what: &'static str, m: &Mutation<'_>) -> Diverged {
 impl Keyspace {
     /// Applies one mutation. An error means that this node's data has diverged; nothing was changed.
     pub fn apply(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), Diverged> {
+        self.dispatch(m, fx)?;
+        self.delete_stale_deltas(m, fx);
+        Ok(())
+    }
+
+    #[inline]
+    fn dispatch(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), Diverged> {
         use Mutation::*;
         if let Some((db, _)) = m.key()
             && !self.room_for(db)
@@ -79,7 +86,7 @@ impl Keyspace {
                     .ok_or_else(|| diverged("expiry", m))?
                     .expire_at;
                 self.set_expiry(db, key, at);
-                self.put_key_row(db, key, fx);
+                self.put_expiry_row(db, key, fx);
                 fx.undo_by(|| Undo::Expire {
                     db,
                     key: Small::new(key),
@@ -316,7 +323,7 @@ impl Keyspace {
         Self::replaced(db, key, None, fx);
     }
 
-    fn new_generation(&mut self) -> u64 {
+    pub(super) fn new_generation(&mut self) -> u64 {
         let generation = self.next_gen;
         self.next_gen += 1;
         generation
@@ -370,12 +377,6 @@ impl Keyspace {
         }
     }
 
-    fn put_key_row(&self, db: u32, key: &[u8], fx: &mut Effects) {
-        if let Some(entry) = self.entry(db, key) {
-            rows::put_key(self.dbs[db as usize].slot, entry, &mut fx.rows);
-        }
-    }
-
     // ---- keys -----------------------------------------------------------------------------------
 
     fn str_set(&mut self, db: u32, key: &[u8], value: &[u8], expire_at: u64, fx: &mut Effects) {
@@ -391,9 +392,7 @@ impl Keyspace {
         let value = if value.len() <= STR_ROW_MAX {
             Value::Str(Str::new(value))
         } else {
-            let mut c = Coll::new(self.new_generation(), Str::new(value));
-            c.sum = digest::chunks(value, 0, value.len());
-            Value::Long(Box::new(c))
+            self.long_string(Str::new(value), 0)
         };
         let entry = Box::new(Entry {
             key: Small::new(key),
@@ -459,8 +458,7 @@ impl Keyspace {
         old
     }
 
-    /// A range of a string. The undo keeps a short string whole, and of a long one the bytes of the
-    /// range alone: setting a bit of a large bitmap copies none of it.
+    /// Writes a range of a string, in place if possible and otherwise by replacing the key.
     fn str_range(
         &mut self,
         db: u32,
@@ -470,9 +468,10 @@ impl Keyspace {
         fx: &mut Effects,
     ) -> Option<()> {
         let end = offset.checked_add(bytes.len())?;
-        if let Some(Value::Long(_)) = self.entry(db, key).map(|e| &e.value) {
-            return self.long_range(db, key, offset, bytes, fx);
+        if self.write_in_place(db, key, offset, bytes, fx).is_some() {
+            return Some(());
         }
+
         let was = self.take_entry(db, key);
         let mut string = match was.as_ref().map(|e| &e.value) {
             None => Str::new(b""),
@@ -484,9 +483,7 @@ impl Keyspace {
         };
         string.set_range(offset, bytes);
         let value = if string.len().max(end) > STR_ROW_MAX {
-            let mut c = Coll::new(self.new_generation(), string);
-            c.sum = digest::chunks(&c.data.as_bytes(), 0, c.data.len());
-            Value::Long(Box::new(c))
+            self.long_string(string, if was.is_none() { offset } else { 0 })
         } else {
             Value::Str(string)
         };
@@ -499,45 +496,7 @@ impl Keyspace {
         rows::put_all(self.dbs[db as usize].slot, &entry, &mut fx.rows);
         self.put_entry(db, entry);
         Self::replaced(db, key, was, fx);
-        Some(())
-    }
-
-    fn long_range(
-        &mut self,
-        db: u32,
-        key: &[u8],
-        offset: usize,
-        bytes: &[u8],
-        fx: &mut Effects,
-    ) -> Option<()> {
-        let end = offset + bytes.len();
-        let rows = &mut fx.rows;
-        let (was, old_len) = self.change(db, key, |entry| {
-            let Value::Long(c) = &mut entry.value else {
-                return None;
-            };
-            let old_len = c.data.len();
-            // Chunks that change: those of the range, and the zero-filled ones before it.
-            let from = offset.min(old_len);
-            let was: Box<[u8]> = c.data.as_bytes()[from..end.clamp(from, old_len)].into();
-            let sum = digest::chunks(&c.data.as_bytes(), from, end);
-            c.data.set_range(offset, bytes);
-            let now = c.data.as_bytes();
-            let sum_now = digest::chunks(&now, from, end);
-            rows::put_chunks(c.generation, &now, from, end, rows);
-            c.sum = c.sum.wrapping_sub(sum).wrapping_add(sum_now);
-            Some((was, old_len))
-        })??;
-        if end > old_len {
-            self.put_key_row(db, key, fx);
-        }
-        fx.undo_by(|| Undo::LongRange {
-            db,
-            key: Small::new(key),
-            offset: offset.min(old_len),
-            was,
-            old_len,
-        });
+        self.delete_deltas(db, key, fx);
         Some(())
     }
 

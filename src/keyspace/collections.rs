@@ -86,7 +86,11 @@ impl Keyspace {
         }
         match value {
             Some(value) => rows::put_element(generation, field, value, &mut fx.rows),
-            None => fx.rows.delete(&rows::element_row(generation, field)),
+            None => rows::delete_element(generation, field, &mut fx.rows),
+        }
+
+        if fx.log_element(db, key, field, was.as_deref()) {
+            return Some(());
         }
         fx.undo_element_by(key, |key| Undo::HashField {
             db,
@@ -155,7 +159,11 @@ impl Keyspace {
         if add {
             rows::put_element(generation, member, &[], &mut fx.rows);
         } else {
-            fx.rows.delete(&rows::element_row(generation, member));
+            rows::delete_element(generation, member, &mut fx.rows);
+        }
+
+        if fx.log_element(db, key, member, (!add).then_some(&[])) {
+            return Some(());
         }
         fx.undo_element_by(key, |key| Undo::SetMember {
             db,
@@ -202,7 +210,12 @@ impl Keyspace {
                 let score = score.to_bits().to_be_bytes();
                 rows::put_element(generation, member, &score, &mut fx.rows);
             }
-            None => fx.rows.delete(&rows::element_row(generation, member)),
+            None => rows::delete_element(generation, member, &mut fx.rows),
+        }
+
+        let score = was.map(f64::to_le_bytes);
+        if fx.log_element(db, key, member, score.as_ref().map(|score| &score[..])) {
+            return Some(());
         }
         fx.undo_element_by(key, |key| Undo::ZSetMember {
             db,

@@ -5,20 +5,83 @@
 //! databases. The hash seed, access clocks and encodings are excluded, so equal data has an equal
 //! digest on every node.
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use std::ops::Range;
 
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed, xxh3_128};
+
+use super::strings::PIECE_LEN;
 use super::system::Table;
-use super::value::{Entry, STR_ROW_MAX, Value};
-use super::{Keys, Keyspace, streams};
+use super::value::{Coll, Entry, STR_ROW_MAX, Value};
+use super::{Keys, Keyspace, lists, rows, streams};
+use crate::types::Str;
+use crate::types::list::Label;
+
+/// Input of more bytes than this is hashed where it is. Shorter input is faster when copied.
+const COPIED_LEN_MAX: usize = 2048;
+
+impl<T> Coll<T> {
+    /// Replaces one term of the sum; 0 stands for none.
+    pub(crate) fn replace_term(&mut self, old: u64, new: u64) {
+        self.sum = self.sum.wrapping_sub(old).wrapping_add(new);
+    }
+}
 
 /// Digest of one element of a collection: its parts, each with its length.
 pub fn element(parts: &[&[u8]]) -> u64 {
-    let mut buf = smallvec::SmallVec::<[u8; 256]>::new();
-    for part in parts {
-        buf.extend_from_slice(&(part.len() as u32).to_le_bytes());
-        buf.extend_from_slice(part);
+    let len: usize = parts.iter().map(|part| 4 + part.len()).sum();
+    if len <= 256 {
+        return copied_element(parts, &mut [0; 256][..len]);
     }
-    xxh3_64(&buf)
+    if len <= COPIED_LEN_MAX {
+        return copied_element(parts, &mut [0; COPIED_LEN_MAX][..len]);
+    }
+
+    let mut hasher = Xxh3Default::new();
+    for part in parts {
+        hasher.update(&(part.len() as u32).to_le_bytes());
+        hasher.update(part);
+    }
+    hasher.digest()
+}
+
+fn copied_element(parts: &[&[u8]], buf: &mut [u8]) -> u64 {
+    let mut at = 0;
+    for part in parts {
+        buf[at..at + 4].copy_from_slice(&(part.len() as u32).to_le_bytes());
+        buf[at + 4..at + 4 + part.len()].copy_from_slice(part);
+        at += 4 + part.len();
+    }
+    xxh3_64(buf)
+}
+
+/// The sum of the digests of a long string's pieces, for the bytes from offset `start` on, where a
+/// piece starts. Zeros add nothing, so extending a string costs no hashing.
+pub fn pieces(start: usize, bytes: &[u8]) -> u64 {
+    let (whole, rest) = bytes.as_chunks::<PIECE_LEN>();
+    let mut last = [0; PIECE_LEN];
+    last[..rest.len()].copy_from_slice(rest);
+
+    let mut sum = 0u64;
+    for (number, piece) in (start / PIECE_LEN..).zip(whole.iter().chain([&last])) {
+        if *piece != [0; PIECE_LEN] {
+            // Small seeds would change only a few bits of the hash's key.
+            let seed = (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            sum = sum.wrapping_add(xxh3_64_with_seed(piece, seed));
+        }
+    }
+    sum
+}
+
+/// The terms of a long string's sum that cover a range, which may extend beyond its end.
+pub(crate) fn string_range(string: &Str, range: Range<usize>) -> u64 {
+    let bytes = string.as_bytes();
+    if !string.is_digested_by_piece() {
+        return chunks(&bytes, range.start, range.end);
+    }
+
+    let start = range.start - range.start % PIECE_LEN;
+    let end = range.end.next_multiple_of(PIECE_LEN).min(bytes.len());
+    pieces(start, bytes.get(start..end).unwrap_or_default())
 }
 
 /// Sum of the digests of a long string's chunks from the one that holds `from` to the one that holds `to`.
@@ -47,6 +110,14 @@ pub(crate) fn string(key: &[u8], value: &[u8], expire_at: u64) -> u128 {
     let mut buf = KeyBuffer::new();
     put_name_and_expiry(&mut buf, key, expire_at);
     buf.push(0);
+
+    if value.len() > COPIED_LEN_MAX {
+        let mut hasher = Xxh3Default::new();
+        hasher.update(&buf);
+        hasher.update(value);
+        return hasher.digest128();
+    }
+
     buf.extend_from_slice(value);
     xxh3_128(&buf)
 }
@@ -80,13 +151,8 @@ pub fn key(entry: &Entry) -> u128 {
 pub fn sum(value: &Value) -> u64 {
     match value {
         Value::Str(_) => 0,
-        Value::Long(c) => chunks(&c.data.as_bytes(), 0, c.data.len()),
-        Value::List(c) => {
-            let first = c.data.first_pos();
-            c.data.iter().enumerate().fold(0u64, |sum, (i, v)| {
-                sum.wrapping_add(list_element(first + i as i64, v))
-            })
-        }
+        Value::Long(c) => string_range(&c.data, 0..c.data.len()),
+        Value::List(c) => lists::range_sum(&c.data, 0..c.data.len()),
         Value::Set(c) => c
             .data
             .iter()
@@ -120,6 +186,19 @@ pub fn resum(value: &mut Value) {
 /// Digest of a list's element at its position.
 pub fn list_element(position: i64, value: &[u8]) -> u64 {
     element(&[&position.to_le_bytes(), value])
+}
+
+/// Digest of a list's element with its label.
+pub(crate) fn labelled(label: Label, value: &[u8]) -> u64 {
+    match label as u64 {
+        0 => list_element((label >> 64) as i64, value),
+        _ => element(&[&label.to_le_bytes(), value]),
+    }
+}
+
+/// Digest of a list's element from its row; `None` if the name is malformed.
+pub fn list_row(name: &[u8], value: &[u8]) -> Option<u64> {
+    Some(labelled(rows::read_label(name)?, value))
 }
 
 /// Digest of a hash field's expiry time. It is 0 for a field without one, so data from before

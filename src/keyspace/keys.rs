@@ -355,10 +355,11 @@ impl Keys for Keyspace {
             .tables()
             .iter()
             .map(|t| t.overhead_bytes() as u64);
-        match self.layout {
+        let bytes: u64 = match self.layout {
             Layout::Classic => keys.map(|key| key.classic_bytes()).sum(),
             Layout::Compact => keys.map(|key| key.compact_bytes()).chain(overheads).sum(),
-        }
+        };
+        bytes + self.delta_bytes()
     }
 }
 

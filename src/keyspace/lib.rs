@@ -9,7 +9,9 @@
 pub mod apply;
 mod collections;
 mod compact;
+pub mod deltas;
 pub mod digest;
+mod edits;
 mod entries;
 pub mod evict;
 mod field_expiry;
@@ -24,6 +26,7 @@ pub mod rows;
 pub mod rules;
 pub mod sequence;
 pub mod streams;
+pub mod strings;
 pub mod system;
 #[cfg(test)]
 mod tests;
@@ -87,8 +90,7 @@ impl Effects {
 
     /// Bytes that the effects take, about.
     pub fn weight(&self) -> usize {
-        let steps = self.undo.as_ref().map_or(0, Undos::len);
-        self.rows.len() + steps * size_of::<undo::Step>()
+        self.rows.len() + self.undo.as_ref().map_or(0, Undos::weight)
     }
 
     /// Effects that can be taken back.
@@ -160,6 +162,8 @@ pub struct Keyspace {
     nearly_evicted: evict::Keys,
     /// The hashes with expiring fields, by the slot of their database.
     hashes_by_slot: Vec<field_expiry::Hashes>,
+    /// The keys that have delta rows, by the slot of their database.
+    deltas_by_slot: Vec<deltas::Index>,
     layout: Layout,
     /// In the compact layout, one table for each of `dbs`.
     compact: Compact,
@@ -188,6 +192,7 @@ impl Keyspace {
             next_gen: 1,
             nearly_evicted: evict::Keys::new(),
             hashes_by_slot: Vec::new(),
+            deltas_by_slot: Vec::new(),
             layout,
             compact: Compact::default(),
         };
@@ -316,7 +321,7 @@ impl Keyspace {
 
     /// The bytes of all keys, values and indexes, which `maxmemory` limits.
     pub fn bytes(&self) -> u64 {
-        self.dbs.iter().map(|db| db.bytes).sum()
+        self.dbs.iter().map(|db| db.bytes).sum::<u64>() + self.delta_bytes()
     }
 
     /// The next generation number: each collection is stored under one of its own.

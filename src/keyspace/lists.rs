@@ -1,15 +1,31 @@
-//! Applying mutations of lists.
+//! Applies and undoes mutations of lists.
 //!
-//! An element's row and digest carry its position, so an insertion or removal in the middle
-//! rewrites the shorter side, as it moves in memory.
+//! An element's row and digest carry its label. From cluster version 3, a removal in the middle
+//! leaves a hole and an insertion gets a label between its neighbours (`spacing`). Before that, and
+//! in a short list, the shorter side moves by one position and is rewritten.
+//!
+//! Invariant: labels depend only on the log, never on a node's settings or memory layout.
+
+mod spacing;
+
+use std::ops::Range;
 
 use pontoon_common::write_batch::WriteBatch;
 
+use super::edits::{Edit, list_place};
 use super::rows;
 use super::undo::Undo;
 use super::value::{Coll, Value};
 use super::{Effects, Keyspace, digest};
-use crate::types::List;
+use crate::types::list::Label;
+use crate::types::{Limits, List};
+
+/// A list of at most this many elements and bytes keeps contiguous positions, so that it can be
+/// packed. Changing either number needs a new cluster version.
+const SHORT_LEN_MAX: usize = 16;
+const SHORT_BYTES_MAX: usize = 512;
+/// A popped element of up to this many bytes is copied for the undo. A longer one is moved.
+const COPIED_LEN_MAX: usize = 8192;
 
 impl Keyspace {
     pub(super) fn list_push(
@@ -20,19 +36,12 @@ impl Keyspace {
         value: &[u8],
         fx: &mut Effects,
     ) -> Option<()> {
-        let limits = self.limits;
-        let (generation, position) = self.change_list_in(db, key, |c| {
-            let position = if front {
-                c.data.push_front(value, &limits);
-                c.data.first_pos()
-            } else {
-                c.data.push_back(value, &limits);
-                c.data.first_pos() + c.data.len() as i64 - 1
-            };
-            c.sum = c.sum.wrapping_add(digest::list_element(position, value));
-            Some((c.generation, position))
+        self.change_list(db, key, |c, limits| {
+            let label = c.push(front, value, limits);
+            rows::put_labelled(c.generation, label, value, &mut fx.rows);
+            Some(())
         })?;
-        rows::put_item(generation, position, value, &mut fx.rows);
+
         fx.undo_element_by(key, |key| Undo::ListPushed { db, key, front });
         Some(())
     }
@@ -45,40 +54,32 @@ impl Keyspace {
         count: usize,
         fx: &mut Effects,
     ) -> Option<()> {
-        let limits = self.limits;
-        let keep = fx.undo.is_some();
-        let rows = &mut fx.rows;
-        let popped = self.change_list_in(db, key, |c| {
-            if count > c.data.len() {
-                return None;
+        self.change_list(db, key, |c, limits| {
+            let left = c.data.len().checked_sub(count)?;
+            let start = if front { 0 } else { left };
+            c.delete_rows(start..start + count, &mut fx.rows);
+
+            if count == 1 && !c.data.stores_labels() && c.data.get(start)?.len() <= COPIED_LEN_MAX {
+                let value = c.pop(front, limits)?;
+                fx.undo_element_by(key, |key| Undo::ListPopped {
+                    db,
+                    key,
+                    front,
+                    values: vec![value],
+                });
+                return Some(());
             }
-            let mut popped = Vec::new();
-            for _ in 0..count {
-                let position = if front {
-                    c.data.first_pos()
-                } else {
-                    c.data.first_pos() + c.data.len() as i64 - 1
-                };
-                let value = if front {
-                    c.data.pop_front(&limits)?
-                } else {
-                    c.data.pop_back(&limits)?
-                };
-                c.sum = c.sum.wrapping_sub(digest::list_element(position, &value));
-                rows.delete(&rows::list_row(c.generation, position));
-                if keep {
-                    popped.push(value);
-                }
-            }
-            Some(popped)
-        })?;
-        fx.undo_element_by(key, |key| Undo::ListPopped {
-            db,
-            key,
-            front,
-            values: popped,
-        });
-        Some(())
+
+            let sum = c.sum;
+            let taken = Box::new(c.data.take_end(front, count, limits));
+            c.sum = if count <= left {
+                sum.wrapping_sub(range_sum(&taken, 0..count))
+            } else {
+                range_sum(&c.data, 0..left)
+            };
+            fx.record(db, key, Edit::ListTrimmed { front, taken, sum });
+            Some(())
+        })
     }
 
     pub(super) fn list_set(
@@ -89,20 +90,12 @@ impl Keyspace {
         value: &[u8],
         fx: &mut Effects,
     ) -> Option<()> {
-        let limits = self.limits;
-        let (was, generation, position) = self.change_list_in(db, key, |c| {
-            if index >= c.data.len() {
-                return None;
-            }
-            let position = c.data.first_pos() + index as i64;
-            let was = c.data.set(index, value, &limits)?;
-            c.sum = c
-                .sum
-                .wrapping_sub(digest::list_element(position, &was))
-                .wrapping_add(digest::list_element(position, value));
-            Some((was, c.generation, position))
+        let was = self.change_list(db, key, |c, limits| {
+            let (label, was) = c.set(index, value, limits)?;
+            rows::put_labelled(c.generation, label, value, &mut fx.rows);
+            Some(was)
         })?;
-        rows::put_item(generation, position, value, &mut fx.rows);
+
         fx.undo_element_by(key, |key| Undo::ListSet {
             db,
             key,
@@ -120,33 +113,37 @@ impl Keyspace {
         value: &[u8],
         fx: &mut Effects,
     ) -> Option<()> {
-        let limits = self.limits;
-        let rows = &mut fx.rows;
-        let first_pos = self.change_list_in(db, key, |c| {
-            if index > c.data.len() {
+        let partial_writes = self.has_partial_writes();
+        self.change_list(db, key, |c, limits| {
+            let len = c.data.len();
+            if index > len {
                 return None;
             }
-            let first_pos = c.data.first_pos();
-            let low = index < c.data.len() / 2;
-            let moved = if low { 0..index } else { index..c.data.len() };
-            c.sum = c.sum.wrapping_sub(range_sum(&c.data, moved.clone()));
-            c.data.insert(index, value, &limits);
-            let moved = if low {
-                0..index + 1
-            } else {
-                index..c.data.len()
-            };
-            c.sum = c.sum.wrapping_add(range_sum(&c.data, moved.clone()));
-            put_range(c, moved, rows);
-            Some(first_pos)
-        })?;
-        fx.undo_element_by(key, |key| Undo::ListInserted {
-            db,
-            key,
-            index,
-            first_pos,
-        });
-        Some(())
+
+            if shifts(&c.data, partial_writes) {
+                let first_pos = c.data.first_pos();
+                let new_first = first_pos - i64::from(index < len / 2);
+                let moved = c.insert_shifting(index, value, new_first, limits);
+                c.put_rows(moved, &mut fx.rows);
+                fx.undo_element_by(key, |key| Undo::ListInserted {
+                    db,
+                    key,
+                    index,
+                    first_pos,
+                });
+                return Some(());
+            }
+
+            let label = spacing::label_for(&c.data, index).or_else(|| {
+                let edit = c.make_room(index, &mut fx.rows);
+                fx.record(db, key, edit);
+                spacing::label_for(&c.data, index)
+            })?;
+            c.insert(index, label, value, limits);
+            rows::put_labelled(c.generation, label, value, &mut fx.rows);
+            fx.record(db, key, Edit::ListInserted { index });
+            Some(())
+        })
     }
 
     pub(super) fn list_remove(
@@ -156,66 +153,206 @@ impl Keyspace {
         index: usize,
         fx: &mut Effects,
     ) -> Option<()> {
-        let limits = self.limits;
-        let rows = &mut fx.rows;
-        let (was, first_pos) = self.change_list_in(db, key, |c| {
+        let partial_writes = self.has_partial_writes();
+        self.change_list(db, key, |c, limits| {
             let len = c.data.len();
             if index >= len {
                 return None;
             }
+
+            if !shifts(&c.data, partial_writes) {
+                let (label, value) = c.remove(index, limits)?;
+                rows::delete_labelled(c.generation, label, &mut fx.rows);
+
+                let place = list_place(index, label);
+                if !fx.log_element(db, key, &place, Some(&value)) {
+                    fx.record(db, key, Edit::ListRemoved { place, value });
+                }
+                return Some(());
+            }
+
             let first_pos = c.data.first_pos();
-            let low = index < len / 2;
-            c.sum = c.sum.wrapping_sub(range_sum(
-                &c.data,
-                if low { 0..index + 1 } else { index..len },
-            ));
-            let (was, _) = c.data.remove(index, &limits)?;
-            let moved = if low { 0..index } else { index..len - 1 };
-            c.sum = c.sum.wrapping_add(range_sum(&c.data, moved.clone()));
-            let free = if low {
-                first_pos
-            } else {
-                first_pos + len as i64 - 1
-            };
-            rows.delete(&rows::list_row(c.generation, free));
-            put_range(c, moved, rows);
-            Some((was, first_pos))
-        })?;
-        fx.undo_element_by(key, |key| Undo::ListRemoved {
-            db,
-            key,
-            index,
-            was,
-            first_pos,
-        });
-        Some(())
+            let front = index < len / 2;
+            c.delete_rows(if front { 0..1 } else { len - 1..len }, &mut fx.rows);
+            let (was, moved) = c.remove_shifting(index, first_pos + i64::from(front), limits)?;
+            c.put_rows(moved, &mut fx.rows);
+            fx.undo_element_by(key, |key| Undo::ListRemoved {
+                db,
+                key,
+                index,
+                was,
+                first_pos,
+            });
+            Some(())
+        })
     }
 
-    fn change_list_in<R>(
+    pub(super) fn change_list<R>(
         &mut self,
         db: u32,
         key: &[u8],
-        f: impl FnOnce(&mut Coll<List>) -> Option<R>,
+        f: impl FnOnce(&mut Coll<List>, &Limits) -> Option<R>,
     ) -> Option<R> {
+        let limits = self.limits;
         self.change(db, key, |entry| match &mut entry.value {
-            Value::List(c) => f(c),
+            Value::List(c) => f(c, &limits),
             _ => None,
         })?
     }
 }
 
-/// The sum of the digests of elements by their places.
-pub(super) fn range_sum(list: &List, range: std::ops::Range<usize>) -> u64 {
-    let first = list.first_pos();
-    let values = list.iter_from(range.start).take(range.len());
-    range.clone().zip(values).fold(0u64, |sum, (i, v)| {
-        sum.wrapping_add(digest::list_element(first + i as i64, v))
-    })
+/// Whether a change in the middle moves the elements on one side of it.
+fn shifts(list: &List, partial_writes: bool) -> bool {
+    let bytes = || list.iter().map(<[u8]>::len).sum::<usize>();
+    let is_short = list.len() <= SHORT_LEN_MAX && bytes() <= SHORT_BYTES_MAX;
+    (is_short || !partial_writes) && list.is_contiguous()
 }
 
-fn put_range(c: &Coll<List>, range: std::ops::Range<usize>, rows: &mut WriteBatch) {
-    let first = c.data.first_pos();
-    for (i, value) in range.clone().zip(c.data.iter_from(range.start)) {
-        rows::put_item(c.generation, first + i as i64, value, rows);
+/// These change the list and its sum together. Both applying and undoing use them.
+impl Coll<List> {
+    pub(super) fn push(&mut self, front: bool, value: &[u8], limits: &Limits) -> Label {
+        let label = self.data.next_label(front);
+        if front {
+            self.data.push_front(value, limits);
+        } else {
+            self.data.push_back(value, limits);
+        }
+
+        self.replace_term(0, digest::labelled(label, value));
+        label
     }
+
+    pub(super) fn pop(&mut self, front: bool, limits: &Limits) -> Option<Box<[u8]>> {
+        let last = self.data.len().checked_sub(1)?;
+        let label = self.data.label(if front { 0 } else { last });
+        let value = if front {
+            self.data.pop_front(limits)?
+        } else {
+            self.data.pop_back(limits)?
+        };
+
+        self.replace_term(digest::labelled(label, &value), 0);
+        Some(value)
+    }
+
+    /// Returns the element's label and old value.
+    pub(super) fn set(
+        &mut self,
+        index: usize,
+        value: &[u8],
+        limits: &Limits,
+    ) -> Option<(Label, Box<[u8]>)> {
+        let was = self.data.set(index, value, limits)?;
+        let label = self.data.label(index);
+        self.replace_term(
+            digest::labelled(label, &was),
+            digest::labelled(label, value),
+        );
+        Some((label, was))
+    }
+
+    pub(super) fn insert(&mut self, index: usize, label: Label, value: &[u8], limits: &Limits) {
+        self.data.insert_labelled(index, label, value, limits);
+        self.replace_term(0, digest::labelled(label, value));
+    }
+
+    pub(super) fn remove(&mut self, index: usize, limits: &Limits) -> Option<(Label, Box<[u8]>)> {
+        let (label, value) = self.data.remove_labelled(index, limits)?;
+        self.replace_term(digest::labelled(label, &value), 0);
+        Some((label, value))
+    }
+
+    /// Inserts into a contiguous list, which then starts at `first_pos`. Returns the elements that
+    /// have new positions.
+    pub(super) fn insert_shifting(
+        &mut self,
+        index: usize,
+        value: &[u8],
+        first_pos: i64,
+        limits: &Limits,
+    ) -> Range<usize> {
+        let front = first_pos != self.data.first_pos();
+        let side = if front {
+            0..index
+        } else {
+            index..self.data.len()
+        };
+        let moved = side.start..side.end + 1;
+
+        let before = range_sum(&self.data, side);
+        self.data.insert(index, value, limits);
+        self.data.set_first_pos(first_pos);
+        self.replace_term(before, range_sum(&self.data, moved.clone()));
+        moved
+    }
+
+    /// The inverse of [`Self::insert_shifting`]. It also returns the removed element.
+    pub(super) fn remove_shifting(
+        &mut self,
+        index: usize,
+        first_pos: i64,
+        limits: &Limits,
+    ) -> Option<(Box<[u8]>, Range<usize>)> {
+        let front = first_pos != self.data.first_pos();
+        let side = if front {
+            0..index + 1
+        } else {
+            index..self.data.len()
+        };
+        let moved = side.start..side.end - 1;
+
+        let before = range_sum(&self.data, side);
+        let (value, _) = self.data.remove(index, limits)?;
+        self.data.set_first_pos(first_pos);
+        self.replace_term(before, range_sum(&self.data, moved.clone()));
+        Some((value, moved))
+    }
+
+    pub(super) fn relabel(&mut self, range: Range<usize>, labels: impl Iterator<Item = Label>) {
+        let before = range_sum(&self.data, range.clone());
+        self.data.relabel(range.start, labels);
+        self.replace_term(before, range_sum(&self.data, range));
+    }
+
+    /// Spreads the labels around `index`, and returns how to undo that.
+    fn make_room(&mut self, index: usize, rows: &mut WriteBatch) -> Edit {
+        let (range, labels) = spacing::spread(&self.data, index);
+        let from = range.start;
+        let was = self.data.labels_from(from).take(range.len()).collect();
+
+        self.delete_rows(range.clone(), rows);
+        self.relabel(range.clone(), labels);
+        self.put_rows(range, rows);
+        Edit::ListRelabelled { from, was }
+    }
+
+    pub(super) fn put_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
+        for (label, value) in self.data.labelled_from(range.start).take(range.len()) {
+            rows::put_labelled(self.generation, label, value, rows);
+        }
+    }
+
+    fn delete_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {
+        if range.len() >= rows::RANGE_DELETE_MIN {
+            let labels = self.data.label(range.start)..self.data.label(range.end - 1) + 1;
+            return rows::delete_labels(self.generation, labels, rows);
+        }
+
+        for label in self.data.labels_from(range.start).take(range.len()) {
+            rows::delete_labelled(self.generation, label, rows);
+        }
+    }
+}
+
+/// The sum of the digests of a range of elements.
+pub(super) fn range_sum(list: &List, range: Range<usize>) -> u64 {
+    let elements = list.labelled_from(range.start).take(range.len());
+    let terms = elements.map(|(label, value)| digest::labelled(label, value));
+    terms.fold(0, u64::wrapping_add)
+}
+
+/// Adds the element of a row, in the order of the rows. Returns `None` if the row is malformed.
+pub(super) fn load_row(list: &mut List, name: &[u8], value: &[u8], limits: &Limits) -> Option<()> {
+    list.insert_labelled(list.len(), rows::read_label(name)?, value, limits);
+    Some(())
 }

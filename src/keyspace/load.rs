@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, HashMap};
 use pontoon_common::background;
 use pontoon_common::limits::DATABASES_MAX;
 
+use super::deltas::{DELTA, KeyDeltas};
 use super::rows::{self, Kind};
-use super::value::{Coll, Entry, STR_ROW_MAX, Value};
-use super::{Keyspace, Layout, digest, streams};
+use super::value::{Coll, Entry, Value};
+use super::{Keyspace, Layout, digest, lists, streams, strings};
 use crate::types::hash_table::{self, Table};
 use crate::types::{Hash, Limits, List, Seed, Set, Small, Str, Stream, ZSet};
 
@@ -44,6 +45,7 @@ pub struct Part {
     owners: Vec<(u32, Box<Entry>)>,
     elements: Vec<(u64, Elements)>,
     system: Vec<(u8, Row)>,
+    deltas: Vec<KeyDeltas>,
 }
 
 /// The keys of one slot that need no other row, and what a database knows of its keys.
@@ -108,6 +110,7 @@ impl Part {
             owners: Vec::new(),
             elements: Vec::new(),
             system: Vec::new(),
+            deltas: Vec::new(),
         }
     }
 
@@ -140,6 +143,16 @@ impl Part {
                 }
                 if let Some((_, elements)) = self.elements.last_mut() {
                     elements.0.push((name.into(), value.into()));
+                }
+            }
+            Some(&DELTA) => {
+                if !self
+                    .deltas
+                    .last_mut()
+                    .is_some_and(|last| last.add(key, value))
+                {
+                    let deltas = KeyDeltas::new(key, value).ok_or_else(|| malformed(key))?;
+                    self.deltas.push(deltas);
                 }
             }
             Some(&rows::SYSTEM) if key.len() >= 2 => {
@@ -220,6 +233,7 @@ pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Resul
     let mut strings: BTreeMap<u32, Strings> = BTreeMap::new();
     let mut owners: HashMap<u64, (u32, Box<Entry>)> = HashMap::new();
     let mut elements = Vec::new();
+    let mut deltas = Vec::new();
     for part in parts {
         for (slot, more) in part.strings {
             strings
@@ -233,6 +247,7 @@ pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Resul
             }
         }
         elements.extend(part.elements);
+        deltas.extend(part.deltas);
     }
     for (db, strings) in strings {
         let db = &mut ks.dbs[db as usize];
@@ -256,8 +271,17 @@ pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Resul
         digest::resum(&mut entry.value);
         ks.put_entry(db, entry);
     }
+    apply_deltas(&mut ks, deltas.into_iter())?;
     check_digest(&ks, recorded)?;
     Ok(ks)
+}
+
+fn apply_deltas(ks: &mut Keyspace, mut all: impl Iterator<Item = KeyDeltas>) -> Result<(), Error> {
+    all.try_for_each(|deltas| {
+        deltas
+            .load_into(ks)
+            .ok_or_else(|| malformed(deltas.key_row()))
+    })
 }
 
 /// The entry that a key's row describes, without its elements.
@@ -309,20 +333,8 @@ fn fill(
         }
         _ if generation & rows::EXPIRY_BIT != 0 => return None,
         Value::Str(_) => {}
-        Value::Long(c) => {
-            let from = u32::from_be_bytes(name.try_into().ok()?) as usize * STR_ROW_MAX;
-            if from + value.len() > c.data.len() {
-                return None;
-            }
-            c.data.set_range(from, value);
-        }
-        Value::List(c) => {
-            let position = rows::list_position(name.try_into().ok()?);
-            c.data.push_back(value, limits);
-            if c.data.len() == 1 {
-                c.data.set_first_pos(position);
-            }
-        }
+        Value::Long(c) => strings::load_row(&mut c.data, name, value)?,
+        Value::List(c) => lists::load_row(&mut c.data, name, value, limits)?,
         Value::Set(c) => {
             c.data.insert(name, limits);
         }

@@ -4,23 +4,32 @@
 //! string of up to `STR_ROW_MAX` bytes, the string. Elements have rows of their own under the
 //! generation: `E`, generation, element. `S` and a database number → the slot, where they differ.
 //! `X`, a table's number, a name → an entry of `keyspace::system`. A hash field's expiry time is an
-//! element row under [`expiry_generation`].
+//! element row under [`expiry_generation`]. `strings` defines the rows of a long string, and
+//! `deltas` the `D` rows that override parts of a key's row.
 //!
 //! Formats are versioned by the store's format row. Rows that only the mutations of a later cluster
 //! version write are covered by that version, which a node checks before it loads them.
 
+use std::ops::Range;
 use std::sync::Arc;
+
+use smallvec::SmallVec;
 
 use pontoon_common::write_batch::WriteBatch;
 
 use super::streams;
 use super::value::{Entry, STR_ROW_MAX, Value};
 use crate::mutation::codec::{get_u64, put_u64};
+use crate::types::list::Label;
 
 pub const KEY: u8 = b'K';
 pub const ELEMENT: u8 = b'E';
 pub const SLOT: u8 = b'S';
 pub const SYSTEM: u8 = b'X';
+
+/// This many neighbouring rows are deleted as a range. Fewer are deleted one by one, because every
+/// reader of the store holds all range deletions in memory.
+pub(crate) const RANGE_DELETE_MIN: usize = 32;
 
 /// The row key of a key.
 pub fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
@@ -85,6 +94,35 @@ pub fn list_row(generation: u64, position: i64) -> Box<[u8]> {
 /// The position in a list's row.
 pub fn list_position(element: [u8; 8]) -> i64 {
     (u64::from_be_bytes(element) ^ (1 << 63)) as i64
+}
+
+/// The row key of a list's element. The fraction of its label is omitted if it is 0.
+fn labelled_row(generation: u64, label: Label) -> SmallVec<[u8; 32]> {
+    let mut row = [ELEMENT; 32];
+    row[1..9].copy_from_slice(&generation.to_be_bytes());
+    row[9..25].copy_from_slice(&(label ^ Label::MIN).to_be_bytes());
+    SmallVec::from_buf_and_len(row, if label as u64 == 0 { 17 } else { 25 })
+}
+
+/// The label in the name of a list's row; `None` if the name is malformed.
+pub(crate) fn read_label(name: &[u8]) -> Option<Label> {
+    match name.try_into() {
+        Ok(position) => Some(Label::from(list_position(position)) << 64),
+        Err(_) => Some(Label::from_be_bytes(name.try_into().ok()?) ^ Label::MIN),
+    }
+}
+
+pub(crate) fn put_labelled(generation: u64, label: Label, value: &[u8], rows: &mut WriteBatch) {
+    rows.put(&labelled_row(generation, label), value);
+}
+
+pub(crate) fn delete_labelled(generation: u64, label: Label, rows: &mut WriteBatch) {
+    rows.delete(&labelled_row(generation, label));
+}
+
+pub(crate) fn delete_labels(generation: u64, labels: Range<Label>, rows: &mut WriteBatch) {
+    let from = labelled_row(generation, labels.start);
+    rows.delete_range(&from, &labelled_row(generation, labels.end));
 }
 
 /// Deletes all elements of generations.
@@ -181,6 +219,13 @@ pub fn put_element(generation: u64, element: &[u8], value: &[u8], rows: &mut Wri
     });
 }
 
+pub(crate) fn delete_element(generation: u64, element: &[u8], rows: &mut WriteBatch) {
+    let mut row = SmallVec::<[u8; 128]>::from_slice(&[ELEMENT]);
+    row.extend_from_slice(&generation.to_be_bytes());
+    row.extend_from_slice(element);
+    rows.delete(&row);
+}
+
 /// Reads the row of a key: its expiry and kind; `None` where it is malformed.
 pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
     let (&kind, tail) = value.split_first()?;
@@ -231,7 +276,10 @@ fn share_chunks(generation: u64, bytes: &Arc<Vec<u8>>, rows: &mut WriteBatch) {
 }
 
 /// The length of a chunk without its trailing zeros.
-fn trimmed_len(chunk: &[u8]) -> usize {
+pub(crate) fn trimmed_len(mut chunk: &[u8]) -> usize {
+    while let Some(rest) = chunk.strip_suffix(&[0; 64]) {
+        chunk = rest;
+    }
     chunk.iter().rposition(|&b| b != 0).map_or(0, |at| at + 1)
 }
 
@@ -240,16 +288,16 @@ pub fn put_all(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
     match &entry.value {
         Value::Str(_) => {}
-        Value::Long(c) => match c.data.shared() {
-            Some(bytes) => share_chunks(c.generation, bytes, rows),
-            None => put_chunks(c.generation, &c.data.as_bytes(), 0, c.data.len(), rows),
-        },
-        Value::List(c) => {
-            let first = c.data.first_pos();
-            for (i, value) in c.data.iter().enumerate() {
-                put_item(c.generation, first + i as i64, value, rows);
+        Value::Long(c) => {
+            if c.data.is_digested_by_piece() {
+                put_element(c.generation, &[], &[], rows);
+            }
+            match c.data.shared() {
+                Some(bytes) => share_chunks(c.generation, bytes, rows),
+                None => put_chunks(c.generation, &c.data.as_bytes(), 0, c.data.len(), rows),
             }
         }
+        Value::List(c) => c.put_rows(0..c.data.len(), rows),
         Value::Set(c) => {
             for member in c.data.iter() {
                 put_element(c.generation, &member, &[], rows);

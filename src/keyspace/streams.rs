@@ -16,7 +16,8 @@
 
 use pontoon_common::write_batch::WriteBatch;
 
-use super::rows::{element_row, put_element};
+use super::edits::Edit;
+use super::rows::{RANGE_DELETE_MIN, element_row, put_element};
 use super::undo::Undo;
 use super::value::{Coll, Value};
 use super::{Effects, Keyspace, digest};
@@ -24,7 +25,7 @@ use crate::mutation::Mutation;
 use crate::mutation::codec::{get_bytes, get_id, get_option, get_u64};
 use crate::mutation::codec::{put_bytes, put_id, put_option, put_u64};
 use crate::types::Limits;
-use crate::types::stream::{Consumer, Header, Id, OrderedGroup, Pending, Place, Stream};
+use crate::types::stream::{Consumer, Header, Id, OrderedGroup, Pending, Place, Stream, Trimmed};
 
 const HEADER: u8 = 0;
 /// The first byte of the name of an entry's row.
@@ -274,11 +275,6 @@ pub(super) fn sum(stream: &Stream) -> u64 {
     entries.chain(groups).fold(0, u64::wrapping_add)
 }
 
-/// Moves the sum from what an element was to what it is.
-fn shift(c: &mut Coll<Stream>, was: u64, now: u64) {
-    c.sum = c.sum.wrapping_sub(was).wrapping_add(now);
-}
-
 // ---- changes -------------------------------------------------------------------------------------
 
 fn set_position(
@@ -288,7 +284,7 @@ fn set_position(
 ) -> Option<(Id, Option<u64>)> {
     let was = c.data.set_group(group, to.0, to.1);
     let digest_was = was.map_or(0, |was| position_digest(group, was));
-    shift(c, digest_was, position_digest(group, to));
+    c.replace_term(digest_was, position_digest(group, to));
     was
 }
 
@@ -300,7 +296,7 @@ fn set_times(
 ) -> Option<Option<(u64, Option<u64>)>> {
     let was = c.data.set_consumer(group, consumer, to.0, to.1)?;
     let digest_was = was.map_or(0, |was| times_digest(group, consumer, was));
-    shift(c, digest_was, times_digest(group, consumer, to));
+    c.replace_term(digest_was, times_digest(group, consumer, to));
     Some(was)
 }
 
@@ -315,7 +311,7 @@ fn set_pending(
     let was = c.data.put_pending(group, id, state, *at)?;
     let digest_was = was.as_ref().map(|p| pending_digest(group, id, p, was_at));
     let digest = pending_digest(group, id, to, Some(*at));
-    shift(c, digest_was.unwrap_or(0), digest);
+    c.replace_term(digest_was.unwrap_or(0), digest);
     Some(was.zip(was_at))
 }
 
@@ -338,7 +334,7 @@ fn write_pending(
 fn remove_pending(c: &mut Coll<Stream>, group: &[u8], id: Id) -> Option<Placed> {
     let at = place(&c.data, group, id)?;
     let was = c.data.remove_pending(group, id)?;
-    shift(c, pending_digest(group, id, &was, Some(at)), 0);
+    c.replace_term(pending_digest(group, id, &was, Some(at)), 0);
     Some((was, at))
 }
 
@@ -352,20 +348,57 @@ fn remove_consumer(
     let remove = |id| Some((id, remove_pending(c, group, id)?));
     let pending = ids.into_iter().filter_map(remove).collect();
     let (was, _) = c.data.remove_consumer(group, consumer)?;
-    shift(c, times_digest(group, consumer, (was.seen, was.active)), 0);
+    c.replace_term(times_digest(group, consumer, (was.seen, was.active)), 0);
     Some((was, pending))
 }
 
 fn remove_group(c: &mut Coll<Stream>, group: &[u8]) -> Option<Box<OrderedGroup>> {
     let digest = group_digest(&c.data, group);
-    shift(c, digest, 0);
+    c.replace_term(digest, 0);
     c.data.take_group(group)
 }
 
 fn remove(c: &mut Coll<Stream>, id: Id) -> Option<Box<[u8]>> {
     let fields = c.data.remove(id)?;
-    shift(c, entry_digest(id, &fields), 0);
+    c.replace_term(entry_digest(id, &fields), 0);
     Some(fields)
+}
+
+fn trim(c: &mut Coll<Stream>, count: usize, rows: &mut WriteBatch) -> Option<Trimmed> {
+    let left = c.data.len().checked_sub(count)?;
+    let trimmed = c.data.trim(count);
+
+    let row = |id: Id| element_row(c.generation, &name(ENTRY, None, &id.to_be_bytes()));
+    match trimmed.bounds() {
+        Some((first, last)) if count >= RANGE_DELETE_MIN => {
+            rows.delete_range(&row(first), &[&row(last)[..], &[0]].concat());
+        }
+        _ => trimmed.iter().for_each(|(id, _)| rows.delete(&row(id))),
+    }
+    put_header(c.generation, c.data.header, rows);
+
+    // Hash what was removed or what remains, whichever is less.
+    let mut in_groups = c
+        .data
+        .groups()
+        .map(|(_, g)| 1 + g.consumers.len() + g.pending.len());
+    let spare = count.checked_sub(left);
+    let remains_less = spare.and_then(|spare| in_groups.try_fold(spare, usize::checked_sub));
+    c.sum = match remains_less {
+        Some(_) => sum(&c.data),
+        None => c.sum.wrapping_sub(trimmed_sum(&trimmed)),
+    };
+    Some(trimmed)
+}
+
+pub(super) fn untrim(c: &mut Coll<Stream>, trimmed: Trimmed, limits: &Limits) {
+    c.replace_term(0, trimmed_sum(&trimmed));
+    c.data.untrim(trimmed, limits);
+}
+
+fn trimmed_sum(trimmed: &Trimmed) -> u64 {
+    let terms = trimmed.iter().map(|(id, fields)| entry_digest(id, fields));
+    terms.fold(0, u64::wrapping_add)
 }
 
 impl Step {
@@ -378,11 +411,11 @@ impl Step {
                 gone,
             } => {
                 if let Some((id, fields)) = added.and_then(|id| Some((id, c.data.take_back(id)?))) {
-                    shift(c, entry_digest(id, &fields), 0);
+                    c.replace_term(entry_digest(id, &fields), 0);
                 }
                 for (id, fields) in gone {
                     c.data.put_back(id, &fields, limits);
-                    shift(c, 0, entry_digest(id, &fields));
+                    c.replace_term(0, entry_digest(id, &fields));
                 }
                 c.data.header = header;
             }
@@ -393,7 +426,7 @@ impl Step {
             Step::GroupGone { group, was } => {
                 c.data.restore_group(&group, was);
                 let digest = group_digest(&c.data, &group);
-                shift(c, 0, digest);
+                c.replace_term(0, digest);
             }
             Step::Times {
                 group,
@@ -443,7 +476,7 @@ fn step(
                 return None;
             }
             c.data.insert(id, fields, limits);
-            shift(c, 0, entry_digest(id, fields));
+            c.replace_term(0, entry_digest(id, fields));
             c.data.header.last = id;
             c.data.header.added = header.added.wrapping_add(1);
             put_entry(generation, id, c.data.header.added, fields, rows);
@@ -454,23 +487,6 @@ fn step(
             delete(generation, &entry_row(id), rows);
             put_header(generation, header, rows);
             entries(None, vec![(id, fields)])
-        }
-        StreamTrim { count, .. } => {
-            let count = usize::try_from(count).ok()?;
-            if count > c.data.len() {
-                return None;
-            }
-            let gone = c.data.pop_front(count);
-            if let ([(first, _), ..], [.., (last, _)]) = (&gone[..], &gone[..]) {
-                let mut to = element_row(generation, &entry_row(*last)).to_vec();
-                to.push(0);
-                rows.delete_range(&element_row(generation, &entry_row(*first)), &to);
-            }
-            put_header(generation, header, rows);
-            for (id, fields) in &gone {
-                shift(c, entry_digest(*id, fields), 0);
-            }
-            entries(None, gone)
         }
         StreamSet {
             last,
@@ -587,18 +603,25 @@ impl Keyspace {
     /// Applies a stream's mutation to a stream that is there.
     pub(super) fn stream_change(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Option<()> {
         let (db, key) = m.key()?;
-        let (rows, limits) = (&mut fx.rows, self.limits);
-        let step = self.change(db, key, |entry| {
+        let limits = self.limits;
+        self.change(db, key, |entry| {
             let Value::Stream(c) = &mut entry.value else {
                 return None;
             };
-            step(c, m, rows, &limits)
-        })??;
-        fx.undo_element_by(key, |key| Undo::Stream {
-            db,
-            key,
-            step: Box::new(step),
-        });
-        Some(())
+
+            if let Mutation::StreamTrim { count, .. } = *m {
+                let trimmed = trim(c, count.try_into().ok()?, &mut fx.rows)?;
+                fx.record(db, key, Edit::StreamTrimmed(trimmed));
+                return Some(());
+            }
+
+            let step = step(c, m, &mut fx.rows, &limits)?;
+            fx.undo_element_by(key, |key| Undo::Stream {
+                db,
+                key,
+                step: Box::new(step),
+            });
+            Some(())
+        })?
     }
 }

@@ -156,6 +156,11 @@ impl Keyspace {
             .set(Table::Vocabulary as u8, version::NAME, Some(entry));
     }
 
+    /// Whether cluster version [`version::PARTIAL_WRITES`] is in force.
+    pub(super) fn has_partial_writes(&self) -> bool {
+        self.system.vocabulary() >= version::PARTIAL_WRITES
+    }
+
     /// Applies a change of a table; `None` where what is to be removed is not there.
     pub(super) fn system_set(
         &mut self,

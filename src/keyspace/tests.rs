@@ -266,7 +266,15 @@ impl Rows {
         expected.write(batch);
         let of_data = |row: &&[u8]| [super::rows::KEY, super::rows::ELEMENT].contains(&row[0]);
         let mut found = self.0.keys().map(|row| &**row).filter(of_data);
-        found.all(|row| expected.0.contains_key(row))
+        // A piece of a long string follows the row of its chunk.
+        let is_piece = |row: &[u8]| {
+            matches!(row, [super::rows::ELEMENT, .., 0..128] if row.len() == 14)
+                && expected.0.contains_key(&row[..13])
+        };
+        let deltas = self.0.keys().filter(|row| row[0] == super::deltas::DELTA);
+
+        found.all(|row| expected.0.contains_key(row) || is_piece(row))
+            && deltas.eq(&ks.delta_rows())
     }
 }
 
@@ -317,12 +325,20 @@ fn digests_undos_followers_and_loads_agree() {
         let mut leader = empty_in(layouts[seed as usize % 2]);
         let mut follower = empty_in(layouts[1 - seed as usize % 2]);
         let mut rows = Rows::default();
-        for _ in 0..60 {
+        for batch in 0..60 {
             let (digest, generation, bytes) = (leader.digest(), leader.next_gen(), leader.bytes());
             let mut fx = Effects::undoable();
             let mut log = Writer::default();
-            for _ in 0..rng.random_range(1..12) {
-                let m = random(&mut rng, &long);
+            for i in 0..rng.random_range(1..12) {
+                let m = if i == 0 && batch == seed / 2 {
+                    Mutation::SystemPut {
+                        table: system::Table::Vocabulary as u8,
+                        name: mutation::version::NAME,
+                        value: b"3 test",
+                    }
+                } else {
+                    random(&mut rng, &long)
+                };
                 let before = leader.digest();
                 match leader.apply(&m, &mut fx) {
                     Ok(()) => log.push(&m),

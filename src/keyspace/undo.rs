@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::types::{INLINE_MAX, Limits, List, Small, Str};
+use crate::types::{INLINE_MAX, Small, Str};
 
 use super::compact::record::Record;
+use super::edits::{ElementLog, KeyEdit};
 use super::entries::Contents;
-use super::lists::range_sum;
-use super::value::{Coll, Entry, Value};
-use super::{Db, Keyspace, digest, lazyfree, streams};
+use super::value::{Entry, Value};
+use super::{Db, Effects, Keyspace, lazyfree, streams, strings};
 
 /// Bytes of images in one batch. Further records are saved one by one, because a growing vector
 /// would need twice its size.
@@ -23,7 +23,7 @@ pub enum Key {
 }
 
 impl Key {
-    fn as_bytes(&self) -> &[u8] {
+    pub(super) fn as_bytes(&self) -> &[u8] {
         match self {
             Key::Short(key) => key.as_bytes(),
             Key::Long(key) => key,
@@ -63,7 +63,7 @@ pub enum Undo {
         to: Small,
         replaced: Option<Box<Entry>>,
     },
-    /// A long string held these bytes from `offset` on, and was `old_len` long.
+    /// A string held these bytes from `offset` on, and was `old_len` long.
     LongRange {
         db: u32,
         key: Small,
@@ -178,6 +178,7 @@ impl Undo {
 /// One step of the undo log. [`Undo`] is released and cannot gain variants, so new ones go here.
 pub(super) enum Step {
     Released(Undo),
+    Edit(KeyEdit),
     /// A key was created. Its name is the last `len` bytes of the images.
     Created {
         db: u32,
@@ -212,6 +213,7 @@ pub struct Undos {
     steps: Vec<Step>,
     /// The bytes that steps restore, end to end, so that a step needs no allocation of its own.
     images: Vec<u8>,
+    pub(super) elements: ElementLog,
     /// The large values in the steps.
     objects: u64,
     /// The last long key of a step.
@@ -230,7 +232,19 @@ impl Undos {
 
     /// How many steps there are.
     pub fn len(&self) -> usize {
-        self.steps.len()
+        self.steps.len() + self.elements.shared
+    }
+
+    /// The bytes of the steps, without the values that were moved into them.
+    pub(super) fn weight(&self) -> usize {
+        self.steps.len() * size_of::<Step>() + self.elements.bytes()
+    }
+
+    pub(super) fn last_edit(&mut self) -> Option<&mut KeyEdit> {
+        match self.steps.last_mut()? {
+            Step::Edit(edit) => Some(edit),
+            _ => None,
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -310,16 +324,21 @@ impl Keyspace {
 
     /// Takes back the last steps of a batch, so that the first `len` are left.
     pub fn undo_down_to(&mut self, undos: &mut Undos, len: usize) {
-        while undos.steps.len() > len
+        while undos.len() > len
             && let Some(step) = undos.steps.pop()
         {
             undos.objects -= step.objects();
-            self.undo_step(step, &mut undos.images);
+            self.undo_step(step, undos);
         }
     }
 
-    fn undo_step(&mut self, step: Step, images: &mut Vec<u8>) {
+    fn undo_step(&mut self, step: Step, undos: &mut Undos) {
+        let images = &mut undos.images;
         match step {
+            Step::Edit(edit) => {
+                let rest = self.undo_edit(edit, &mut undos.elements);
+                undos.steps.extend(rest.map(Step::Edit));
+            }
             Step::Released(step) => self.undo_one(step, images),
             Step::Created { db, len } => {
                 let start = images.len() - len;
@@ -388,18 +407,7 @@ impl Keyspace {
                 old_len,
             } => {
                 self.change(db, key.as_bytes(), |entry| {
-                    if let Value::Long(c) = &mut entry.value {
-                        let end = if c.data.len() > old_len {
-                            c.data.len()
-                        } else {
-                            offset + was.len()
-                        };
-                        let now = digest::chunks(&c.data.as_bytes(), offset, end);
-                        c.data.set_range(offset, &was);
-                        c.data.truncate(old_len);
-                        let then = digest::chunks(&c.data.as_bytes(), offset, end);
-                        c.sum = c.sum.wrapping_sub(now).wrapping_add(then);
-                    }
+                    strings::restore(&mut entry.value, offset, &was, old_len);
                 });
             }
             Undo::Expire { db, key, at } => self.set_expiry(db, key.as_bytes(), at),
@@ -429,19 +437,7 @@ impl Keyspace {
                 member,
                 was,
             } => {
-                let limits = self.limits;
-                self.change(db, key.as_bytes(), |entry| {
-                    let Value::Set(c) = &mut entry.value else {
-                        return;
-                    };
-                    if was {
-                        c.data.insert(&member, &limits);
-                        c.sum = c.sum.wrapping_add(digest::element(&[&member]));
-                    } else {
-                        c.data.remove(&member);
-                        c.sum = c.sum.wrapping_sub(digest::element(&[&member]));
-                    }
-                });
+                self.set_change(db, key.as_bytes(), &member, was, &mut Effects::default());
             }
             Undo::ZSetMember {
                 db,
@@ -449,19 +445,7 @@ impl Keyspace {
                 member,
                 was,
             } => {
-                let limits = self.limits;
-                self.change(db, key.as_bytes(), |entry| {
-                    let Value::ZSet(c) = &mut entry.value else {
-                        return;
-                    };
-                    let now = match was {
-                        Some(score) => c.data.insert(&member, score, &limits),
-                        None => c.data.remove(&member),
-                    };
-                    let element =
-                        |s: Option<f64>| s.map_or(0, |s| digest::zset_element(&member, s));
-                    c.sum = c.sum.wrapping_sub(element(now)).wrapping_add(element(was));
-                });
+                self.zset_change(db, key.as_bytes(), &member, was, &mut Effects::default());
             }
             Undo::Stream { db, key, step } => {
                 let limits = self.limits;
@@ -471,77 +455,50 @@ impl Keyspace {
                     }
                 });
             }
-            Undo::ListPushed { db, key, front } => self.change_list(db, &key, |c, limits| {
-                let at = end_of(&c.data, front);
-                let value = if front {
-                    c.data.pop_front(limits)
-                } else {
-                    c.data.pop_back(limits)
-                };
-                let pushed = value.map_or(0, |v| digest::list_element(at, &v));
-                c.sum = c.sum.wrapping_sub(pushed);
-            }),
+            Undo::ListPushed { db, key, front } => {
+                self.change_list(db, key.as_bytes(), |c, limits| c.pop(front, limits));
+            }
             Undo::ListPopped {
                 db,
                 key,
                 front,
                 values,
-            } => self.change_list(db, &key, |c, limits| {
+            } => {
                 for value in values.iter().rev() {
-                    if front {
-                        c.data.push_front(value, limits)
-                    } else {
-                        c.data.push_back(value, limits)
-                    }
-                    let at = end_of(&c.data, front);
-                    c.sum = c.sum.wrapping_add(digest::list_element(at, value));
+                    self.change_list(db, key.as_bytes(), |c, limits| {
+                        Some(c.push(front, value, limits))
+                    });
                 }
-            }),
+            }
             Undo::ListSet {
                 db,
                 key,
                 index,
                 was,
-            } => self.change_list(db, &key, |c, limits| {
-                let at = c.data.first_pos() + index as i64;
-                if let Some(now) = c.data.set(index, &was, limits) {
-                    c.sum = c
-                        .sum
-                        .wrapping_sub(digest::list_element(at, &now))
-                        .wrapping_add(digest::list_element(at, &was));
-                }
-            }),
+            } => {
+                self.change_list(db, key.as_bytes(), |c, limits| c.set(index, &was, limits));
+            }
             Undo::ListInserted {
                 db,
                 key,
                 index,
                 first_pos,
-            } => self.change_list(db, &key, |c, limits| {
-                // The positions of the elements on one side of it go back, those of the others stay.
-                let (len, low) = (c.data.len(), c.data.first_pos() != first_pos);
-                let moved = if low { 0..index + 1 } else { index..len };
-                let now = range_sum(&c.data, moved);
-                c.data.remove(index, limits);
-                c.data.set_first_pos(first_pos);
-                let moved = if low { 0..index } else { index..len - 1 };
-                let then = range_sum(&c.data, moved);
-                c.sum = c.sum.wrapping_sub(now).wrapping_add(then);
-            }),
+            } => {
+                self.change_list(db, key.as_bytes(), |c, limits| {
+                    c.remove_shifting(index, first_pos, limits)
+                });
+            }
             Undo::ListRemoved {
                 db,
                 key,
                 index,
                 was,
                 first_pos,
-            } => self.change_list(db, &key, |c, limits| {
-                let (len, low) = (c.data.len(), c.data.first_pos() != first_pos);
-                let now = range_sum(&c.data, if low { 0..index } else { index..len });
-                c.data.insert(index, &was, limits);
-                c.data.set_first_pos(first_pos);
-                let moved = if low { 0..index + 1 } else { index..len + 1 };
-                let then = range_sum(&c.data, moved);
-                c.sum = c.sum.wrapping_sub(now).wrapping_add(then);
-            }),
+            } => {
+                self.change_list(db, key.as_bytes(), |c, limits| {
+                    Some(c.insert_shifting(index, &was, first_pos, limits))
+                });
+            }
         }
     }
 
@@ -552,23 +509,5 @@ impl Keyspace {
             }
         });
         self.set_expiry(db, key.as_bytes(), expire_at);
-    }
-
-    fn change_list(&mut self, db: u32, key: &Key, f: impl FnOnce(&mut Coll<List>, &Limits)) {
-        let limits = self.limits;
-        self.change(db, key.as_bytes(), |entry| {
-            if let Value::List(c) = &mut entry.value {
-                f(c, &limits);
-            }
-        });
-    }
-}
-
-/// The position of a list's first or last element.
-fn end_of(list: &List, front: bool) -> i64 {
-    if front {
-        list.first_pos()
-    } else {
-        list.first_pos() + list.len() as i64 - 1
     }
 }

@@ -18,6 +18,7 @@ use crate::compact::record::Record;
 use crate::compact::slab::Item;
 use crate::compact::table::{CompactTable, Handle};
 use crate::compact::with_item;
+use crate::deltas::DELTA;
 use crate::keys::Layout;
 use crate::rows::{self, Kind};
 use crate::types::{Limits, Small, Table, hash_table, packed};
@@ -107,6 +108,7 @@ impl Load<'_> {
             database.install(&mut keyspace, db);
         }
 
+        self.read_deltas(&mut keyspace)?;
         super::check_digest(&keyspace, &self.recorded)?;
         Ok(keyspace)
     }
@@ -114,7 +116,7 @@ impl Load<'_> {
     /// A data set without keys, from the rows that belong to no key.
     fn read_metadata(&self) -> anyhow::Result<Keyspace> {
         let ranges: [(u8, Option<&[u8]>); 3] = [
-            (RESERVED + 1, Some(&[rows::ELEMENT])),
+            (RESERVED + 1, Some(&[DELTA])),
             (rows::ELEMENT + 1, Some(&[rows::KEY])),
             (rows::KEY + 1, None),
         ];
@@ -131,6 +133,19 @@ impl Load<'_> {
             &self.recorded,
             self.limits,
         )?)
+    }
+
+    /// Applies the delta rows, each key's as soon as they are complete.
+    fn read_deltas(&self, keyspace: &mut Keyspace) -> anyhow::Result<()> {
+        let mut part = Part::new(self.recorded.seed);
+        self.source
+            .scan(&[DELTA], Some(&[DELTA + 1]), &mut |key, value| {
+                part.row(key, value, self.access)?;
+                let complete = part.deltas.len() - 1;
+                super::apply_deltas(keyspace, part.deltas.drain(..complete))
+            })?;
+
+        Ok(super::apply_deltas(keyspace, part.deltas.into_iter())?)
     }
 
     fn key_ranges(&self) -> Vec<(&[u8], &[u8])> {

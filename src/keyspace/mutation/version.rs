@@ -8,11 +8,14 @@
 use pontoon_common::fault_injection::staged;
 
 /// The newest version that this build knows. Each has all kinds of the one before.
-const NEWEST: u32 = 2;
+const NEWEST: u32 = 3;
 /// The version that introduced expiry times for hash fields.
 pub const FIELD_EXPIRY: u32 = 2;
 /// The version that introduced pending stream entries without a consumer.
 pub const UNOWNED_PENDING: u32 = 2;
+/// The version from which a change to a part of a list or string stores and digests only that part.
+/// It adds no kind of mutation.
+pub const PARTIAL_WRITES: u32 = 3;
 /// The name of the entry that says which version is in force, in a table of its own beside the databases.
 pub const NAME: &[u8] = b"in force";
 /// A staged next version, for tests: COPY is new in it.

@@ -16,7 +16,7 @@ pub const CHUNK_MAX: usize = 8192;
 /// A run of elements with the position of the first.
 #[derive(Clone, Debug)]
 pub struct Chunk {
-    /// Position of the first element; the list keeps it.
+    /// The number of the first element, apart from the lag of the list, which maintains it.
     pub first: i64,
     len: u32,
     gap: u32,
@@ -25,9 +25,9 @@ pub struct Chunk {
 
 impl Chunk {
     /// A chunk of one element.
-    pub fn new(first: i64, value: &[u8]) -> Self {
+    pub fn new(value: &[u8]) -> Self {
         let mut chunk = Self {
-            first,
+            first: 0,
             len: 0,
             gap: 0,
             buf: Vec::new(),
@@ -52,11 +52,13 @@ impl Chunk {
     }
 
     /// Offset of the first element.
+    #[inline]
     pub fn start(&self) -> usize {
         self.gap as usize
     }
 
     /// Offset behind the last element.
+    #[inline]
     pub fn end(&self) -> usize {
         self.buf.len()
     }
@@ -127,6 +129,31 @@ impl Chunk {
         let (value, end) = self.get(at);
         let value = value.into();
         self.len -= 1;
+        self.remove_bytes(at, end);
+        value
+    }
+
+    /// Removes and returns `count` elements at one end, which are fewer than all.
+    pub fn take_end(&mut self, front: bool, count: usize) -> Self {
+        let bytes = if front {
+            self.start()..self.offset(count)
+        } else {
+            self.offset(self.len() - count)..self.end()
+        };
+        let taken = Self {
+            first: 0,
+            len: count as u32,
+            gap: 0,
+            buf: self.buf[bytes.clone()].to_vec(),
+        };
+
+        self.first += if front { count as i64 } else { 0 };
+        self.len -= taken.len;
+        self.remove_bytes(bytes.start, bytes.end);
+        taken
+    }
+
+    fn remove_bytes(&mut self, at: usize, end: usize) {
         if at == self.start() {
             self.gap = end as u32;
             // Moving no more than was taken before, so that taking costs O(1) on average.
@@ -136,20 +163,11 @@ impl Chunk {
         } else {
             packed::replace(&mut self.buf, at, end, b"");
         }
-        value
     }
 
     /// Cuts the chunk before element `k`; returns the upper part.
     pub fn split(&mut self, k: usize) -> Self {
-        let at = self.offset(k);
-        let upper = Self {
-            first: self.first + k as i64,
-            len: self.len - k as u32,
-            gap: 0,
-            buf: self.buf[at..].to_vec(),
-        };
-        self.buf.truncate(at);
-        self.len = k as u32;
+        let upper = self.take_end(false, self.len() - k);
         self.tighten();
         upper
     }

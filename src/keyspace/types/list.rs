@@ -1,13 +1,16 @@
 //! The value of a list key: a deque of chunks, each a run of elements in one vector.
 //!
-//! Every element has a *position*. Positions do not change when elements are pushed or popped at
-//! the ends, and an insertion or removal in the middle renumbers only the shorter side. The store
-//! keys elements by position, so the cost of a mutation is proportional to the change.
+//! The store keys each element by its *label*, which is normally a whole *position*. Labels do not
+//! change when elements are pushed or popped at the ends. In the middle, [`List::insert`] and
+//! [`List::remove`] renumber the shorter side, while the methods of `sparse` renumber nothing and
+//! leave holes and fractions, which `labels` stores.
 //!
-//! Invariants: element `i` has position `first_pos() + i`. No chunk is empty. A chunk is at most
-//! `CHUNK_MAX` bytes unless it holds a single element.
+//! Invariants: without stored labels, element `i` has position `first_pos() + i`. No chunk is
+//! empty. A chunk is at most `CHUNK_MAX` bytes unless it holds a single element.
 
+mod labels;
 mod record;
+mod sparse;
 
 use std::collections::VecDeque;
 
@@ -15,9 +18,13 @@ use super::chunk::{CHUNK_MAX, Chunk, entry_size};
 use super::size::alloc_size;
 use super::view::parse_int;
 use super::{Limits, packed};
+use labels::Labels;
+pub(crate) use labels::{Label, WHOLE};
 
 /// Two neighbours of no more than this together become one, bytes.
 const MERGE_MAX: usize = CHUNK_MAX / 2;
+/// This many chunks at an end are renumbered at once. See `List::lag`.
+const NEAR_END: usize = 16;
 /// Bytes of an empty listpack in Redis: its header and its end.
 const LISTPACK_EMPTY: usize = 7;
 /// A listpack that is bounded by its count is bounded by this too, bytes.
@@ -36,8 +43,14 @@ pub enum Shift {
 #[derive(Debug, Default)]
 pub struct List {
     chunks: VecDeque<Chunk>,
+    /// The number of the first element. Without stored labels, numbers are positions.
     first: i64,
     len: usize,
+    labels: Option<Box<Labels>>,
+    /// What has yet to be added to the numbers of the chunks from `lag_from` on. A series of
+    /// changes in the middle then renumbers only the chunks between them.
+    lag: i16,
+    lag_from: u32,
     /// Whether it is a quicklist: grown beyond a listpack, and not yet small again.
     quick: bool,
     /// Bytes of all elements as Redis's listpack holds them: what decides about the encoding.
@@ -53,6 +66,7 @@ impl Clone for List {
         Self {
             bytes: chunks.iter().map(Chunk::heap_bytes).sum(),
             chunks,
+            labels: self.labels.clone(),
             ..*self
         }
     }
@@ -74,16 +88,20 @@ impl List {
         self.len == 0
     }
 
-    /// The position of the first element; element `i` has position `first_pos() + i`.
+    /// The position of the first element. In a contiguous list, element `i` has position
+    /// `first_pos() + i`.
     pub fn first_pos(&self) -> i64 {
-        self.first
+        match self.len {
+            0 => self.first,
+            _ => (self.label(0) >> 64) as i64,
+        }
     }
 
-    /// Moves all positions so that the first is this one.
+    /// Makes the positions contiguous, starting with this one.
     pub fn set_first_pos(&mut self, first_pos: i64) {
-        let by = first_pos - self.first;
+        self.labels = None;
+        self.add_to_numbers(0..self.chunks.len(), first_pos - self.first);
         self.first = first_pos;
-        self.chunks.iter_mut().for_each(|chunk| chunk.first += by);
     }
 
     /// Element `i`.
@@ -93,18 +111,19 @@ impl List {
 
     /// Adds an element before all others; its position is one below the first.
     pub fn push_front(&mut self, value: &[u8], limits: &Limits) {
+        self.push_label(true);
         self.grow(value, limits);
         self.first -= 1;
         match self.chunks.front() {
             Some(chunk) if chunk.has_room(value) => {
                 self.edit(0, |chunk| chunk.insert(chunk.start(), value));
-                self.chunks[0].first = self.first;
+                self.chunks[0].first -= 1;
             }
             _ => {
                 if !self.chunks.is_empty() {
                     self.edit(0, Chunk::tighten);
                 }
-                self.insert_chunk(0, self.first, value);
+                self.insert_chunk(0, self.first, Chunk::new(value));
             }
         }
         self.added(value);
@@ -112,8 +131,17 @@ impl List {
 
     /// Adds an element behind all others; its position is one above the last.
     pub fn push_back(&mut self, value: &[u8], limits: &Limits) {
+        self.push_label(false);
         self.grow(value, limits);
         self.append(value);
+    }
+
+    #[inline]
+    fn push_label(&mut self, front: bool) {
+        let label = self.next_label(front);
+        if let Some(labels) = &mut self.labels {
+            labels.insert(if front { 0 } else { self.len }, label);
+        }
     }
 
     /// Adds an element at the end without changing the encoding.
@@ -129,7 +157,7 @@ impl List {
                     self.edit(self.chunks.len() - 1, Chunk::tighten);
                 }
                 let position = self.first + self.len as i64;
-                self.insert_chunk(self.chunks.len(), position, value);
+                self.insert_chunk(self.chunks.len(), position, Chunk::new(value));
             }
         }
         self.added(value);
@@ -137,20 +165,24 @@ impl List {
 
     /// Takes the first element; no other changes its position.
     pub fn pop_front(&mut self, limits: &Limits) -> Option<Box<[u8]>> {
-        let value = self.take(0, 0, self.len.checked_sub(1)?);
-        self.first += 1;
-        if let Some(chunk) = self.chunks.front_mut() {
-            chunk.first = self.first;
+        if self.is_empty() || self.labels.is_some() {
+            return Some(self.remove_labelled(0, limits)?.1);
         }
+
+        let value = self.take(0, 0, Shift::Front);
         self.shrink(limits);
         Some(value)
     }
 
     /// Takes the last element; no other changes its position.
     pub fn pop_back(&mut self, limits: &Limits) -> Option<Box<[u8]>> {
-        let left = self.len.checked_sub(1)?;
+        let last = self.len.checked_sub(1)?;
+        if self.labels.is_some() {
+            return Some(self.remove_labelled(last, limits)?.1);
+        }
+
         let c = self.chunks.len() - 1;
-        let value = self.take(c, self.chunks[c].len() - 1, left);
+        let value = self.take(c, self.chunks[c].len() - 1, Shift::Back);
         self.shrink(limits);
         Some(value)
     }
@@ -191,16 +223,26 @@ impl List {
     /// beyond the end.
     pub fn insert(&mut self, i: usize, value: &[u8], limits: &Limits) -> Shift {
         assert!(i <= self.len, "insertion at {i} of {}", self.len);
-        let shift = if i < self.len / 2 {
+        let shift = self.shorter_side(i);
+        self.make_contiguous();
+        self.insert_value(i, value, shift, limits);
+        shift
+    }
+
+    fn shorter_side(&self, i: usize) -> Shift {
+        if i < self.len / 2 {
             Shift::Front
         } else {
             Shift::Back
-        };
-        let Some((mut c, k)) = self.locate(i) else {
-            self.push_back(value, limits);
-            return shift;
-        };
+        }
+    }
+
+    fn insert_value(&mut self, i: usize, value: &[u8], shift: Shift, limits: &Limits) {
         self.grow(value, limits);
+        let Some((mut c, k)) = self.locate(i) else {
+            return self.append(value);
+        };
+
         if self.chunks[c].has_room(value) {
             self.edit(c, |chunk| chunk.insert(chunk.offset(k), value));
         } else if k == 0 && c > 0 && self.chunks[c - 1].has_room(value) {
@@ -217,35 +259,28 @@ impl List {
             } else if self.chunks[c].has_room(value) {
                 self.edit(c, |chunk| chunk.insert(chunk.start(), value));
             } else {
-                self.insert_chunk(c, 0, value);
+                self.insert_chunk(c, self.first + i as i64, Chunk::new(value));
             }
         }
+
         self.added(value);
-        if shift == Shift::Front {
-            self.first -= 1;
-        }
-        self.renumber(c, shift);
-        shift
+        self.renumber(c + 1, 1, shift);
     }
 
     /// Takes element `i` out. With `i < len / 2` the elements before it move one position up, else
     /// those after it move one down; which, is returned. `None` beyond the end.
     pub fn remove(&mut self, i: usize, limits: &Limits) -> Option<(Box<[u8]>, Shift)> {
+        let shift = self.shorter_side(i);
+        self.make_contiguous();
+        Some((self.remove_value(i, shift, limits)?, shift))
+    }
+
+    fn remove_value(&mut self, i: usize, shift: Shift, limits: &Limits) -> Option<Box<[u8]>> {
         let (c, k) = self.locate(i)?;
-        let shift = if i < self.len / 2 {
-            Shift::Front
-        } else {
-            Shift::Back
-        };
-        let value = self.take(c, k, self.len - 1);
-        if shift == Shift::Front {
-            self.first += 1;
-        }
-        let c = c.min(self.chunks.len().saturating_sub(1));
-        self.renumber(c, shift);
-        self.merge_around(c);
+        let value = self.take(c, k, shift);
+        self.merge_around(c.min(self.chunks.len().saturating_sub(1)));
         self.shrink(limits);
-        Some((value, shift))
+        Some(value)
     }
 
     /// All elements from element `i` on.
@@ -299,7 +334,8 @@ impl List {
 
     /// Heap bytes of all of it, beside the value itself.
     pub fn heap_bytes(&self) -> usize {
-        alloc_size(self.chunks.capacity() * size_of::<Chunk>()) + self.bytes
+        let labels = self.labels.as_deref().map_or(0, Labels::heap_bytes);
+        alloc_size(self.chunks.capacity() * size_of::<Chunk>()) + self.bytes + labels
     }
 
     /// The chunk of element `i`, and its number there.
@@ -307,9 +343,40 @@ impl List {
         if i >= self.len {
             return None;
         }
-        let position = self.first + i as i64;
-        let c = self.chunks.partition_point(|chunk| chunk.first <= position) - 1;
-        Some((c, (position - self.chunks[c].first) as usize))
+
+        let number = self.first + i as i64;
+        let mut low = 0;
+        let mut high = self.chunks.len();
+        if i == 0 {
+            high = 1;
+        } else if i == self.len - 1 {
+            low = high - 1;
+        }
+
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            if self.start(middle) <= number {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        Some((low, (number - self.start(low)) as usize))
+    }
+
+    /// The number of the first element of chunk `c`.
+    #[inline]
+    fn start(&self, c: usize) -> i64 {
+        self.chunks[c].first + self.lag_of(c)
+    }
+
+    #[inline]
+    fn lag_of(&self, c: usize) -> i64 {
+        i64::from(if c >= self.lag_from as usize {
+            self.lag
+        } else {
+            0
+        })
     }
 
     /// Changes a chunk and keeps count of its memory.
@@ -321,8 +388,10 @@ impl List {
         result
     }
 
-    fn insert_chunk(&mut self, c: usize, first: i64, value: &[u8]) {
-        let chunk = Chunk::new(first, value);
+    fn insert_chunk(&mut self, c: usize, start: i64, mut chunk: Chunk) {
+        self.lag_from += u32::from(c < self.lag_from as usize);
+        chunk.first = start - self.lag_of(c);
+
         self.bytes += chunk.heap_bytes();
         if self.chunks.capacity() == 0 {
             // Most lists are short: room for one, where a deque would make it for four.
@@ -331,15 +400,23 @@ impl List {
         self.chunks.insert(c, chunk);
     }
 
-    /// Takes element `k` of chunk `c`, and the chunk if that was all; `left` elements remain.
-    fn take(&mut self, c: usize, k: usize, left: usize) -> Box<[u8]> {
+    fn remove_chunk(&mut self, c: usize) -> Chunk {
+        let chunk = self.chunks.remove(c).expect("the chunk exists");
+        self.lag_from -= u32::from(c < self.lag_from as usize);
+        self.bytes -= chunk.heap_bytes();
+        shrink_deque(&mut self.chunks);
+        chunk
+    }
+
+    /// Removes element `k` of chunk `c`, and the chunk if it becomes empty.
+    fn take(&mut self, c: usize, k: usize, shift: Shift) -> Box<[u8]> {
         let value = self.edit(c, |chunk| chunk.remove(chunk.offset(k)));
         self.listpack_bytes -= listpack_size(&value);
-        self.len = left;
+        self.len -= 1;
+
+        self.renumber(c + 1, -1, shift);
         if self.chunks[c].len() == 0 {
-            let empty = self.chunks.remove(c).expect("it was just looked at");
-            self.bytes -= empty.heap_bytes();
-            self.shrink_deque();
+            self.remove_chunk(c);
         }
         value
     }
@@ -347,8 +424,7 @@ impl List {
     /// Cuts chunk `c` before its element `k`, which is neither the first nor beyond the last.
     fn split(&mut self, c: usize, k: usize) {
         let upper = self.edit(c, |chunk| chunk.split(k));
-        self.bytes += upper.heap_bytes();
-        self.chunks.insert(c + 1, upper);
+        self.insert_chunk(c + 1, self.start(c) + k as i64, upper);
     }
 
     /// Merges chunk `c` with a neighbour if both are small.
@@ -360,30 +436,44 @@ impl List {
             if self.chunks[lower].bytes() + self.chunks[lower + 1].bytes() > MERGE_MAX {
                 continue;
             }
-            let upper = self
-                .chunks
-                .remove(lower + 1)
-                .expect("it was just looked at");
-            self.bytes -= upper.heap_bytes();
+            let upper = self.remove_chunk(lower + 1);
             self.edit(lower, |chunk| chunk.append(&upper));
-            self.shrink_deque();
             return;
         }
     }
 
-    /// Sets the positions of the chunks anew, on one side of chunk `c` and around it.
-    fn renumber(&mut self, c: usize, shift: Shift) {
-        let (from, to) = match shift {
-            Shift::Front => (0, (c + 2).min(self.chunks.len())),
-            Shift::Back => (c.saturating_sub(1), self.chunks.len()),
-        };
-        let mut position = match self.chunks.get(from) {
-            Some(chunk) if from > 0 => chunk.first,
-            _ => self.first,
-        };
-        for chunk in self.chunks.range_mut(from..to) {
-            chunk.first = position;
-            position += chunk.len() as i64;
+    /// Renumbers one side after the chunk before chunk `next` has gained `by` elements.
+    fn renumber(&mut self, next: usize, by: i16, shift: Shift) {
+        let end = self.chunks.len();
+        if shift == Shift::Front {
+            self.first -= i64::from(by);
+            return self.add_to_numbers(0..next, -i64::from(by));
+        }
+        if end - next <= NEAR_END {
+            return self.add_to_numbers(next..end, by.into());
+        }
+
+        if self.lag.checked_add(by).is_none() {
+            self.move_lag(end);
+            self.lag = 0;
+        }
+        self.move_lag(next);
+        self.lag += by;
+    }
+
+    fn move_lag(&mut self, to: usize) {
+        let from = std::mem::replace(&mut self.lag_from, to as u32) as usize;
+        if from < to {
+            self.add_to_numbers(from..to, self.lag.into());
+        } else {
+            self.add_to_numbers(to..from, -i64::from(self.lag));
+        }
+    }
+
+    fn add_to_numbers(&mut self, chunks: std::ops::Range<usize>, by: i64) {
+        if by != 0 {
+            let chunks = self.chunks.range_mut(chunks);
+            chunks.for_each(|chunk| chunk.first += by);
         }
     }
 
@@ -413,11 +503,11 @@ impl List {
             self.quick = bytes > bytes_max || self.len > len_max / 2;
         }
     }
+}
 
-    fn shrink_deque(&mut self) {
-        if self.chunks.capacity() > 16 && self.chunks.len() < self.chunks.capacity() / 4 {
-            self.chunks.shrink_to(self.chunks.capacity() / 2);
-        }
+fn shrink_deque<T>(deque: &mut VecDeque<T>) {
+    if deque.capacity() > 16 && deque.len() < deque.capacity() / 4 {
+        deque.shrink_to(deque.capacity() / 2);
     }
 }
 
@@ -456,6 +546,7 @@ pub struct Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         self.left = self.left.checked_sub(1)?;
         let mut chunk = &self.list.chunks[self.chunk];
@@ -487,6 +578,7 @@ pub struct IterBack<'a> {
 impl<'a> Iterator for IterBack<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         self.left = self.left.checked_sub(1)?;
         let mut chunk = &self.list.chunks[self.chunk];

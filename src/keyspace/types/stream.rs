@@ -7,6 +7,7 @@
 
 mod claim_order;
 mod memory;
+mod trim;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use super::Limits;
 use super::size::reserve_class;
 pub(crate) use claim_order::{ClaimOrder, OrderedGroup, Place};
+pub(crate) use trim::Trimmed;
 
 /// An entry's id: milliseconds in the upper half, a sequence number in the lower.
 pub type Id = u128;
@@ -77,19 +79,6 @@ impl Chunk {
         }
         self.shrink();
         fields
-    }
-
-    /// Takes the first `n` entries out; how many bytes of fields those were.
-    fn drop_front(&mut self, n: usize) -> usize {
-        let bytes = self.start(n);
-        self.bytes.drain(..bytes);
-        self.ids.drain(..n);
-        self.ends.drain(..n);
-        for end in &mut self.ends {
-            *end -= bytes as u32;
-        }
-        self.shrink();
-        bytes
     }
 
     /// Whether another entry is to go into the next chunk.
@@ -268,26 +257,10 @@ impl Stream {
     }
 
     /// Takes the first `n` entries out, of which there are as many.
-    pub fn pop_front(&mut self, mut n: usize) -> Vec<(Id, Box<[u8]>)> {
-        let mut gone = Vec::with_capacity(n.min(self.len));
-        while let Some(mut first) = self.chunks.first_entry().filter(|_| n > 0) {
-            let chunk = first.get_mut();
-            let part = n.min(chunk.ids.len());
-            gone.extend(chunk.iter(0, part).map(|(id, fields)| (id, fields.into())));
-            let bytes = if part == chunk.ids.len() {
-                self.heap -= CHUNK_COST;
-                first.remove().bytes.len()
-            } else {
-                chunk.drop_front(part)
-            };
-            self.len -= part;
-            self.heap -= ENTRY_COST * part + bytes;
-            n -= part;
-        }
-        if let Some((first, last)) = gone.first().zip(gone.last()) {
-            self.set_in_stream(first.0..=last.0, false);
-        }
-        gone
+    pub fn pop_front(&mut self, n: usize) -> Vec<(Id, Box<[u8]>)> {
+        let trimmed = self.trim(n);
+        let entries = trimmed.iter();
+        entries.map(|(id, fields)| (id, fields.into())).collect()
     }
 
     /// How many of the first entries are beyond a bound. With `whole`, no more than so many, and only

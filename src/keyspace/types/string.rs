@@ -25,6 +25,9 @@ const GROWTH_SLOW_FROM: usize = 1024 * 1024;
 #[derive(Clone, Debug)]
 pub struct Str(Repr);
 
+/// Whether a long string's digest has one term per piece; see `strings`.
+type ByPiece = bool;
+
 #[derive(Clone, Debug)]
 enum Repr {
     Int(i64),
@@ -32,12 +35,12 @@ enum Repr {
         len: u8,
         bytes: [u8; INLINE_MAX],
     },
-    Boxed(Box<[u8]>),
+    Boxed(Box<[u8]>, ByPiece),
     /// Copied before it is changed, unless this is the last reference.
-    Shared(Arc<Vec<u8>>),
+    Shared(Arc<Vec<u8>>, ByPiece),
     // Boxed again, because a vector would make every value 32 bytes.
     #[allow(clippy::box_collection)]
-    Buffer(Box<Vec<u8>>),
+    Buffer(Box<Vec<u8>>, ByPiece),
 }
 
 impl Str {
@@ -64,23 +67,23 @@ impl Str {
                 bytes: inline,
             }
         } else if bytes.len() < SHARED_MIN {
-            Repr::Boxed(bytes.into())
+            Repr::Boxed(bytes.into(), false)
         } else {
-            Repr::Shared(Arc::new(bytes.to_vec()))
+            Repr::Shared(Arc::new(bytes.to_vec()), false)
         })
     }
 
     /// The bytes of a large value that was never changed in place.
     pub fn shared(&self) -> Option<&Arc<Vec<u8>>> {
         match &self.0 {
-            Repr::Shared(bytes) => Some(bytes),
+            Repr::Shared(bytes, _) => Some(bytes),
             _ => None,
         }
     }
 
     /// A value that counts as changed in place, as SETRANGE and SETBIT make them: always "raw".
     pub fn buffer(bytes: Vec<u8>) -> Self {
-        Self(Repr::Buffer(Box::new(bytes)))
+        Self(Repr::Buffer(Box::new(bytes), false))
     }
 
     /// Whether the value was changed in place.
@@ -92,7 +95,7 @@ impl Str {
     #[inline]
     pub(crate) fn prefetch(&self) {
         const LEN_MAX: usize = 512;
-        if let Repr::Boxed(bytes) = &self.0 {
+        if let Repr::Boxed(bytes, _) = &self.0 {
             prefetch(&bytes[..bytes.len().min(LEN_MAX)]);
         }
     }
@@ -102,7 +105,7 @@ impl Str {
         const CACHE_LINE: usize = 64;
         const LINES_MAX: usize = 8;
         match &self.0 {
-            Repr::Boxed(bytes) => {
+            Repr::Boxed(bytes, _) => {
                 let lines = bytes.iter().step_by(CACHE_LINE).take(LINES_MAX);
                 // The value need not start at a line, so its end may be in one more.
                 lines
@@ -118,9 +121,9 @@ impl Str {
         match &self.0 {
             Repr::Int(int) => View::int(*int),
             Repr::Inline { len, bytes } => View::Bytes(&bytes[..usize::from(*len)]),
-            Repr::Boxed(bytes) => View::Bytes(bytes),
-            Repr::Shared(bytes) => View::Bytes(bytes),
-            Repr::Buffer(bytes) => View::Bytes(bytes),
+            Repr::Boxed(bytes, _) => View::Bytes(bytes),
+            Repr::Shared(bytes, _) => View::Bytes(bytes),
+            Repr::Buffer(bytes, _) => View::Bytes(bytes),
         }
     }
 
@@ -137,9 +140,9 @@ impl Str {
         match &self.0 {
             Repr::Int(int) => View::int(*int).len(),
             Repr::Inline { len, .. } => usize::from(*len),
-            Repr::Boxed(bytes) => bytes.len(),
-            Repr::Shared(bytes) => bytes.len(),
-            Repr::Buffer(bytes) => bytes.len(),
+            Repr::Boxed(bytes, _) => bytes.len(),
+            Repr::Shared(bytes, _) => bytes.len(),
+            Repr::Buffer(bytes, _) => bytes.len(),
         }
     }
 
@@ -153,8 +156,8 @@ impl Str {
         match &self.0 {
             Repr::Int(_) => "int",
             Repr::Inline { .. } => "embstr",
-            Repr::Boxed(bytes) if bytes.len() <= EMBSTR_MAX => "embstr",
-            Repr::Boxed(_) | Repr::Shared(_) | Repr::Buffer(_) => "raw",
+            Repr::Boxed(bytes, _) if bytes.len() <= EMBSTR_MAX => "embstr",
+            Repr::Boxed(..) | Repr::Shared(..) | Repr::Buffer(..) => "raw",
         }
     }
 
@@ -181,7 +184,7 @@ impl Str {
     /// nothing is allocated. Says whether it did.
     pub fn overwrite(&mut self, bytes: &[u8]) -> bool {
         match &mut self.0 {
-            Repr::Boxed(own) if own.len() == bytes.len() => {
+            Repr::Boxed(own, _) if own.len() == bytes.len() => {
                 own.copy_from_slice(bytes);
                 true
             }
@@ -191,7 +194,7 @@ impl Str {
 
     /// Whether [`Str::overwrite`] would do it.
     pub fn takes(&self, bytes: &[u8]) -> bool {
-        matches!(&self.0, Repr::Boxed(own) if own.len() == bytes.len())
+        matches!(&self.0, Repr::Boxed(own, _) if own.len() == bytes.len())
     }
 
     /// Cuts the value to `len` bytes; does nothing if it is no longer.
@@ -208,9 +211,9 @@ impl Str {
     /// The bytes, owned.
     pub fn into_boxed(self) -> Box<[u8]> {
         match self.0 {
-            Repr::Boxed(bytes) => bytes,
-            Repr::Shared(bytes) => Arc::unwrap_or_clone(bytes).into_boxed_slice(),
-            Repr::Buffer(bytes) => bytes.into_boxed_slice(),
+            Repr::Boxed(bytes, _) => bytes,
+            Repr::Shared(bytes, _) => Arc::unwrap_or_clone(bytes).into_boxed_slice(),
+            Repr::Buffer(bytes, _) => bytes.into_boxed_slice(),
             other => Str(other).as_bytes().to_boxed(),
         }
     }
@@ -219,21 +222,36 @@ impl Str {
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Int(_) | Repr::Inline { .. } => 0,
-            Repr::Boxed(bytes) => alloc_size(bytes.len()),
-            Repr::Shared(bytes) => alloc_size(bytes.len()),
-            Repr::Buffer(bytes) => alloc_size(size_of::<Vec<u8>>()) + vec_bytes(bytes),
+            Repr::Boxed(bytes, _) => alloc_size(bytes.len()),
+            Repr::Shared(bytes, _) => alloc_size(bytes.len()),
+            Repr::Buffer(bytes, _) => alloc_size(size_of::<Vec<u8>>()) + vec_bytes(bytes),
+        }
+    }
+
+    pub(crate) fn is_digested_by_piece(&self) -> bool {
+        matches!(
+            self.0,
+            Repr::Boxed(_, true) | Repr::Shared(_, true) | Repr::Buffer(_, true)
+        )
+    }
+
+    /// Marks a long string. The mark survives changes in place and cloning.
+    pub(crate) fn set_digested_by_piece(&mut self) {
+        if let Repr::Boxed(_, mark) | Repr::Shared(_, mark) | Repr::Buffer(_, mark) = &mut self.0 {
+            *mark = true;
         }
     }
 
     fn buffer_mut(&mut self) -> &mut Vec<u8> {
-        if !matches!(self.0, Repr::Buffer(_)) {
+        if !matches!(self.0, Repr::Buffer(..)) {
+            let by_piece = self.is_digested_by_piece();
             let bytes = std::mem::replace(self, Self::from_int(0))
                 .into_boxed()
                 .into_vec();
-            self.0 = Repr::Buffer(Box::new(bytes));
+            self.0 = Repr::Buffer(Box::new(bytes), by_piece);
         }
         match &mut self.0 {
-            Repr::Buffer(bytes) => bytes,
+            Repr::Buffer(bytes, _) => bytes,
             _ => unreachable!("it was just made a buffer"),
         }
     }

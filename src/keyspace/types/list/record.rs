@@ -10,10 +10,10 @@ const RELOCATE_STEP: usize = 64 * 1024;
 
 impl List {
     /// Appends the list's image. Returns false, and appends nothing, unless the list is a listpack
-    /// whose image has at most `max_len` bytes.
+    /// with contiguous positions whose image has at most `max_len` bytes.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
         // An element takes at most twice as much in a listpack as in the image.
-        if self.quick || self.listpack_bytes / 2 > max_len {
+        if self.quick || self.labels.is_some() || self.listpack_bytes / 2 > max_len {
             return false;
         }
 

@@ -22,10 +22,10 @@ impl List {
     }
 
     /// Whether everything that is kept beside the elements agrees with them.
-    fn check(&self) {
+    pub(crate) fn check(&self) {
         let mut position = self.first;
-        for chunk in &self.chunks {
-            assert_eq!(chunk.first, position);
+        for (c, chunk) in self.chunks.iter().enumerate() {
+            assert_eq!(self.start(c), position);
             assert!(chunk.len() > 0);
             assert!(
                 chunk.end() <= CHUNK_MAX || chunk.len() == 1,

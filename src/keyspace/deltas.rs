@@ -1,0 +1,371 @@
+//! Delta rows: changes to a string that is stored in its key's row, without rewriting that row.
+//!
+//! A delta row is `D`, the slot, the escaped key, two zeros and an index. Indexes below 128 hold a
+//! piece of the string, and 128 holds its expiry time. They override the key's row, and a piece can
+//! extend the string. Delta rows sort like their keys' rows, so a reader merges the two in one
+//! pass. They exist from cluster version 3, and do not affect the digest.
+//!
+//! Invariant: [`Index`] lists exactly the delta rows that exist. They are deleted whenever their
+//! key's row is written or deleted.
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+use pontoon_common::write_batch::WriteBatch;
+
+use super::edits::Edit;
+use super::rows::{self, Kind};
+use super::strings::{PIECE_LEN, piece};
+use super::value::{STR_ROW_MAX, Value};
+use super::{Effects, Keys, Keyspace};
+use crate::mutation::Mutation;
+use crate::mutation::codec::put_u64;
+use crate::types::{Keyed, Small, Str, Table};
+
+/// The first byte of a delta row.
+pub const DELTA: u8 = b'D';
+/// The index of the row that holds the expiry time.
+const EXPIRY: usize = STR_ROW_MAX / PIECE_LEN;
+/// A string of up to this many bytes is rewritten with its expiry time, because its entry in the
+/// index would add more than a few percent to its memory.
+const REWRITTEN_LEN_MAX: usize = 2048;
+/// A longer key gets no delta rows, because each row and the index repeat it.
+const KEY_LEN_MAX: usize = 512;
+
+type RowKey = SmallVec<[u8; 64]>;
+
+/// The indexes of one key's delta rows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RowSet([u64; 3]);
+
+impl RowSet {
+    fn insert(&mut self, index: usize) {
+        self.0[index / 64] |= 1 << (index % 64);
+    }
+
+    fn iter(self) -> impl Iterator<Item = usize> {
+        (0..=EXPIRY).filter(move |index| self.0[index / 64] >> (index % 64) & 1 == 1)
+    }
+
+    fn is_empty(self) -> bool {
+        self == RowSet::default()
+    }
+}
+
+struct Listed {
+    key: Small,
+    rows: RowSet,
+}
+
+impl Keyed for Listed {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
+/// The keys of one slot that have delta rows.
+#[derive(Default)]
+pub(crate) struct Index {
+    keys: Table<Listed>,
+    /// Heap bytes of the keys' names.
+    name_bytes: usize,
+}
+
+impl Index {
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.keys.heap_bytes() + self.name_bytes
+    }
+}
+
+impl Keyspace {
+    /// Writes the row that holds a key's new expiry time.
+    pub(super) fn put_expiry_row(&mut self, db: u32, key: &[u8], fx: &mut Effects) {
+        let slot = self.dbs[db as usize].slot;
+        let Some(stored) = self.key(db, key) else {
+            return;
+        };
+        let Some(string) = stored.string().filter(|string| string.len() <= STR_ROW_MAX) else {
+            return rows::put_key(slot, &stored.to_entry(), &mut fx.rows);
+        };
+
+        let is_delta = string.len() > REWRITTEN_LEN_MAX || !self.deltas(db, key).is_empty();
+        if !is_delta || key.len() > KEY_LEN_MAX || !self.has_partial_writes() {
+            return rows::put_string(slot, key, &string, stored.expire_at(), &mut fx.rows);
+        }
+
+        let at = stored.expire_at().to_be_bytes();
+        fx.rows.put(&row_key(slot, key, EXPIRY), &at);
+        self.note_deltas(db, key, EXPIRY..EXPIRY + 1, fx);
+    }
+
+    /// Lists delta rows that were just written.
+    pub(super) fn note_deltas(&mut self, db: u32, key: &[u8], new: Range<usize>, fx: &mut Effects) {
+        if new.is_empty() {
+            return;
+        }
+
+        let was = self.deltas(db, key);
+        let mut rows = was;
+        new.for_each(|index| rows.insert(index));
+
+        if rows != was {
+            self.set_deltas(db, key, rows);
+            fx.record(db, key, Edit::Deltas(was));
+        }
+    }
+
+    /// Deletes the delta rows of the keys that a mutation has just replaced or deleted.
+    #[inline]
+    pub(super) fn delete_stale_deltas(&mut self, m: &Mutation<'_>, fx: &mut Effects) {
+        if self.deltas_by_slot.is_empty() {
+            return;
+        }
+
+        match *m {
+            Mutation::StrSet { db, key, .. } | Mutation::Del { db, key } => {
+                self.delete_deltas(db, key, fx);
+            }
+            Mutation::Rename { db, key, to_db, to } => {
+                self.delete_deltas(db, key, fx);
+                self.delete_deltas(to_db, to, fx);
+            }
+            Mutation::Copy { to_db, to, .. } => self.delete_deltas(to_db, to, fx),
+            Mutation::FlushDb { db } if self.delta_index(db).is_some() => {
+                let slot = self.dbs[db as usize].slot;
+                fx.rows
+                    .delete_range(&slot_prefix(slot), &slot_prefix(slot + 1));
+
+                let was = std::mem::take(self.delta_index_mut(db));
+                fx.record(db, b"", Edit::DeltaIndex(Box::new(was)));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn delete_deltas(&mut self, db: u32, key: &[u8], fx: &mut Effects) {
+        let was = self.deltas(db, key);
+        if was.is_empty() {
+            return;
+        }
+
+        let slot = self.dbs[db as usize].slot;
+        if was.iter().count() >= rows::RANGE_DELETE_MIN {
+            let end = row_key(slot, key, EXPIRY + 1);
+            fx.rows.delete_range(&row_key(slot, key, 0), &end);
+        } else {
+            for index in was.iter() {
+                fx.rows.delete(&row_key(slot, key, index));
+            }
+        }
+
+        self.set_deltas(db, key, RowSet::default());
+        fx.record(db, key, Edit::Deltas(was));
+    }
+
+    fn deltas(&self, db: u32, key: &[u8]) -> RowSet {
+        let index = self.delta_index(db);
+        let listed = index.and_then(|index| index.keys.find(self.seed.hash(key), key));
+        listed.map_or_else(RowSet::default, |listed| listed.rows)
+    }
+
+    pub(super) fn set_deltas(&mut self, db: u32, key: &[u8], rows: RowSet) {
+        let seed = self.seed;
+        let hash = seed.hash(key);
+        let index = self.delta_index_mut(db);
+
+        let old = if rows.is_empty() {
+            index.keys.remove(hash, key)
+        } else {
+            let key = Small::new(key);
+            index.name_bytes += key.heap_bytes();
+            index.keys.insert(hash, Listed { key, rows }, &seed)
+        };
+        index.name_bytes -= old.map_or(0, |old| old.key.heap_bytes());
+
+        if index.keys.is_empty() {
+            *index = Index::default();
+        }
+    }
+
+    /// A database's index, unless it is empty.
+    fn delta_index(&self, db: u32) -> Option<&Index> {
+        let index = self.deltas_by_slot.get(self.dbs[db as usize].slot as usize);
+        index.filter(|index| !index.keys.is_empty())
+    }
+
+    pub(super) fn delta_index_mut(&mut self, db: u32) -> &mut Index {
+        let slot = self.dbs[db as usize].slot as usize;
+        if slot >= self.deltas_by_slot.len() {
+            self.deltas_by_slot.resize_with(slot + 1, Index::default);
+        }
+        &mut self.deltas_by_slot[slot]
+    }
+
+    /// Heap bytes of all indexes.
+    pub(super) fn delta_bytes(&self) -> u64 {
+        let indexes = self.deltas_by_slot.iter();
+        indexes.map(|index| index.heap_bytes() as u64).sum()
+    }
+
+    /// The keys of all delta rows that the indexes list.
+    #[cfg(test)]
+    pub(crate) fn delta_rows(&self) -> std::collections::BTreeSet<Box<[u8]>> {
+        let mut rows = std::collections::BTreeSet::new();
+        for (slot, index) in (0..).zip(&self.deltas_by_slot) {
+            for listed in index.keys.iter() {
+                let row = |index| row_key(slot, &listed.key, index)[..].into();
+                rows.extend(listed.rows.iter().map(row));
+            }
+        }
+        rows
+    }
+}
+
+/// Writes the delta rows of some pieces of a string. Returns false, and writes nothing, if the
+/// key's row should be rewritten instead.
+pub(super) fn put_pieces(
+    slot: u32,
+    key: &[u8],
+    string: &[u8],
+    pieces: &Range<usize>,
+    rows: &mut WriteBatch,
+) -> bool {
+    let bytes = pieces.len() * (key.len() + PIECE_LEN);
+    if key.len() > KEY_LEN_MAX || bytes > key.len() + string.len() / 2 {
+        return false;
+    }
+
+    for number in pieces.clone() {
+        rows.put(&row_key(slot, key, number), piece(string, number));
+    }
+    true
+}
+
+fn slot_prefix(slot: u32) -> RowKey {
+    let mut row = RowKey::from_slice(&[DELTA]);
+    row.extend_from_slice(&slot.to_be_bytes());
+    row
+}
+
+fn row_key(slot: u32, key: &[u8], index: usize) -> RowKey {
+    let mut row = slot_prefix(slot);
+    for part in key.split_inclusive(|byte| *byte == 0) {
+        row.extend_from_slice(part);
+        if part.ends_with(&[0]) {
+            row.push(0xff);
+        }
+    }
+    row.extend_from_slice(&[0, 0, index as u8]);
+    row
+}
+
+/// Consecutive delta rows of one key, as read from the store.
+#[derive(Debug)]
+pub struct KeyDeltas {
+    /// The key of a delta row, without its index.
+    prefix: Vec<u8>,
+    key_row: Box<[u8]>,
+    pieces: Vec<(usize, Box<[u8]>)>,
+    expire_at: Option<u64>,
+}
+
+impl KeyDeltas {
+    /// Starts with a key's first delta row. Returns `None` if the row is malformed.
+    pub fn new(row: &[u8], value: &[u8]) -> Option<KeyDeltas> {
+        let (_, prefix) = row.split_last()?;
+        let (slot, escaped) = prefix.strip_prefix(&[DELTA])?.split_first_chunk()?;
+
+        let mut escaped = escaped.strip_suffix(&[0, 0])?.iter();
+        let mut key = Vec::new();
+        while let Some(&byte) = escaped.next() {
+            if byte == 0 && escaped.next() != Some(&0xff) {
+                return None;
+            }
+            key.push(byte);
+        }
+
+        let mut deltas = KeyDeltas {
+            prefix: prefix.to_vec(),
+            key_row: rows::key_row(u32::from_be_bytes(*slot), &key),
+            pieces: Vec::new(),
+            expire_at: None,
+        };
+        deltas.add(row, value).then_some(deltas)
+    }
+
+    /// Adds a row, unless it is malformed or belongs to another key.
+    pub fn add(&mut self, row: &[u8], value: &[u8]) -> bool {
+        let Some(&[index]) = row.strip_prefix(&self.prefix[..]) else {
+            return false;
+        };
+
+        match (usize::from(index), value.try_into()) {
+            (EXPIRY, Ok(at)) => self.expire_at = Some(u64::from_be_bytes(at)),
+            (index @ ..EXPIRY, _) if value.len() <= PIECE_LEN => {
+                self.pieces.push((index, value.into()));
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// The key of the row that these override.
+    pub fn key_row(&self) -> &[u8] {
+        &self.key_row
+    }
+
+    /// The value of the key's row with the deltas applied. Returns `None` if it holds no string.
+    pub fn merge(&self, row_value: &[u8]) -> Option<Vec<u8>> {
+        let (expire_at, Kind::Str(string)) = rows::read_key(row_value)? else {
+            return None;
+        };
+
+        let mut merged = row_value[..1].to_vec();
+        put_u64(&mut merged, self.expire_at.unwrap_or(expire_at));
+        self.append_patched(string, &mut merged);
+        Some(merged)
+    }
+
+    fn append_patched(&self, string: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
+        out.extend_from_slice(string);
+
+        for (number, piece) in &self.pieces {
+            let at = start + number * PIECE_LEN;
+            out.resize(out.len().max(at + piece.len()), 0);
+            out[at..at + piece.len()].copy_from_slice(piece);
+        }
+    }
+
+    /// Applies the deltas to a key that was loaded from its row. Returns `None` if it is absent or
+    /// no string.
+    pub(crate) fn load_into(&self, ks: &mut Keyspace) -> Option<()> {
+        let (slot, key) = self.key_row[1..].split_first_chunk()?;
+        let slot = u32::from_be_bytes(*slot);
+        let db = ks.dbs.iter().position(|db| db.slot == slot)? as u32;
+
+        ks.change(db, key, |entry| {
+            let Value::Str(string) = &mut entry.value else {
+                return None;
+            };
+            if !self.pieces.is_empty() {
+                let mut patched = Vec::new();
+                self.append_patched(&string.as_bytes(), &mut patched);
+                *string = Str::plain(&patched);
+            }
+            Some(())
+        })??;
+
+        let mut rows = ks.deltas(db, key);
+        self.pieces
+            .iter()
+            .for_each(|(index, _)| rows.insert(*index));
+        if let Some(at) = self.expire_at {
+            ks.set_expiry(db, key, at);
+            rows.insert(EXPIRY);
+        }
+        ks.set_deltas(db, key, rows);
+        Some(())
+    }
+}

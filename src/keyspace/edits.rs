@@ -1,0 +1,233 @@
+//! Undo steps for changes to a part of a value, beside those of [`Undo`](super::Undo).
+//!
+//! One command can change millions of elements. Consecutive changes to one key's short elements
+//! therefore share a step, and their before-images lie end to end in an [`ElementLog`].
+//!
+//! Invariant: undoing restores the data, the labels and the digest exactly.
+
+use super::deltas::{Index, RowSet};
+use super::undo::{Key, Step};
+use super::value::Value;
+use super::{Effects, Keyspace, streams};
+use crate::types::List;
+use crate::types::list::Label;
+use crate::types::stream::Trimmed;
+
+/// The longest name or value that is copied into the log, in bytes. A longer one is moved into a
+/// step of its own.
+const LOGGED_LEN_MAX: usize = 128;
+/// Removed data of more bytes than this is freed in the background.
+const FREED_HERE_MAX: usize = 64 * 1024;
+
+/// The inverse of a change to one key.
+pub(crate) enum Edit {
+    /// The last `count` records of the [`ElementLog`].
+    Elements {
+        count: usize,
+    },
+    ListInserted {
+        index: usize,
+    },
+    ListRemoved {
+        place: ListPlace,
+        value: Box<[u8]>,
+    },
+    ListRelabelled {
+        from: usize,
+        was: Vec<Label>,
+    },
+    /// These elements were at one end, and the list had this sum.
+    ListTrimmed {
+        front: bool,
+        taken: Box<List>,
+        sum: u64,
+    },
+    StreamTrimmed(Trimmed),
+    /// The key had these delta rows.
+    Deltas(RowSet),
+    /// The database had these delta rows before it was flushed.
+    DeltaIndex(Box<Index>),
+}
+
+pub(crate) struct KeyEdit {
+    pub db: u32,
+    pub key: Key,
+    pub edit: Edit,
+}
+
+/// A list element's index and label, encoded.
+pub(crate) type ListPlace = [u8; 24];
+
+pub(crate) fn list_place(index: usize, label: Label) -> ListPlace {
+    let mut place = [0; 24];
+    place[..8].copy_from_slice(&(index as u64).to_le_bytes());
+    place[8..].copy_from_slice(&label.to_le_bytes());
+    place
+}
+
+/// The before-images of elements: for each, its name, its old value and their two lengths.
+///
+/// A name is a field, a member or a [`ListPlace`]. The value of a sorted set's member is its score.
+#[derive(Default)]
+pub(crate) struct ElementLog {
+    bytes: Vec<u8>,
+    /// The records that share a step with the record before them.
+    pub shared: usize,
+}
+
+/// In place of a value's length: the element did not exist.
+const ABSENT: u8 = u8::MAX;
+
+impl ElementLog {
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
+impl Effects {
+    /// Keeps an edit for the undo. If nothing will be undone, it is freed.
+    pub(super) fn record(&mut self, db: u32, key: &[u8], edit: Edit) {
+        if let Some(undo) = &mut self.undo {
+            let key = undo.key(key);
+            return undo.push_step(Step::Edit(KeyEdit { db, key, edit }));
+        }
+
+        let bytes = match &edit {
+            Edit::ListTrimmed { taken, .. } => taken.heap_bytes(),
+            Edit::StreamTrimmed(trimmed) => trimmed.bytes(),
+            Edit::DeltaIndex(index) => index.heap_bytes(),
+            _ => 0,
+        };
+        if bytes > FREED_HERE_MAX {
+            self.garbage.push(Box::new(edit), 0);
+        }
+    }
+
+    /// Logs an element's old value for the undo. Returns false if it is too long for the log.
+    pub(super) fn log_element(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        name: &[u8],
+        was: Option<&[u8]>,
+    ) -> bool {
+        let Some(undo) = &mut self.undo else {
+            return true;
+        };
+        let value = was.unwrap_or_default();
+        if name.len().max(value.len()) > LOGGED_LEN_MAX {
+            return false;
+        }
+
+        let log = &mut undo.elements.bytes;
+        log.extend_from_slice(name);
+        log.extend_from_slice(value);
+        log.extend_from_slice(&[name.len() as u8, was.map_or(ABSENT, |was| was.len() as u8)]);
+
+        if let Some(last) = undo.last_edit()
+            && let Edit::Elements { count } = &mut last.edit
+            && last.db == db
+            && last.key.as_bytes() == key
+        {
+            *count += 1;
+            undo.elements.shared += 1;
+        } else {
+            self.record(db, key, Edit::Elements { count: 1 });
+        }
+        true
+    }
+}
+
+impl Keyspace {
+    /// Undoes one change. Returns the rest of a step that holds more than one.
+    pub(super) fn undo_edit(&mut self, step: KeyEdit, log: &mut ElementLog) -> Option<KeyEdit> {
+        let db = step.db;
+        let key = step.key.as_bytes();
+
+        match step.edit {
+            Edit::Elements { count } => {
+                self.undo_logged(db, key, log);
+                if count > 1 {
+                    log.shared -= 1;
+                    let edit = Edit::Elements { count: count - 1 };
+                    return Some(KeyEdit { edit, ..step });
+                }
+            }
+            Edit::ListInserted { index } => {
+                self.change_list(db, key, |c, limits| c.remove(index, limits));
+            }
+            Edit::ListRemoved { place, value } => {
+                self.restore_element(db, key, &place, Some(&value));
+            }
+            Edit::ListRelabelled { from, was } => {
+                self.change_list(db, key, |c, _| {
+                    c.relabel(from..from + was.len(), was.into_iter());
+                    Some(())
+                });
+            }
+            Edit::ListTrimmed { front, taken, sum } => {
+                self.change_list(db, key, |c, _| {
+                    c.data.put_back(front, *taken);
+                    c.sum = sum;
+                    Some(())
+                });
+            }
+            Edit::StreamTrimmed(trimmed) => {
+                let limits = self.limits;
+                self.change(db, key, |entry| {
+                    if let Value::Stream(c) = &mut entry.value {
+                        streams::untrim(c, trimmed, &limits);
+                    }
+                });
+            }
+            Edit::Deltas(was) => self.set_deltas(db, key, was),
+            Edit::DeltaIndex(was) => *self.delta_index_mut(db) = *was,
+        }
+        None
+    }
+
+    /// Undoes and removes the last record of the log.
+    fn undo_logged(&mut self, db: u32, key: &[u8], log: &mut ElementLog) {
+        let (rest, &[name_len, value_len]) =
+            log.bytes.split_last_chunk().expect("a record is left");
+        let value_len = (value_len != ABSENT).then_some(usize::from(value_len));
+        let (rest, value) = rest.split_at(rest.len() - value_len.unwrap_or(0));
+        let (rest, name) = rest.split_at(rest.len() - usize::from(name_len));
+
+        self.restore_element(db, key, name, value_len.map(|_| value));
+        log.bytes.truncate(rest.len());
+    }
+
+    /// Gives an element its old value, or removes it for `None`. See [`ElementLog`].
+    pub(super) fn restore_element(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        name: &[u8],
+        was: Option<&[u8]>,
+    ) -> Option<()> {
+        let limits = self.limits;
+        let mut unused = Effects::default();
+
+        match self.entry(db, key)?.value {
+            Value::Hash(_) => {
+                self.change_hash(db, key, |c| Some(c.set_field(name, was, &limits)))?;
+                Some(())
+            }
+            Value::Set(_) => self.set_change(db, key, name, was.is_some(), &mut unused),
+            Value::ZSet(_) => {
+                let score = was.and_then(|score| score.try_into().ok());
+                self.zset_change(db, key, name, score.map(f64::from_le_bytes), &mut unused)
+            }
+            _ => self.change_list(db, key, |c, limits| {
+                let (index, label) = name.split_first_chunk()?;
+                let label = Label::from_le_bytes(label.try_into().ok()?);
+                c.insert(u64::from_le_bytes(*index) as usize, label, was?, limits);
+                Some(())
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,495 @@
+//! Tests of changes to a part of a list or string: their results against plain models, through
+//! undo, reloading and the change to cluster version 3, and the bytes that they cost.
+
+use std::collections::BTreeMap;
+
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::mutation::{Mutation, version};
+use crate::system::Table;
+use crate::tests::{Rows, empty_in};
+use crate::types::List;
+use crate::{Effects, Keyspace, Layout, Value};
+
+const KEY: &[u8] = b"k";
+
+/// A primary, its store, and a standby that has the other layout and is often reloaded.
+struct Service {
+    primary: Keyspace,
+    standby: Keyspace,
+    rows: Rows,
+}
+
+impl Service {
+    fn new(seed: u64, cluster_version: u32) -> Service {
+        let layouts = [Layout::Compact, Layout::Classic];
+        let mut service = Service {
+            primary: empty_in(layouts[seed as usize % 2]),
+            standby: empty_in(layouts[1 - seed as usize % 2]),
+            rows: Rows::default(),
+        };
+        service.standby.limits.list_max_listpack_size = 3;
+        service.raise_version(cluster_version);
+        service
+    }
+
+    fn raise_version(&mut self, to: u32) {
+        self.commit(&[Mutation::SystemPut {
+            table: Table::Vocabulary as u8,
+            name: version::NAME,
+            value: version::entry(to).as_bytes(),
+        }]);
+    }
+
+    /// Applies a batch everywhere, and returns the bytes of its rows and undo steps.
+    fn commit(&mut self, batch: &[Mutation<'_>]) -> usize {
+        let mut fx = Effects::undoable();
+        let mut standby = Effects::default();
+        for m in batch {
+            self.primary.apply(m, &mut fx).unwrap();
+            self.standby.apply(m, &mut standby).unwrap();
+        }
+        assert_eq!(self.primary.digest(), self.standby.digest());
+        assert!(fx.rows.iter().eq(standby.rows.iter()));
+
+        let weight = fx.weight();
+        self.rows.write(fx.rows);
+        weight
+    }
+
+    /// Applies a batch on the primary, and undoes it one mutation at a time.
+    fn roll_back(&mut self, batch: &[Mutation<'_>]) {
+        let generation = self.primary.next_gen();
+        let mut fx = Effects::undoable();
+        let mut savepoints = Vec::new();
+        for m in batch {
+            savepoints.push((fx.undo.as_ref().unwrap().len(), self.primary.digest()));
+            self.primary.apply(m, &mut fx).unwrap();
+        }
+
+        for (steps, digest) in savepoints.into_iter().rev() {
+            self.primary.undo_down_to(fx.undo.as_mut().unwrap(), steps);
+            assert_eq!(self.primary.digest(), digest);
+        }
+        self.primary.set_next_gen(generation);
+    }
+
+    fn reload_standby(&mut self) {
+        assert_eq!(self.primary.digest(), self.primary.digest_slow());
+        assert!(self.rows.hold_only(&self.primary));
+        self.standby = self.rows.load(&self.standby);
+    }
+
+    fn list(&self) -> &List {
+        match &self.primary.entry(0, KEY).unwrap().value {
+            Value::List(c) => &c.data,
+            _ => panic!("not a list"),
+        }
+    }
+}
+
+fn push(front: bool, value: &[u8]) -> Mutation<'_> {
+    Mutation::ListPush {
+        db: 0,
+        key: KEY,
+        front,
+        value,
+    }
+}
+
+fn pop(front: bool, count: usize) -> Mutation<'static> {
+    Mutation::ListPop {
+        db: 0,
+        key: KEY,
+        front,
+        count: count as u64,
+    }
+}
+
+fn insert(index: usize, value: &[u8]) -> Mutation<'_> {
+    Mutation::ListInsert {
+        db: 0,
+        key: KEY,
+        index: index as u64,
+        value,
+    }
+}
+
+fn remove(index: usize) -> Mutation<'static> {
+    Mutation::ListRemove {
+        db: 0,
+        key: KEY,
+        index: index as u64,
+    }
+}
+
+fn set<'a>(key: &'a [u8], value: &'a [u8]) -> Mutation<'a> {
+    Mutation::StrSet {
+        db: 0,
+        key,
+        value,
+        expire_at: 0,
+    }
+}
+
+fn write<'a>(key: &'a [u8], offset: usize, bytes: &'a [u8]) -> Mutation<'a> {
+    Mutation::StrRange {
+        db: 0,
+        key,
+        offset: offset as u64,
+        bytes,
+    }
+}
+
+/// Random bytes with long runs of zeros.
+fn noise() -> Vec<u8> {
+    let mut rng = SmallRng::seed_from_u64(0);
+    let byte = |i: usize| {
+        if (i / 700).is_multiple_of(3) {
+            0
+        } else {
+            rng.random()
+        }
+    };
+    (0..100_000).map(byte).collect()
+}
+
+fn slice<'a>(rng: &mut SmallRng, noise: &'a [u8], lens: &[usize]) -> &'a [u8] {
+    &noise[rng.random_range(0..50_000)..][..*lens.choose(rng).unwrap()]
+}
+
+/// Changes the model, and returns the same change as a mutation.
+fn change_list<'a>(
+    rng: &mut SmallRng,
+    kind: u32,
+    model: &mut Vec<&'a [u8]>,
+    value: &'a [u8],
+) -> Mutation<'a> {
+    let len = model.len();
+    let index = rng.random_range(0..len.max(1));
+    let front = rng.random();
+
+    match if len == 0 { 0 } else { kind } {
+        0 => {
+            model.insert(if front { 0 } else { len }, value);
+            push(front, value)
+        }
+        1..=4 => {
+            let index = [index + usize::from(front), len / 2, len / 3, 1][kind as usize - 1];
+            model.insert(index, value);
+            insert(index, value)
+        }
+        5 => {
+            model[index] = value;
+            Mutation::ListSet {
+                db: 0,
+                key: KEY,
+                index: index as u64,
+                value,
+            }
+        }
+        6 => {
+            let count = if rng.random_ratio(1, 40) {
+                index + 1
+            } else {
+                len.min(1 + index % 2)
+            };
+            model.drain(if front { 0..count } else { len - count..len });
+            pop(front, count)
+        }
+        _ => {
+            model.remove(index);
+            remove(index)
+        }
+    }
+}
+
+#[test]
+fn lists_match_a_model_through_undo_reload_and_upgrade() {
+    let noise = noise();
+    for seed in 0..18 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut service = Service::new(seed, 2);
+        let mut model = Vec::new();
+        let lens: &[usize] = [&[0, 3][..], &[5, 200], &[5, 5, 900, 9000]][seed as usize % 3];
+
+        for round in 0..50 {
+            if round == 3 {
+                service.raise_version(3);
+            }
+
+            // A batch mostly repeats one kind of change, which uses up the room between labels.
+            let usual = rng.random_range(0..9);
+            let mut changed = model.clone();
+            let mut batch = Vec::new();
+            for _ in 0..rng.random_range(1..if seed < 6 { 12 } else { 200 }) {
+                let kind = if rng.random_ratio(1, 50) {
+                    rng.random_range(0..9)
+                } else {
+                    usual
+                };
+                let value = slice(&mut rng, &noise, lens);
+                batch.push(change_list(&mut rng, kind, &mut changed, value));
+            }
+
+            service.roll_back(&batch);
+            if rng.random_ratio(3, 4) {
+                service.commit(&batch);
+                model = changed;
+            }
+            if round % 4 == 1 {
+                service.reload_standby();
+            }
+
+            if !model.is_empty() {
+                let list = service.list();
+                list.check();
+                assert!(list.iter().eq(model.iter().copied()), "seed {seed}");
+                assert!(
+                    list.labels_from(0).is_sorted_by(|a, b| a < b),
+                    "seed {seed}"
+                );
+                assert!(round >= 3 || list.is_contiguous(), "seed {seed}");
+            }
+        }
+    }
+}
+
+type Strings = BTreeMap<&'static [u8], (Vec<u8>, u64)>;
+
+/// Names whose order changes if zeros are not escaped.
+const NAMES: [&[u8]; 4] = [b"", b"\0", b"\0\0\x01", b"\0\xff"];
+
+fn change_string<'a>(rng: &mut SmallRng, model: &mut Strings, noise: &'a [u8]) -> Mutation<'a> {
+    let db = 0;
+    let key = *NAMES.choose(rng).unwrap();
+    let to = *NAMES.choose(rng).unwrap();
+
+    match (rng.random_range(0..40), model.get(key).cloned()) {
+        (0..3, _) => {
+            let value = slice(rng, noise, &[200, 300, 3000, 12_000, 16_384, 40_000]);
+            model.insert(key, (value.into(), 0));
+            set(key, value)
+        }
+        (3, Some(_)) => {
+            model.remove(key);
+            Mutation::Del { db, key }
+        }
+        (4, Some(value)) if key != to => {
+            model.remove(key);
+            model.insert(to, value);
+            Mutation::Rename {
+                db,
+                key,
+                to_db: db,
+                to,
+            }
+        }
+        (5, Some(value)) if key != to => {
+            model.insert(to, value);
+            Mutation::Copy {
+                db,
+                key,
+                to_db: db,
+                to,
+            }
+        }
+        (6, _) if key == to => {
+            model.clear();
+            Mutation::FlushDb { db }
+        }
+        (7..13, Some((string, _))) => {
+            let at = rng.random_range(0..3);
+            model.insert(key, (string, at));
+            Mutation::Expire { db, key, at }
+        }
+        (kind, _) => {
+            let (string, _) = model.entry(key).or_default();
+            let bytes = slice(
+                rng,
+                noise,
+                if kind == 13 {
+                    &[35_000]
+                } else {
+                    &[0, 1, 9, 128, 2000]
+                },
+            );
+            let offset = match kind {
+                14 => string.len() + 33_000,
+                15..20 => string.len(),
+                _ => rng.random_range(0..string.len() + 300),
+            };
+
+            string.resize(string.len().max(offset + bytes.len()), 0);
+            string[offset..][..bytes.len()].copy_from_slice(bytes);
+            write(key, offset, bytes)
+        }
+    }
+}
+
+#[test]
+fn strings_match_a_model_through_undo_reload_and_upgrade() {
+    let noise = noise();
+    for seed in 0..30 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let mut service = Service::new(seed, 2);
+        service.commit(&[Mutation::SwapDb {
+            a: 0,
+            b: rng.random_range(0..2),
+        }]);
+        let mut model = Strings::new();
+
+        for round in 0..30 {
+            if round == 8 {
+                assert!(service.primary.delta_rows().is_empty());
+                service.raise_version(3);
+            }
+
+            let mut changed = model.clone();
+            let batch: Vec<_> = (0..10)
+                .map(|_| change_string(&mut rng, &mut changed, &noise))
+                .collect();
+            service.roll_back(&batch);
+            if rng.random_ratio(3, 4) {
+                service.commit(&batch);
+                model = changed;
+            }
+            service.reload_standby();
+
+            for key in NAMES {
+                let found = service.standby.entry(0, key);
+                let found =
+                    found.map(|e| (e.value.as_str().unwrap().as_bytes().to_vec(), e.expire_at));
+                assert!(found.as_ref() == model.get(key), "seed {seed}, {key:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_change_to_a_long_list_costs_few_bytes() {
+    const CHANGES: usize = 3000;
+    const VALUE: &[u8] = &[7; 20];
+    type Pattern = fn(usize) -> Mutation<'static>;
+
+    // The last two halve one gap again and again, so they have to relabel.
+    let patterns: [(Pattern, usize); 6] = [
+        (|i| remove(1000 + i * 7 % 5000), 100),
+        (|_| insert(5000, VALUE), 200),
+        (|i| insert(5000 + i, VALUE), 200),
+        (|i| insert(i * 7919 % 10_000, VALUE), 200),
+        (|i| insert(5000 + i / 2, VALUE), 2000),
+        (|i| insert(1 + i / 2, VALUE), 2000),
+    ];
+    for (n, (pattern, bytes_max)) in patterns.into_iter().enumerate() {
+        let mut service = Service::new(0, 3);
+        service.commit(&vec![push(false, VALUE); 10_000]);
+
+        let batch: Vec<_> = (0..CHANGES).map(pattern).collect();
+        service.roll_back(&batch);
+        let bytes = service.commit(&batch) / CHANGES;
+        assert!(bytes <= bytes_max, "pattern {n}: {bytes} bytes per change");
+
+        assert!(service.commit(&[pop(true, 2000), pop(false, 4000)]) < 400);
+        service.reload_standby();
+    }
+}
+
+#[test]
+fn removing_many_elements_frees_memory() {
+    let mut service = Service::new(0, 3);
+    service.commit(&vec![push(false, &[7; 20]); 100_000]);
+    let before = service.primary.bytes();
+
+    // More removals than `List::lag` can count.
+    let mut rng = SmallRng::seed_from_u64(0);
+    let places = (1..99_999).rev().filter(|_| rng.random_ratio(3, 5));
+    service.commit(&places.map(remove).collect::<Vec<_>>());
+
+    service.list().check();
+    let after = service.primary.bytes();
+    assert!(after < before * 3 / 4, "{before} bytes, then {after}");
+}
+
+#[test]
+fn a_change_to_a_string_costs_few_bytes() {
+    for len in [12_000, 1_000_000] {
+        let mut service = Service::new(0, 3);
+        service.commit(&[set(KEY, &vec![7; len])]);
+
+        let expire = |at| Mutation::Expire {
+            db: 0,
+            key: KEY,
+            at,
+        };
+        for m in [
+            expire(5),
+            expire(0),
+            write(KEY, 5000, b"x"),
+            write(KEY, len, b"x"),
+        ] {
+            let bytes = service.commit(&[m]);
+            assert!(bytes < 400, "{len}: {m:?} costs {bytes} bytes");
+        }
+    }
+}
+
+#[test]
+fn changes_that_share_a_step_are_undone_one_by_one() {
+    let members: Vec<_> = (0..200).map(|n| vec![b'm'; n]).collect();
+    let add = |member| Mutation::ZSetAdd {
+        db: 0,
+        key: KEY,
+        member,
+        score: 1.5,
+    };
+    let delete = |member| Mutation::ZSetDel {
+        db: 0,
+        key: KEY,
+        member,
+    };
+
+    let members = members.iter().map(Vec::as_slice);
+    let batch: Vec<_> = members
+        .clone()
+        .map(add)
+        .chain(members.map(delete))
+        .collect();
+    Service::new(0, 3).roll_back(&batch);
+}
+
+#[test]
+fn a_stream_is_trimmed_by_any_count() {
+    for count in [0, 1, 33, 80, 100] {
+        let mut service = Service::new(0, 3);
+        let add = |id| Mutation::StreamAdd {
+            db: 0,
+            key: KEY,
+            id,
+            fields: b"fields",
+        };
+        service.commit(&(1..=100).map(add).collect::<Vec<_>>());
+
+        let trim = [Mutation::StreamTrim {
+            db: 0,
+            key: KEY,
+            count,
+        }];
+        service.roll_back(&trim);
+        assert!(service.commit(&trim) < 300);
+        service.reload_standby();
+    }
+}
+
+#[test]
+fn long_elements_keep_the_digest_of_earlier_releases() {
+    let noise = noise();
+    for len in [0, 247, 248, 2039, 2040, 16_384, 100_000] {
+        let value = &noise[..len];
+        let input = [&[1, 0, 0, 0, b'f'][..], &(len as u32).to_le_bytes(), value].concat();
+        let expected = xxhash_rust::xxh3::xxh3_64(&input);
+        assert_eq!(crate::digest::element(&[b"f", value]), expected);
+    }
+}

@@ -1,0 +1,69 @@
+//! Chooses the label of an element that is inserted into a list.
+//!
+//! A new label lies between those of its neighbours. If there is no room, the smallest range
+//! around them that is sparse enough is spread evenly first. That rewrites O(log n) elements per
+//! insertion on average in the worst order of insertions, and none in the usual ones.
+//!
+//! Invariant: the choice depends only on the list's labels. Every node must make the same one, so
+//! any change here needs a new cluster version.
+
+use std::ops::Range;
+
+use crate::types::List;
+use crate::types::list::{Label, WHOLE};
+
+/// The distance between elements that are inserted in a row at one place. It leaves room for eight
+/// million of them, and for forty halvings between any two.
+const STRIDE: Label = 1 << 40;
+/// Spreading n elements leaves at least n times this distance between them.
+const SPREAD_MIN: Label = 1 << 16;
+
+/// The label for a new element `index`, or `None` if its neighbours leave no room.
+pub(super) fn label_for(list: &List, index: usize) -> Option<Label> {
+    if index == 0 || index == list.len() {
+        return Some(list.next_label(index == 0));
+    }
+
+    let mut labels = list.labels_from(index.saturating_sub(2));
+    let before_lower = if index >= 2 { labels.next() } else { None };
+    let lower = labels.next()?;
+    let upper = labels.next()?;
+    let half = 1 << ((upper - lower) / 2).checked_ilog2()?;
+
+    // The denser side is where the last insertions went, so the next ones need room on the other.
+    let gap_below = before_lower.map_or(WHOLE, |label| (lower - label).min(WHOLE));
+    let gap_above = labels
+        .next()
+        .map_or(WHOLE, |label| (label - upper).min(WHOLE));
+    Some(match gap_below.cmp(&gap_above) {
+        std::cmp::Ordering::Less => lower + STRIDE.min(half),
+        std::cmp::Ordering::Greater => upper - STRIDE.min(half),
+        std::cmp::Ordering::Equal => lower + half,
+    })
+}
+
+/// The elements to relabel so that there is room at `index`, and their new labels.
+pub(super) fn spread(
+    list: &List,
+    index: usize,
+) -> (Range<usize>, impl Iterator<Item = Label> + use<>) {
+    let mut radius = 1;
+    loop {
+        let range = index.saturating_sub(radius)..list.len().min(index + radius);
+        let count = range.len() as Label;
+
+        // There is unlimited room beyond an end.
+        let lower = match range.start {
+            0 => list.label(0) - count * WHOLE,
+            start => list.label(start - 1),
+        };
+        let upper = list.labels_from(range.end).next();
+        let upper = upper.unwrap_or_else(|| list.label(range.end - 1) + count * WHOLE);
+
+        let step = (upper - lower) / (count + 1);
+        if step >= count * SPREAD_MIN {
+            return (range, (1..=count).map(move |n| lower + n * step));
+        }
+        radius *= 2;
+    }
+}

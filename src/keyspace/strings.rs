@@ -1,0 +1,289 @@
+//! Applies and undoes writes to a range of a string, and defines a long string's rows.
+//!
+//! Rows under a long string's generation, in their order:
+//!
+//! - an empty name: the marker of a string whose digest has one term per piece, not per chunk
+//! - a chunk's number → its 16 KiB
+//! - a chunk's number, a piece's number → 128 bytes that override those of the chunk
+//!
+//! A row omits its trailing zeros, and bytes that no row covers are zeros.
+//!
+//! Invariants: markers and pieces are written only from cluster version 3. A string has the marker
+//! if it became long under that version, so older data keeps its digest.
+
+use std::ops::Range;
+
+use pontoon_common::write_batch::WriteBatch;
+
+use super::undo::Undo;
+use super::value::{Coll, STR_ROW_MAX, Value};
+use super::{Effects, Keys, Keyspace, deltas, digest, rows};
+use crate::types::{Small, Str};
+
+/// The unit in which a part of a string is stored and digested, in bytes.
+pub(crate) const PIECE_LEN: usize = 128;
+const CHUNK_PIECES: usize = STR_ROW_MAX / PIECE_LEN;
+/// A string of up to this many bytes is replaced as a whole when a part of it changes.
+const REPLACED_LEN_MAX: usize = 2 * PIECE_LEN;
+
+/// The numbers of the pieces that hold a range of bytes.
+pub(crate) fn pieces_of(range: Range<usize>) -> Range<usize> {
+    if range.is_empty() {
+        return 0..0;
+    }
+    range.start / PIECE_LEN..range.end.div_ceil(PIECE_LEN)
+}
+
+/// The bytes of a piece. The last one can be short.
+pub(crate) fn piece(bytes: &[u8], number: usize) -> &[u8] {
+    let rest = &bytes[number * PIECE_LEN..];
+    &rest[..rest.len().min(PIECE_LEN)]
+}
+
+impl Keyspace {
+    /// A long string under a new generation. Its bytes before `zeros` are known to be zero.
+    pub(super) fn long_string(&mut self, mut string: Str, zeros: usize) -> Value {
+        let mut from = 0;
+        if self.has_partial_writes() {
+            string.set_digested_by_piece();
+            from = zeros;
+        }
+
+        let mut c = Coll::new(self.new_generation(), string);
+        c.sum = digest::string_range(&c.data, from..c.data.len());
+        Value::Long(Box::new(c))
+    }
+
+    /// Writes into a string in place. Returns `None`, with nothing changed, if the key must be
+    /// replaced instead: it is absent, no string, very short, or about to become long.
+    pub(super) fn write_in_place(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        offset: usize,
+        bytes: &[u8],
+        fx: &mut Effects,
+    ) -> Option<()> {
+        let end = offset.checked_add(bytes.len())?;
+        let partial_writes = self.has_partial_writes();
+        let slot = self.dbs[db as usize].slot;
+
+        let old_len = self.key(db, key)?.string()?.len();
+        if old_len <= REPLACED_LEN_MAX || (old_len <= STR_ROW_MAX && end > STR_ROW_MAX) {
+            return None;
+        }
+
+        let (was, delta_pieces) = self.change(db, key, |entry| {
+            let string = entry.value.as_str()?;
+            let overwritten = offset.min(old_len)..end.min(old_len);
+            let was = fx
+                .undo
+                .as_ref()
+                .map(|_| string.as_bytes()[overwritten].into());
+
+            // The last piece gives a short string's length, even if the write itself is empty.
+            let from = if end > old_len {
+                offset.min(end - 1)
+            } else {
+                offset
+            };
+            let pieces = pieces_of(from..end);
+
+            match &mut entry.value {
+                Value::Long(c) => {
+                    c.write(offset, bytes);
+                    c.put_rows(offset..end, old_len, partial_writes, &mut fx.rows);
+                    if end <= old_len {
+                        return Some((was, None));
+                    }
+                }
+                Value::Str(string) => {
+                    string.set_range(offset, bytes);
+                    let string = string.as_bytes();
+                    if partial_writes
+                        && deltas::put_pieces(slot, key, &string, &pieces, &mut fx.rows)
+                    {
+                        return Some((was, Some(pieces)));
+                    }
+                }
+                _ => return None,
+            }
+
+            rows::put_key(slot, entry, &mut fx.rows);
+            Some((was, None))
+        })??;
+
+        match delta_pieces {
+            Some(pieces) => self.note_deltas(db, key, pieces, fx),
+            None => self.delete_deltas(db, key, fx),
+        }
+        fx.undo_by(|| Undo::LongRange {
+            db,
+            key: Small::new(key),
+            offset: offset.min(old_len),
+            was: was.unwrap_or_default(),
+            old_len,
+        });
+        Some(())
+    }
+}
+
+/// Reverses a write in place: the string had `old_len` bytes, and `was` from `offset` on.
+pub(super) fn restore(value: &mut Value, offset: usize, was: &[u8], old_len: usize) {
+    match value {
+        Value::Long(c) => {
+            c.write(offset, was);
+
+            let appended = old_len..c.data.len();
+            let before = digest::string_range(&c.data, appended.clone());
+            c.data.truncate(old_len);
+            c.replace_term(before, digest::string_range(&c.data, appended));
+        }
+        Value::Str(string) => {
+            string.set_range(offset, was);
+            // An earlier step may need `Str::overwrite`, which refuses a buffer.
+            *string = Str::plain(&string.as_bytes()[..old_len]);
+        }
+        _ => {}
+    }
+}
+
+impl Coll<Str> {
+    /// Writes bytes and updates the sum.
+    fn write(&mut self, offset: usize, bytes: &[u8]) {
+        // The zeros that fill a gap change a chunk's digest, but not a piece's.
+        let from = if self.data.is_digested_by_piece() {
+            offset
+        } else {
+            offset.min(self.data.len())
+        };
+        let changed = from..offset + bytes.len();
+
+        let before = digest::string_range(&self.data, changed.clone());
+        self.data.set_range(offset, bytes);
+        self.replace_term(before, digest::string_range(&self.data, changed));
+    }
+
+    /// Writes the rows of a range that was just written.
+    fn put_rows(&self, range: Range<usize>, old_len: usize, by_piece: bool, rows: &mut WriteBatch) {
+        let bytes = self.data.as_bytes();
+        if !by_piece {
+            let from = range.start.min(old_len);
+            return rows::put_chunks(self.generation, &bytes, from, range.end, rows);
+        }
+
+        let chunks = range.start.div_ceil(STR_ROW_MAX)..range.end / STR_ROW_MAX;
+        let mut covered = range.end..range.end;
+        if !chunks.is_empty() {
+            covered = chunks.start * STR_ROW_MAX..chunks.end * STR_ROW_MAX;
+            if covered.start < old_len {
+                // Older pieces would override the new chunks.
+                let row = |n: usize| rows::element_row(self.generation, &(n as u32).to_be_bytes());
+                rows.delete_range(&row(chunks.start), &row(chunks.end));
+            }
+            rows::put_chunks(self.generation, &bytes, covered.start, covered.end, rows);
+        }
+
+        let head = pieces_of(range.start..covered.start);
+        for number in head.chain(pieces_of(covered.end..range.end)) {
+            let mut name = [(number % CHUNK_PIECES) as u8; 5];
+            name[..4].copy_from_slice(&((number / CHUNK_PIECES) as u32).to_be_bytes());
+
+            let piece = piece(&bytes, number);
+            rows::put_element(
+                self.generation,
+                &name,
+                &piece[..rows::trimmed_len(piece)],
+                rows,
+            );
+        }
+    }
+}
+
+/// The bytes of a long string that a chunk's or a piece's row covers; `None` if it is malformed.
+fn extent(name: &[u8], value: &[u8]) -> Option<Range<usize>> {
+    let (chunk, piece) = name.split_first_chunk()?;
+    let start = u32::from_be_bytes(*chunk) as usize * STR_ROW_MAX;
+
+    let extent = match *piece {
+        [] => start..start + STR_ROW_MAX,
+        [piece] if usize::from(piece) < CHUNK_PIECES => {
+            let start = start + usize::from(piece) * PIECE_LEN;
+            start..start + PIECE_LEN
+        }
+        _ => return None,
+    };
+    (value.len() <= extent.len()).then_some(extent)
+}
+
+/// Adds a row, in the order of the rows, to a long string that has its full length and started as
+/// zeros. Returns `None` if the row is malformed.
+pub(super) fn load_row(string: &mut Str, name: &[u8], value: &[u8]) -> Option<()> {
+    if name.is_empty() {
+        string.set_digested_by_piece();
+        return Some(());
+    }
+
+    let extent = extent(name, value)?;
+    let end = extent.start + value.len();
+    let zeros = extent.end.min(string.len()).checked_sub(end)?;
+
+    string.set_range(extent.start, value);
+    if extent.len() == PIECE_LEN {
+        string.set_range(end, &[0; PIECE_LEN][..zeros]);
+    }
+    Some(())
+}
+
+/// Assembles a long string's chunks from its rows, for readers that do not load the whole string.
+#[derive(Debug, Default)]
+pub struct ChunkReader {
+    digested_by_piece: bool,
+    current: Option<Chunk>,
+}
+
+/// A chunk of a long string, without its trailing zeros.
+#[derive(Debug)]
+pub struct Chunk {
+    /// The offset of its first byte in the string.
+    pub start: usize,
+    pub bytes: Vec<u8>,
+}
+
+/// A row that cannot belong to a long string.
+#[derive(Debug, thiserror::Error)]
+#[error("a row of a long string is malformed")]
+pub struct MalformedRow;
+
+impl ChunkReader {
+    /// Takes the next row, and returns the previous chunk if the row starts another.
+    pub fn row(&mut self, name: &[u8], value: &[u8]) -> Result<Option<Chunk>, MalformedRow> {
+        if name.is_empty() {
+            self.digested_by_piece = true;
+            return Ok(None);
+        }
+
+        let extent = extent(name, value).ok_or(MalformedRow)?;
+        let at = extent.start % STR_ROW_MAX;
+        let start = extent.start - at;
+        let complete = self.current.take_if(|chunk| chunk.start != start);
+
+        let bytes = Vec::new();
+        let bytes = &mut self.current.get_or_insert(Chunk { start, bytes }).bytes;
+        bytes.resize(bytes.len().max(at + value.len()), 0);
+        let end = bytes.len().min(at + extent.len());
+        bytes[at..end].fill(0);
+        bytes[at..at + value.len()].copy_from_slice(value);
+        Ok(complete)
+    }
+
+    /// Returns the last chunk, after the last row.
+    pub fn finish(&mut self) -> Option<Chunk> {
+        self.current.take()
+    }
+
+    /// Whether the string's sum is that of [`digest::pieces`], and not of [`digest::chunks`].
+    pub fn is_digested_by_piece(&self) -> bool {
+        self.digested_by_piece
+    }
+}

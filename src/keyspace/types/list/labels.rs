@@ -1,0 +1,324 @@
+//! The labels of a list whose positions are not contiguous, as a compressed sequence.
+//!
+//! Evenly spaced labels form a run, which takes a few bytes however long it is. A block holds a
+//! few encoded runs and is rewritten as a whole.
+//!
+//! Invariants: no block or run is empty, and `finger` is a block's number and first index, or
+//! `(0, 0)`. Only the sequence of labels has a meaning: its division differs between nodes.
+
+use std::collections::VecDeque;
+
+use smallvec::{SmallVec, smallvec};
+
+use crate::types::size::alloc_size;
+
+/// An element's place in the order of its list: its position in the upper half, and a fraction in
+/// the lower half.
+pub(crate) type Label = i128;
+
+/// The distance between two neighbouring positions.
+pub(crate) const WHOLE: Label = 1 << 64;
+
+const BLOCK_RUNS_MAX: usize = 16;
+/// Two neighbouring blocks of at most this many bytes together are merged.
+const MERGE_BYTES_MAX: usize = 48;
+
+type Runs = SmallVec<[Run; BLOCK_RUNS_MAX + 4]>;
+type Encoded = SmallVec<[u8; 256]>;
+
+#[derive(Debug, Clone, Copy)]
+struct Run {
+    first: Label,
+    step: Label,
+    len: usize,
+}
+
+impl Run {
+    fn at(&self, i: usize) -> Label {
+        self.first + self.step * i as Label
+    }
+
+    fn last(&self) -> Label {
+        self.at(self.len - 1)
+    }
+
+    /// Extends this run by `next`, if that continues it.
+    fn absorb(&mut self, next: &Run) -> bool {
+        let gap = next.first - self.last();
+        let fits = |run: &Run| run.len == 1 || run.step == gap;
+        if !fits(self) || !fits(next) {
+            return false;
+        }
+
+        self.step = gap;
+        self.len += next.len;
+        true
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Block {
+    /// The number of labels.
+    len: usize,
+    /// For each run: its length, its distance from the run before it, and its step.
+    bytes: Box<[u8]>,
+}
+
+impl Block {
+    fn new(runs: &[Run]) -> Block {
+        let mut bytes = Encoded::new();
+        let mut previous = 0;
+        for run in runs {
+            put_number(&mut bytes, run.len as u64);
+            put_distance(&mut bytes, run.first - previous);
+            put_distance(&mut bytes, run.step);
+            previous = run.last();
+        }
+
+        Block {
+            len: runs.iter().map(|run| run.len).sum(),
+            bytes: bytes[..].into(),
+        }
+    }
+
+    fn runs(&self) -> impl Iterator<Item = Run> {
+        let mut rest = &self.bytes[..];
+        let mut previous = 0;
+        std::iter::from_fn(move || {
+            if rest.is_empty() {
+                return None;
+            }
+
+            let run = Run {
+                len: get_number(&mut rest) as usize,
+                first: previous + get_distance(&mut rest),
+                step: get_distance(&mut rest),
+            };
+            previous = run.last();
+            Some(run)
+        })
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Labels {
+    blocks: VecDeque<Block>,
+    len: usize,
+    /// Heap bytes of all blocks.
+    bytes: usize,
+    /// Where the last change was. A search starts there or at an end, whichever is nearest.
+    finger: (usize, usize),
+}
+
+impl Labels {
+    /// The labels of `len` contiguous positions.
+    pub fn contiguous(first: Label, len: usize) -> Labels {
+        let mut labels = Labels::default();
+        if len > 0 {
+            let step = WHOLE;
+            labels.put(0, Block::new(&[Run { first, step, len }]));
+        }
+        labels
+    }
+
+    /// Whether the labels are known, in constant time, to be contiguous positions.
+    pub fn is_one_whole_run(&self) -> bool {
+        let first = self.blocks.front().and_then(|block| block.runs().next());
+        first.is_none_or(|run| {
+            run.len == self.len && run.first % WHOLE == 0 && (run.len == 1 || run.step == WHOLE)
+        })
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        let deque = alloc_size(self.blocks.capacity() * size_of::<Block>());
+        alloc_size(size_of::<Labels>()) + deque + self.bytes
+    }
+
+    /// The labels from index `i` on.
+    pub fn iter_from(&self, i: usize) -> impl Iterator<Item = Label> {
+        let (b, start) = self.locate(i);
+        let mut skip = i - start;
+
+        let runs = self.blocks.range(b..).flat_map(Block::runs);
+        runs.flat_map(move |run| {
+            let from = skip.min(run.len);
+            skip -= from;
+            (from..run.len).map(move |k| run.at(k))
+        })
+    }
+
+    pub fn insert(&mut self, i: usize, label: Label) {
+        let run = Run {
+            first: label,
+            step: 0,
+            len: 1,
+        };
+        self.edit(i, |runs, k| {
+            let at = cut(runs, k);
+            runs.insert(at, run);
+        });
+    }
+
+    pub fn remove(&mut self, i: usize) {
+        self.edit(i, |runs, k| {
+            let at = cut(runs, k);
+            cut(runs, k + 1);
+            runs.remove(at);
+        });
+    }
+
+    /// Removes and returns `count` labels at one end.
+    pub fn take_end(&mut self, front: bool, count: usize) -> Labels {
+        let mut taken = Labels::default();
+        while taken.len < count {
+            let mut block = self.take(if front { 0 } else { self.blocks.len() - 1 });
+
+            let wanted = count - taken.len;
+            if block.len > wanted {
+                let mut runs: Runs = block.runs().collect();
+                let at = cut(&mut runs, if front { wanted } else { block.len - wanted });
+                let (lower, upper) = runs.split_at(at);
+                self.put_at_end(front, Block::new(if front { upper } else { lower }));
+                block = Block::new(if front { lower } else { upper });
+            }
+            taken.put_at_end(!front, block);
+        }
+        taken
+    }
+
+    /// Reverses [`Labels::take_end`].
+    pub fn put_back(&mut self, front: bool, mut taken: Labels) {
+        while let Some(last) = taken.blocks.len().checked_sub(1) {
+            self.put_at_end(front, taken.take(if front { last } else { 0 }));
+        }
+    }
+
+    /// The block of index `i` and its first index. An index at the end belongs to the last block.
+    fn locate(&self, i: usize) -> (usize, usize) {
+        let Some(last) = self.blocks.back() else {
+            return (0, 0);
+        };
+
+        let back = (self.blocks.len() - 1, self.len - last.len);
+        let origins = [(0, 0), back, self.finger].into_iter();
+        let nearest = origins.min_by_key(|(_, start)| start.abs_diff(i));
+        let (mut b, mut start) = nearest.unwrap_or(back);
+
+        while i < start {
+            b -= 1;
+            start -= self.blocks[b].len;
+        }
+        while b < back.0 && i >= start + self.blocks[b].len {
+            start += self.blocks[b].len;
+            b += 1;
+        }
+        (b, start)
+    }
+
+    /// Rewrites the block of index `i`. `change` gets its runs and the index among them.
+    fn edit(&mut self, i: usize, change: impl FnOnce(&mut Runs, usize)) {
+        let (b, start) = self.locate(i);
+        let mut runs: Runs = smallvec![];
+        let mut old = 0;
+        let mut bytes = 0;
+        for block in self.blocks.range(b..).take(2) {
+            bytes += block.bytes.len();
+            if old == 0 || bytes <= MERGE_BYTES_MAX {
+                runs.extend(block.runs());
+                old += 1;
+            }
+        }
+
+        change(&mut runs, i - start);
+        runs.dedup_by(|next, run| run.absorb(next));
+
+        let new = runs.len().div_ceil(BLOCK_RUNS_MAX);
+        let per_block = runs.len().div_ceil(new.max(1)).max(1);
+        for (n, part) in runs.chunks(per_block).enumerate() {
+            if n < old {
+                self.replace(b + n, Block::new(part));
+            } else {
+                self.put(b + n, Block::new(part));
+            }
+        }
+        for _ in new..old {
+            self.take(b + new);
+        }
+
+        if b < self.blocks.len() {
+            self.finger = (b, start);
+        }
+    }
+
+    fn put_at_end(&mut self, front: bool, block: Block) {
+        self.put(if front { 0 } else { self.blocks.len() }, block);
+    }
+
+    fn put(&mut self, b: usize, block: Block) {
+        self.finger = (0, 0);
+        self.len += block.len;
+        self.bytes += alloc_size(block.bytes.len());
+        self.blocks.insert(b, block);
+    }
+
+    fn replace(&mut self, b: usize, block: Block) {
+        let old = &mut self.blocks[b];
+        self.len = self.len + block.len - old.len;
+        self.bytes = self.bytes + alloc_size(block.bytes.len()) - alloc_size(old.bytes.len());
+        *old = block;
+    }
+
+    fn take(&mut self, b: usize) -> Block {
+        let block = self.blocks.remove(b).expect("the block exists");
+        self.finger = (0, 0);
+        self.len -= block.len;
+        self.bytes -= alloc_size(block.bytes.len());
+        super::shrink_deque(&mut self.blocks);
+        block
+    }
+}
+
+/// Splits a run if necessary so that one starts at index `k`, and returns that run's number.
+fn cut(runs: &mut Runs, mut k: usize) -> usize {
+    let mut at = 0;
+    while k > 0 {
+        let run = runs[at];
+        if k < run.len {
+            runs[at].len = k;
+            let upper = Run {
+                first: run.at(k),
+                len: run.len - k,
+                ..run
+            };
+            runs.insert(at + 1, upper);
+        }
+        k = k.saturating_sub(run.len);
+        at += 1;
+    }
+    at
+}
+
+fn put_number(out: &mut Encoded, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+fn get_number(bytes: &mut &[u8]) -> u64 {
+    let (number, len) = super::packed::get_len(bytes, 0);
+    *bytes = &bytes[len..];
+    number
+}
+
+/// Fractions mostly end in zeros, so they are short once their bits are reversed.
+fn put_distance(out: &mut Encoded, distance: Label) {
+    put_number(out, (distance >> 64) as u64);
+    put_number(out, (distance as u64).reverse_bits());
+}
+
+fn get_distance(bytes: &mut &[u8]) -> Label {
+    let whole = Label::from(get_number(bytes) as i64);
+    whole << 64 | Label::from(get_number(bytes).reverse_bits())
+}
