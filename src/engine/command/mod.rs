@@ -23,6 +23,7 @@ pub mod list;
 pub mod propagate;
 pub mod random;
 pub mod scan;
+mod scratch;
 pub mod set;
 pub mod settings;
 pub mod stream;

@@ -72,7 +72,9 @@ pub fn distinct<K: Hash + Eq + Copy, V>(
     mut take: impl FnMut(K, V),
 ) {
     // Drawing until there are enough different ones is quick only where few of many are wanted.
-    if size <= WALK_MAX || count.saturating_mul(3) > size {
+    // Walking also needs no memory.
+    let few = size > WALK_MAX && count.saturating_mul(3) <= size;
+    if !few || super::scratch::check_table::<K>(count).is_err() {
         let mut wanted = count.min(size);
         for (passed, (name, value)) in all.enumerate() {
             if wanted == 0 {
@@ -85,7 +87,7 @@ pub fn distinct<K: Hash + Eq + Copy, V>(
         }
         return;
     }
-    let mut seen = hashbrown::HashSet::new();
+    let mut seen = hashbrown::HashSet::with_capacity(count);
     while seen.len() < count {
         let Some((name, value)) = any(rng) else {
             return;

@@ -15,6 +15,7 @@ use pontoon_resp::number;
 
 use crate::command::args as arg;
 use crate::command::hash::LiveHash;
+use crate::command::scratch;
 use crate::command::settings::notify;
 use crate::command::table;
 use crate::command::{Args, CommandError, Ctx, Cursor, REPLY_TOO_LONG};
@@ -98,6 +99,9 @@ enum Weight<'a> {
     Text(Option<View<'a>>),
 }
 
+/// An element's weight and index.
+type Weighed<'a> = (Weight<'a>, usize);
+
 pub(super) fn sort(
     ctx: &mut Ctx<'_>,
     args: Args<'_>,
@@ -133,16 +137,19 @@ fn run(
     if options.unsorted && is_set && (options.store.is_some() || ctx.script) {
         (options.unsorted, options.alpha, options.by) = (false, true, None);
     }
-    let sorted = if options.unsorted {
+    let chosen = if !options.unsorted {
+        ordered(ctx, elements, &options)?
+    } else if is_set {
+        let range = options.range(elements.len());
         elements
+            .into_iter()
+            .take(range.end)
+            .skip(range.start)
+            .collect()
     } else {
-        ordered(ctx, &elements, &options)?
+        elements
     };
-    let chosen = if options.unsorted && !is_set {
-        &sorted[..]
-    } else {
-        &sorted[options.range(sorted.len())]
-    };
+
     let Some(to) = options.store else {
         let count = chosen.len().saturating_mul(options.gets.len().max(1));
         // Nulls take room, too.
@@ -150,7 +157,7 @@ fn run(
             return Err(CommandError::new(REPLY_TOO_LONG));
         }
         out.array(count);
-        return each(ctx, chosen, &options.gets, |value| {
+        return each(ctx, &chosen, &options.gets, |value| {
             out.bulk_or_null(value);
             if out.take_overflown() {
                 Err(CommandError::new(REPLY_TOO_LONG))
@@ -160,7 +167,7 @@ fn run(
         });
     };
     let (mut values, mut bytes) = (Vec::<Option<Element>>::new(), 0);
-    each(ctx, chosen, &options.gets, |value| {
+    each(ctx, &chosen, &options.gets, |value| {
         let before = bytes;
         bytes += size_of::<Option<Element>>() + value.map_or(0, <[u8]>::len);
         if bytes > BATCH_LEN_MAX {
@@ -224,40 +231,38 @@ fn elements(
         Some(Value::List(c)) => {
             let (first, count) = part(c.data.len());
             let elements = if back {
-                c.data
-                    .iter_back_from(first)
-                    .take(count)
-                    .map(Box::from)
-                    .collect()
+                scratch::copies(c.data.iter_back_from(first).take(count))?
             } else {
-                c.data.iter_from(first).take(count).map(Box::from).collect()
+                scratch::copies(c.data.iter_from(first).take(count))?
             };
             (elements, false)
         }
-        Some(Value::Set(c)) => (c.data.iter().map(|m| m.to_boxed()).collect(), true),
+        Some(Value::Set(c)) => (scratch::copies(c.data.iter())?, true),
         Some(Value::ZSet(c)) => {
             let (first, count) = part(c.data.len());
             let members = c.data.range_by_rank(first, count, back);
-            (members.map(|(m, _)| Box::from(m)).collect(), false)
+            (scratch::copies(members.map(|(member, _)| member))?, false)
         }
         Some(_) => return Err(CommandError::WRONG_TYPE),
     })
 }
 
+/// The elements that LIMIT asks for, sorted.
 fn ordered(
     ctx: &mut Ctx<'_>,
-    elements: &[Element],
+    mut elements: Vec<Element>,
     options: &Options<'_>,
 ) -> Result<Vec<Element>, CommandError> {
     if let Some(pattern) = options.by {
-        for element in elements {
+        for element in &elements {
             pointed_at(ctx, pattern, element);
         }
     }
     // All were looked at: from here on they can be compared where they are.
     let ctx = &*ctx;
+    scratch::check::<(Weighed<'_>, Element)>(elements.len())?;
     let mut weighed = Vec::with_capacity(elements.len());
-    for element in elements {
+    for (i, element) in elements.iter().enumerate() {
         let by = match options.by {
             Some(pattern) => seen(ctx, pattern, element),
             None => Some(View::Bytes(element)),
@@ -267,13 +272,15 @@ fn ordered(
             None => Weight::Number(0.0),
             Some(text) => Weight::Number(score(&text)?),
         };
-        weighed.push((weight, element));
+        weighed.push((weight, i));
     }
-    weighed.sort_by(|(a, x), (b, y)| {
+
+    let compare = |(a, x): &Weighed<'_>, (b, y): &Weighed<'_>| {
         let order = match (a, b) {
             // Equal numbers: by the elements, so that the order is the same each time.
             (Weight::Number(a), Weight::Number(b)) => {
-                a.partial_cmp(b).unwrap_or(Ordering::Equal).then(x.cmp(y))
+                let by_number = a.partial_cmp(b).unwrap_or(Ordering::Equal);
+                by_number.then_with(|| elements[*x].cmp(&elements[*y]))
             }
             (Weight::Text(a), Weight::Text(b)) => a.cmp(b),
             _ => Ordering::Equal,
@@ -283,8 +290,21 @@ fn ordered(
         } else {
             order
         }
-    });
-    Ok(weighed.into_iter().map(|(_, e)| e.clone()).collect())
+        .then(x.cmp(y))
+    };
+
+    let range = options.range(weighed.len());
+    if range.end < weighed.len() {
+        weighed.select_nth_unstable_by(range.end, compare);
+    }
+    weighed[..range.end].sort_unstable_by(compare);
+
+    let indexes: Vec<usize> = weighed[range].iter().map(|(_, i)| *i).collect();
+    drop(weighed);
+    Ok(indexes
+        .into_iter()
+        .map(|i| std::mem::take(&mut elements[i]))
+        .collect())
 }
 
 /// A text as C's strtod reads it, spaces in front included: it ends at a zero byte, and an empty one is 0.

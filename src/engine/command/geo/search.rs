@@ -11,7 +11,8 @@ use super::cell::{Cell, Position};
 use super::polygon::Polygon;
 use super::shape::{Shape, Size};
 use super::{LOST_MEMBER, bulk_distance, coordinates, position, unit};
-use crate::command::zset::{Member, replace};
+use crate::command::scratch;
+use crate::command::zset::replace;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// Which syntax.
@@ -87,11 +88,11 @@ pub fn search(
     let query = Query::parse(zset, args, form)?;
     let found = match (zset, &query.polygon, query.center, query.size) {
         (Some(zset), Some(polygon), ..) => {
-            query.run(zset, polygon.cells(), |to| polygon.distance(to))
+            query.run(zset, polygon.cells(), |to| polygon.distance(to))?
         }
         (Some(zset), None, Some(center), Some((size, unit))) => {
             let shape = Shape { center, size, unit };
-            query.run(zset, shape.cells(), |to| shape.distance(to))
+            query.run(zset, shape.cells(), |to| shape.distance(to))?
         }
         _ => Vec::new(),
     };
@@ -100,16 +101,10 @@ pub fn search(
         query.reply(&found, metres, out);
         return Ok(());
     };
-    let members: Vec<Member> = found
-        .iter()
-        .map(|f| {
-            let distance = f.metres / metres;
-            (
-                f.member.into(),
-                if query.store_dist { distance } else { f.score },
-            )
-        })
-        .collect();
+    let members = scratch::scored_copies(found.iter().map(|f| {
+        let distance = f.metres / metres;
+        (f.member, if query.store_dist { distance } else { f.score })
+    }))?;
     let event = if form.is_search() {
         "geosearchstore"
     } else {
@@ -259,26 +254,30 @@ impl<'a> Query<'a> {
         zset: &'z ZSet,
         cells: Vec<Cell>,
         distance: impl Fn(Position) -> Option<f64>,
-    ) -> Vec<Found<'z>> {
-        let limit = if self.any { self.count } else { usize::MAX };
-        let mut found = Vec::new();
-        for cell in cells {
+    ) -> Result<Vec<Found<'z>>, CommandError> {
+        let members = cells.into_iter().flat_map(|cell| {
             let start = zset.lower_bound_score(cell.first_score(), false);
             let end = zset.lower_bound_score(cell.end_score(), false);
-            let members = zset.range_by_rank(start, end.saturating_sub(start), false);
-            let within = members.filter_map(|(member, score)| {
-                let position = Position::of_score(score);
-                let metres = distance(position)?;
-                Some(Found {
-                    member,
-                    score,
-                    position,
-                    metres,
-                })
-            });
-            let room = limit - found.len();
-            found.extend(within.take(room));
+            zset.range_by_rank(start, end.saturating_sub(start), false)
+        });
+        let within = members.filter_map(|(member, score)| {
+            let position = Position::of_score(score);
+            let metres = distance(position)?;
+            Some(Found {
+                member,
+                score,
+                position,
+                metres,
+            })
+        });
+
+        let limit = if self.any { self.count } else { usize::MAX };
+        let mut found = scratch::collect(within.take(limit))?;
+        if self.order != Order::Any {
+            // The buffer of a stable sort.
+            scratch::check::<Found<'_>>(found.len() / 2)?;
         }
+
         match self.order {
             Order::Any => {}
             Order::Nearest => found.sort_by(|a, b| a.metres.total_cmp(&b.metres)),
@@ -287,7 +286,7 @@ impl<'a> Query<'a> {
         if self.count > 0 {
             found.truncate(self.count);
         }
-        found
+        Ok(found)
     }
 
     fn reply(&self, found: &[Found<'_>], unit: f64, out: &mut ReplyBuffer) {

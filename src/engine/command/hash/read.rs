@@ -8,6 +8,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::LiveHash;
 use crate::command::random::{self, Count};
+use crate::command::scratch::ScratchVec;
 use crate::command::{Args, CommandError, Ctx, scan};
 
 pub(super) fn hget(
@@ -124,15 +125,17 @@ pub(super) fn hscan(
         return Ok(());
     };
     let (options, names_only) = scan::options_with(args, scan::NOVALUES)?;
-    let mut found = Vec::new();
+    let mut found = ScratchVec::new();
     let next = hash.scan(cursor, options.count, |field, value| {
         if options.matches(field) {
-            found.push(Box::<[u8]>::from(field));
+            found.push_copy(field, |copy| copy);
             if !names_only {
-                found.push(value.into());
+                found.push_copy(value, |copy| copy);
             }
         }
     });
+    let found = found.finish()?;
+
     scan::reply(out, next, |out| {
         found.iter().for_each(|item| out.bulk(item));
         found.len()

@@ -31,16 +31,36 @@ pub const COMMANDS: &[(&str, Handler)] = &[
 
 /// Changed bytes that lie no further apart are written as one range.
 const GAP_MAX: usize = 256;
+/// The bytes that are compared at once in the search for changes.
+const COMPARED_LEN: usize = 128;
 
 /// PFADD key [element ...]: replies whether the estimate may have changed.
 fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
-    let old = load(ctx.string_write(key)?)?;
+    let string = ctx.string_write(key)?;
+
+    // Most elements raise no register, and then nothing needs to be copied.
+    let mut places = args[2..]
+        .iter()
+        .map(|element| hash::place(element))
+        .peekable();
+    if let Some(bytes) = string.map(Str::as_bytes)
+        && sketch::check(&bytes)? == Encoding::Dense
+    {
+        let is_known =
+            |&(register, run): &(usize, u8)| run <= dense::get(sketch::registers(&bytes), register);
+        while places.next_if(is_known).is_some() {}
+        if places.peek().is_none() {
+            out.int(0);
+            return Ok(());
+        }
+    }
+
+    let old = load(string)?;
     let mut sketch = old.clone().unwrap_or_else(Sketch::empty);
     let mut changed = old.is_none();
-    for element in &args[2..] {
-        let (register, run) = hash::place(element);
+    for (register, run) in places {
         changed |= sketch.raise(register, run, bytes_max)?;
     }
     if changed {
@@ -97,11 +117,7 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     if union.any_dense {
         sketch.make_dense()?;
     }
-    for (register, &run) in union.registers.iter().enumerate() {
-        if run > 0 {
-            sketch.raise(register, run, bytes_max)?;
-        }
-    }
+    sketch.raise_to(&union.registers, bytes_max)?;
     sketch.forget_count();
     write(ctx, key, old.as_ref(), &sketch)?;
     ctx.notify(notify::STRING, "pfadd", key);
@@ -128,7 +144,12 @@ impl Union {
             return Ok(());
         };
         let bytes = string.as_bytes();
-        self.any_dense |= sketch::check(&bytes)? == Encoding::Dense;
+        if sketch::check(&bytes)? == Encoding::Dense {
+            self.any_dense = true;
+            dense::merge_into(sketch::registers(&bytes), &mut self.registers);
+            return Ok(());
+        }
+
         let mut at = 0;
         sketch::runs(&bytes, |value, len| {
             for register in &mut self.registers[at..at + len] {
@@ -160,7 +181,11 @@ fn write(
         let expire_at = ctx.peek(ctx.db, key).map_or(0, |entry| entry.expire_at);
         return ctx.set_string(key, new, expire_at);
     }
-    let mut changed = (0..new.len()).filter(|&at| old.get(at) != Some(&new[at]));
+
+    let blocks = (0..new.len()).step_by(COMPARED_LEN);
+    let blocks = blocks.map(|at| at..new.len().min(at + COMPARED_LEN));
+    let blocks = blocks.filter(|block| old.get(block.clone()) != new.get(block.clone()));
+    let mut changed = blocks.flatten().filter(|&at| old.get(at) != Some(&new[at]));
     let first = changed.next().unwrap_or(sketch::COUNT_AT);
     let mut run = first..first + 1;
     for at in changed {

@@ -57,6 +57,11 @@ pub fn kept_count(bytes: &[u8]) -> Option<u64> {
     (bytes[STALE_AT] & STALE == 0).then_some(u64::from_le_bytes(count))
 }
 
+/// The bytes after the header.
+pub fn registers(bytes: &[u8]) -> &[u8] {
+    &bytes[HEADER_LEN..]
+}
+
 /// Estimates the count from the registers.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = Histogram::new();
@@ -69,7 +74,11 @@ pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
 pub fn runs(bytes: &[u8], mut f: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
     let registers = &bytes[HEADER_LEN..];
     if bytes[ENCODING_AT] == DENSE {
-        (0..REGISTERS).for_each(|index| f(dense::get(registers, index), 1));
+        for group in registers.as_chunks().0 {
+            for value in dense::unpack(group) {
+                f(value, 1);
+            }
+        }
         return Ok(());
     }
     let (mut count, mut end) = (0, 0);
@@ -146,6 +155,19 @@ impl Sketch {
             dense::set(registers, register, value);
         }
         Ok(higher)
+    }
+
+    /// Gives every register a value, none of which is lower than its present one.
+    pub fn raise_to(&mut self, values: &[u8], sparse_bytes_max: usize) -> Result<(), Corrupt> {
+        if self.is_dense() {
+            dense::set_all(&mut self.0[HEADER_LEN..], values);
+            return Ok(());
+        }
+
+        for (register, &value) in values.iter().enumerate().filter(|(_, value)| **value > 0) {
+            self.raise(register, value, sparse_bytes_max)?;
+        }
+        Ok(())
     }
 
     /// Makes it dense; the kept count stays. Nothing is changed where it is corrupt.

@@ -1,6 +1,6 @@
 //! LINSERT, LREM, LSET, LTRIM.
 
-use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::{Mutation, version};
 use pontoon_keyspace::types::List;
 use pontoon_resp::ReplyBuffer;
 
@@ -114,9 +114,10 @@ fn matches(list: &List, value: &[u8], count: i64) -> Vec<usize> {
 /// also writes the elements that stay into the log.
 const MOVES_PER_REWRITE: usize = 4;
 
-/// Removes the elements at these places, ascending. Runs at the ends are popped. Within, one removal
-/// moves the elements on its shorter side, so many of them would take quadratic time; then the end of
-/// the list from the furthest match on is popped and what stays of it pushed again, which is linear.
+/// Removes the elements at these places, ascending. Runs at the ends are popped.
+///
+/// Before cluster version 3, each other removal rewrites the shorter side of the list. If that would
+/// take quadratic time, one end is popped up to the furthest match and the rest is pushed again.
 fn remove(ctx: &mut Ctx<'_>, key: &[u8], len: usize, places: &[usize]) -> Result<(), CommandError> {
     let tail = places.iter().rev().zip((0..len).rev());
     let tail = tail.take_while(|(place, i)| **place == *i).count();
@@ -136,7 +137,8 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], len: usize, places: &[usize]) -> Result
         .iter()
         .map(|p| (p - head).min(len - (p - head)))
         .sum();
-    if moves <= MOVES_PER_REWRITE * 2 * front.min(back) {
+    let leaves_holes = ctx.ks.system.vocabulary() >= version::PARTIAL_WRITES;
+    if leaves_holes || moves <= MOVES_PER_REWRITE * 2 * front.min(back) {
         for place in places.iter().rev() {
             ctx.apply(Mutation::ListRemove {
                 db: ctx.db,

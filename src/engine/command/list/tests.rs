@@ -551,7 +551,12 @@ fn removals_of_any_share_of_a_long_list() {
 /// What is logged for a removal of half of a long list is linear in it.
 #[test]
 fn a_removal_of_many_is_not_quadratic() {
-    let mut shell = Shell::new();
+    for version in [2, 3] {
+        remove_every_other(Shell::at_version(version));
+    }
+}
+
+fn remove_every_other(mut shell: Shell) {
     let values: Vec<String> = (0..20_000).map(|i| format!("{}", i % 2)).collect();
     shell.run(&format!("RPUSH l {}", values.join(" ")));
     assert_eq!(shell.run("LREM l 0 1"), "10000");

@@ -8,6 +8,7 @@ use pontoon_keyspace::types::{Set, View};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
+use crate::command::scratch::{self, ScratchVec};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor, args as arg};
 
@@ -21,12 +22,17 @@ enum Op {
 
 impl Op {
     /// Visits each member of the result once, until `take` says to stop. An absent key is an empty set.
-    fn visit<'a>(self, sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
+    fn visit<'a>(
+        self,
+        sets: &[Option<&'a Set>],
+        take: impl FnMut(View<'a>) -> bool,
+    ) -> Result<(), CommandError> {
         match self {
             Op::Inter => inter(sets, take),
-            Op::Union => union(sets, take),
-            Op::Diff => diff(sets, take),
+            Op::Union => union(sets, take)?,
+            Op::Diff => diff(sets, take)?,
         }
+        Ok(())
     }
 }
 
@@ -53,25 +59,51 @@ fn inter<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
     }
 }
 
-fn union<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
+fn union<'a>(
+    sets: &[Option<&'a Set>],
+    mut take: impl FnMut(View<'a>) -> bool,
+) -> Result<(), CommandError> {
     let sets: Vec<&Set> = sets.iter().copied().flatten().collect();
-    if let [one] = sets[..] {
-        return each(one.iter(), take);
+    let Some((first, others)) = sets.split_first() else {
+        return Ok(());
+    };
+    if !first.iter().all(&mut take) {
+        return Ok(());
     }
+
+    // The first set answers for its own members, and those of the last are never asked for.
     let mut seen = hashbrown::HashSet::new();
-    let members = sets.into_iter().flat_map(Set::iter);
-    each(members.filter(|&member| seen.insert(member)), take);
+    for (i, set) in others.iter().enumerate() {
+        for member in set.iter().filter(|member| !first.contains(member)) {
+            if seen.contains(&member) {
+                continue;
+            }
+            if i + 1 < others.len() {
+                if seen.len() == seen.capacity() {
+                    scratch::check_table::<View<'_>>(seen.len() + 1)?;
+                }
+                seen.insert(member);
+            }
+            if !take(member) {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Either asks the other sets for each member of the first, or strikes their members from it: whichever is
 /// less work.
-fn diff<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
+fn diff<'a>(
+    sets: &[Option<&'a Set>],
+    take: impl FnMut(View<'a>) -> bool,
+) -> Result<(), CommandError> {
     let Some((Some(first), others)) = sets.split_first() else {
-        return;
+        return Ok(());
     };
     let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
     if others.iter().any(|set| std::ptr::eq(*set, *first)) {
-        return;
+        return Ok(());
     }
     let asking = first.len().saturating_mul(others.len() + 1) / 2;
     let striking = others
@@ -81,17 +113,21 @@ fn diff<'a>(sets: &[Option<&'a Set>], take: impl FnMut(View<'a>) -> bool) {
         // A member is most likely in the largest.
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         let members = first.iter();
-        return each(
+        each(
             members.filter(|m| !others.iter().any(|set| set.contains(m))),
             take,
         );
+        return Ok(());
     }
+
+    scratch::check_table::<View<'_>>(first.len())?;
     let mut left: hashbrown::HashSet<View<'_>> = first.iter().collect();
     for member in others.into_iter().flat_map(Set::iter) {
         left.remove(&member);
     }
     // In the order of the first set, as the other way gives them.
     each(first.iter().filter(|m| left.contains(m)), take);
+    Ok(())
 }
 
 /// Looks at all keys, then holds their sets at once.
@@ -135,7 +171,7 @@ fn reply(
         }
         out.bulk(&member);
         true
-    });
+    })?;
     flush(&mut ints, out);
     out.end_set(begun, count);
     Ok(())
@@ -149,11 +185,12 @@ fn store(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let (db, key) = (ctx.db, args[1]);
-    let mut result: Vec<Box<[u8]>> = Vec::new();
+    let mut result = ScratchVec::new();
     op.visit(&sources(ctx, &args[2..])?, |member| {
-        result.push(member.to_boxed());
-        true
-    });
+        result.push_copy(&member, |copy| copy)
+    })?;
+    let result = result.finish()?;
+
     let replaced = ctx.delete(key)?;
     for member in &result {
         ctx.apply(Mutation::SetAdd { db, key, member })?;

@@ -4,6 +4,7 @@ use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Set;
 use pontoon_resp::ReplyBuffer;
 
+use crate::command::scratch::ScratchVec;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, scan};
 
@@ -160,12 +161,14 @@ pub(super) fn sscan(
         return Ok(());
     };
     let options = scan::options(args)?;
-    let mut found: Vec<Box<[u8]>> = Vec::new();
+    let mut found = ScratchVec::new();
     let next = set.scan(cursor, options.count, |member| {
         if options.matches(member) {
-            found.push(member.into());
+            found.push_copy(member, |copy| copy);
         }
     });
+    let found = found.finish()?;
+
     scan::reply(out, next, |out| {
         found.iter().for_each(|member| out.bulk(member));
         found.len()

@@ -4,13 +4,16 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::types::{Set, View};
+use pontoon_keyspace::types::{Set, Small, View};
 use pontoon_resp::ReplyBuffer;
 
 use super::members::removed;
 use crate::command::random::{self, Count};
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, args as arg};
+
+/// The members that SPOP copies and removes at a time.
+const POP_STEP: usize = 512;
 
 fn choose<'a>(set: &'a Set, rng: &mut SmallRng, count: usize, mut take: impl FnMut(View<'a>)) {
     random::distinct(
@@ -107,14 +110,21 @@ pub(super) fn spop(
         ctx.notify(notify::GENERIC, "del", key);
         return Ok(());
     }
+
     let mut chosen = Vec::new();
-    choose(set, &mut rng, count, |member| {
-        out.bulk(&member);
-        chosen.push(member.to_boxed());
-    });
-    for member in &chosen {
-        ctx.apply(Mutation::SetDel { db, key, member })?;
+    for done in (0..count).step_by(POP_STEP) {
+        if let Some(set) = ctx.peek_set(key)? {
+            choose(set, &mut rng, POP_STEP.min(count - done), |member| {
+                out.bulk(&member);
+                chosen.push(Small::new(&member));
+            });
+        }
+        for member in &chosen {
+            ctx.apply(Mutation::SetDel { db, key, member })?;
+        }
+        chosen.clear();
     }
+
     ctx.notify(notify::SET, "spop", key);
     Ok(())
 }

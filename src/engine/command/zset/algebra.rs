@@ -13,9 +13,10 @@ use pontoon_keyspace::types::zset::order;
 use pontoon_keyspace::types::{Set, View, ZSet};
 use pontoon_resp::ReplyBuffer;
 
-use super::{Member, Shape, emit, replace};
+use super::{Shape, emit, replace};
 use crate::command::args::int;
 use crate::command::ctx::{as_set, as_zset};
+use crate::command::scratch;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// What is made of the sources.
@@ -66,7 +67,7 @@ pub fn reply(
     op: Op,
 ) -> Result<(), CommandError> {
     let query = Query::parse(ctx, args, 1, op, Use::Reply)?;
-    let result = query.result(ctx, op);
+    let result = query.result(ctx, op)?;
     let shape = Shape::scores(query.with_scores, out);
     emit(out, result.len(), result, shape);
     Ok(())
@@ -80,11 +81,7 @@ pub fn store(
     op: Op,
 ) -> Result<(), CommandError> {
     let query = Query::parse(ctx, args, 2, op, Use::Store)?;
-    let result: Vec<Member> = query
-        .result(ctx, op)
-        .into_iter()
-        .map(|(member, score)| (member.into(), score))
-        .collect();
+    let result = scratch::scored_copies(query.result(ctx, op)?.into_iter())?;
     let event = match op {
         Op::Union => "zunionstore",
         Op::Inter => "zinterstore",
@@ -206,15 +203,15 @@ impl<'a> Query<'a> {
     }
 
     /// The result, in a sorted set's order.
-    fn result<'c>(&self, ctx: &'c Ctx<'_>, op: Op) -> Vec<Scored<'c>> {
+    fn result<'c>(&self, ctx: &'c Ctx<'_>, op: Op) -> Result<Vec<Scored<'c>>, CommandError> {
         let sources = self.sources(ctx, op);
         let mut result: Vec<Scored<'c>> = match op {
             Op::Union => union(&sources, self.aggregate),
-            Op::Inter => inter(&sources, self.aggregate).collect(),
+            Op::Inter => scratch::collect(inter(&sources, self.aggregate)),
             Op::Diff => diff(sources),
-        };
+        }?;
         result.sort_unstable_by(|a, b| order(a.1, &a.0, b.1, &b.0));
-        result
+        Ok(result)
     }
 }
 
@@ -300,10 +297,20 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-fn union<'c>(sources: &[Source<'c>], aggregate: Aggregate) -> Vec<Scored<'c>> {
-    let mut result: HashMap<Cow<'c, [u8]>, f64> = HashMap::new();
+fn union<'c>(
+    sources: &[Source<'c>],
+    aggregate: Aggregate,
+) -> Result<Vec<Scored<'c>>, CommandError> {
+    let largest = sources.last().map_or(0, Source::len);
+    scratch::check_table::<Scored<'_>>(largest)?;
+
+    let mut result: HashMap<Cow<'c, [u8]>, f64> = HashMap::with_capacity(largest);
     for source in sources {
         for (member, score) in source.members() {
+            if result.len() == result.capacity() && !result.contains_key(&member) {
+                scratch::check_table::<Scored<'_>>(result.len() + 1)?;
+            }
+
             let score = source.weighted(score);
             result
                 .entry(member)
@@ -311,7 +318,9 @@ fn union<'c>(sources: &[Source<'c>], aggregate: Aggregate) -> Vec<Scored<'c>> {
                 .or_insert(score);
         }
     }
-    result.into_iter().collect()
+
+    scratch::check::<Scored<'_>>(result.len())?;
+    Ok(result.into_iter().collect())
 }
 
 fn inter<'c>(sources: &[Source<'c>], aggregate: Aggregate) -> impl Iterator<Item = Scored<'c>> {
@@ -327,10 +336,10 @@ fn inter<'c>(sources: &[Source<'c>], aggregate: Aggregate) -> impl Iterator<Item
 }
 
 /// The members of the first source that no other has, with their scores as they are.
-fn diff(mut sources: Vec<Source<'_>>) -> Vec<Scored<'_>> {
+fn diff(mut sources: Vec<Source<'_>>) -> Result<Vec<Scored<'_>>, CommandError> {
     let others = sources.split_off(1);
     let Some(first) = sources.pop() else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
     // Looking each member up in every source, or taking every source's members out: whichever is
     // less work (looking up has the advantage, since the first find ends it).
@@ -339,16 +348,20 @@ fn diff(mut sources: Vec<Source<'_>>) -> Vec<Scored<'_>> {
         let mut others = others;
         others.sort_by_key(|source| Reverse(source.len()));
         let alone = |member: &[u8]| others.iter().all(|other| other.score(member).is_none());
-        return first.members().filter(|(m, _)| alone(m)).collect();
+        return scratch::collect(first.members().filter(|(m, _)| alone(m)));
     }
+
+    scratch::check_table::<Scored<'_>>(first.len())?;
     let mut result: HashMap<_, f64> = first.members().collect();
     for other in &others {
         for (member, _) in other.members() {
             if result.is_empty() {
-                return Vec::new();
+                return Ok(Vec::new());
             }
             result.remove(&*member);
         }
     }
-    result.into_iter().collect()
+
+    scratch::check::<Scored<'_>>(result.len())?;
+    Ok(result.into_iter().collect())
 }

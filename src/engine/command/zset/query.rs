@@ -4,6 +4,7 @@ use pontoon_resp::ReplyBuffer;
 
 use super::range::{self, Range};
 use super::{Member, Shape, emit, replace};
+use crate::command::scratch;
 use crate::command::{Args, CommandError, Ctx, Cursor};
 
 /// What a range goes by.
@@ -138,9 +139,7 @@ pub fn zrangestore(
         Some(zset) => {
             let span = query.range.span(zset, query.rev);
             let span = range::limit(span, query.rev, query.offset, query.count);
-            range::members(zset, span, false)
-                .map(|(member, score)| (member.into(), score))
-                .collect()
+            scratch::scored_copies(range::members(zset, span, false))?
         }
     };
     replace(ctx, args[1], &members, "zrangestore")?;

@@ -5,6 +5,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::args::is;
+use crate::command::scratch::ScratchVec;
 use crate::command::{Args, CommandError, Ctx, scan};
 
 /// ZCARD key
@@ -86,12 +87,14 @@ pub fn zscan(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     let (options, no_scores) = scan::options_with(args, scan::NOSCORES)?;
     // Scores are bulk strings in both protocols, and Redis writes those of a skiplist differently here.
     let large = zset.encoding() == "skiplist";
-    let mut found: Vec<super::Member> = Vec::new();
+    let mut found = ScratchVec::new();
     let next = zset.scan(cursor, options.count, |member, score| {
         if options.matches(member) {
-            found.push((member.into(), score));
+            found.push_copy(member, |copy| (copy, score));
         }
     });
+    let found = found.finish()?;
+
     scan::reply(out, next, |out| {
         for (member, score) in &found {
             out.bulk(member);

@@ -1,20 +1,38 @@
 //! Taking members out: ZREM, ZREMRANGEBY*, ZPOPMIN, ZPOPMAX, ZMPOP.
 
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::types::ZSet;
+use pontoon_keyspace::types::{Small, ZSet};
 use pontoon_resp::ReplyBuffer;
 
 use super::query::By;
+use super::range::Span;
 use super::{Member, Shape, emit, range};
 use crate::command::args::{int, is};
+use crate::command::scratch;
 use crate::command::settings::notify;
 use crate::command::{Args, CommandError, Ctx, Cursor};
+
+/// The bytes of members that are copied and removed at a time.
+const REMOVE_STEP_BYTES: usize = 32 * 1024;
+/// A removal of this many members can replace the sorted set instead.
+const BULK_REMOVAL_MIN: usize = 64;
+/// It does so if it removes at least this many members for each that stays.
+const REMOVED_PER_KEPT_MIN: usize = 3;
 
 /// An end of a sorted set, from which members are popped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     Min,
     Max,
+}
+
+impl End {
+    fn event(self) -> &'static str {
+        match self {
+            End::Min => "zpopmin",
+            End::Max => "zpopmax",
+        }
+    }
 }
 
 /// ZREM key member [member ...]
@@ -46,20 +64,12 @@ pub fn range(
 ) -> Result<(), CommandError> {
     let key = args[1];
     let range = by.range(args[2], args[3])?;
-    let members: Vec<Box<[u8]>> = match ctx.zset_write(key)? {
-        None => Vec::new(),
-        Some(zset) => {
-            let span = range.span(zset, false);
-            let members = range::members(zset, span, false);
-            members.map(|(member, _)| member.into()).collect()
-        }
-    };
-    for member in &members {
-        take_out(ctx, key, member)?;
-    }
-    tell(ctx, key, members.len(), event);
-    out.len_int(members.len());
-    Ok(())
+    let span = ctx
+        .zset_write(key)?
+        .map_or(0..0, |zset| range.span(zset, false));
+
+    out.len_int(span.len());
+    remove_span(ctx, key, span, event)
 }
 
 /// ZPOPMIN and ZPOPMAX key [count]
@@ -77,13 +87,20 @@ pub fn zpop(
         }
         _ => return Err(CommandError::SYNTAX),
     };
-    let popped = pop(ctx, args[1], end, count.unwrap_or(1))?;
-    let shape = match count {
-        Some(_) if !popped.is_empty() => Shape::scores(true, out),
-        _ => Shape::Flat,
+    let Some(zset) = ctx.zset_write(args[1])? else {
+        out.array(0);
+        return Ok(());
     };
-    emit(out, popped.len(), popped, shape);
-    Ok(())
+
+    let shape = count.map_or(Shape::Flat, |_| Shape::scores(true, out));
+    let span = outermost(zset, end, count.unwrap_or(1));
+    emit(
+        out,
+        span.len(),
+        range::members(zset, span.clone(), end == End::Max),
+        shape,
+    );
+    remove_span(ctx, args[1], span, end.event())
 }
 
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
@@ -105,11 +122,14 @@ pub fn pop_first(
     out: &mut ReplyBuffer,
 ) -> Result<bool, CommandError> {
     for key in keys {
-        if ctx.zset_write(key)?.is_some() {
-            let popped = pop(ctx, key, end, count)?;
+        if let Some(zset) = ctx.zset_write(key)? {
+            let span = outermost(zset, end, count);
+            let members = range::members(zset, span.clone(), end == End::Max);
             out.array(2);
             out.bulk(key);
-            emit(out, popped.len(), popped, Shape::Pairs);
+            emit(out, span.len(), members, Shape::Pairs);
+
+            remove_span(ctx, key, span, end.event())?;
             return Ok(true);
         }
     }
@@ -161,25 +181,98 @@ pub fn pop(
     end: End,
     count: u64,
 ) -> Result<Vec<Member>, CommandError> {
-    let zset = ctx.zset_write(key)?;
-    let members = zset.map_or_else(Vec::new, |zset| outermost(zset, end, count));
-    for (member, _) in &members {
-        take_out(ctx, key, member)?;
-    }
-    let event = match end {
-        End::Min => "zpopmin",
-        End::Max => "zpopmax",
+    let Some(zset) = ctx.zset_write(key)? else {
+        return Ok(Vec::new());
     };
-    tell(ctx, key, members.len(), event);
+
+    let span = outermost(zset, end, count);
+    let members = scratch::scored_copies(range::members(zset, span.clone(), end == End::Max))?;
+    remove_span(ctx, key, span, end.event())?;
     Ok(members)
 }
 
-fn outermost(zset: &ZSet, end: End, count: u64) -> Vec<Member> {
-    let rev = end == End::Max;
+fn outermost(zset: &ZSet, end: End, count: u64) -> Span {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
-    let span = range::limit(0..zset.len(), rev, 0, count);
-    let members = range::members(zset, span, rev);
-    members.map(|(member, s)| (member.into(), s)).collect()
+    range::limit(0..zset.len(), end == End::Max, 0, count)
+}
+
+/// Removes the members with these ranks, and sends the notifications.
+fn remove_span(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    mut span: Span,
+    event: &'static str,
+) -> Result<(), CommandError> {
+    let count = span.len();
+    if count >= BULK_REMOVAL_MIN {
+        span.end -= remove_in_bulk(ctx, key, span.clone())?;
+    }
+
+    let mut step = Vec::new();
+    while !span.is_empty()
+        && let Some(zset) = ctx.peek_zset(key)?
+    {
+        let mut bytes = 0;
+        for (member, _) in range::members(zset, span.clone(), false) {
+            step.push(Small::new(member));
+            bytes += size_of::<Small>() + member.len();
+            if bytes >= REMOVE_STEP_BYTES {
+                break;
+            }
+        }
+
+        span.end -= step.len();
+        for member in step.drain(..) {
+            take_out(ctx, key, &member)?;
+        }
+    }
+
+    tell(ctx, key, count, event);
+    Ok(())
+}
+
+/// If few members stay, deletes the key and adds them again. Returns how many members that removed
+/// from the end of the span.
+fn remove_in_bulk(ctx: &mut Ctx<'_>, key: &[u8], mut span: Span) -> Result<usize, CommandError> {
+    let db = ctx.db;
+    let Some(zset) = ctx.peek_zset(key)? else {
+        return Ok(0);
+    };
+
+    let len = zset.len();
+    if span.len() < len {
+        // Enough members stay for now that the new sorted set is a skiplist, like the old one.
+        let skiplist_min = ctx.ks.limits.zset_max_listpack_entries.saturating_add(1);
+        span.start += skiplist_min
+            .saturating_sub(len - span.len())
+            .min(span.len());
+    }
+    if span.len() < REMOVED_PER_KEPT_MIN * (len - span.len()) {
+        return Ok(0);
+    }
+
+    let kept = [0..span.start, span.end..len].into_iter();
+    let kept = kept.flat_map(|part| range::members(zset, part, false));
+    let kept = scratch::scored_copies(kept)?;
+    let at = ctx.peek(db, key).map_or(0, |entry| entry.expire_at);
+    let changes = ctx.turn.count + span.len() as u64;
+
+    ctx.apply(Mutation::Del { db, key })?;
+    for &(ref member, score) in &kept {
+        ctx.apply(Mutation::ZSetAdd {
+            db,
+            key,
+            member,
+            score,
+        })?;
+    }
+    if at != 0 && !kept.is_empty() {
+        ctx.apply(Mutation::Expire { db, key, at })?;
+    }
+
+    // Redis counts one change for each removed member.
+    ctx.turn.count = changes;
+    Ok(span.len())
 }
 
 fn take_out(ctx: &mut Ctx<'_>, key: &[u8], member: &[u8]) -> Result<(), CommandError> {

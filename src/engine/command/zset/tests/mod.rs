@@ -102,3 +102,30 @@ fn aggregate_count_adds_up_the_weights() {
         r#"["x", "5", "z", "5"]"#
     );
 }
+
+#[test]
+fn a_large_removal_keeps_the_other_members_the_expiry_and_the_encoding() {
+    for removed in [0..3000, 0..2999, 2..2990, 300..2900, 500..2000] {
+        let mut shell = Shell::new();
+        let members: Vec<_> = (0..3000).map(|n| format!("{n} {n}")).collect();
+        shell.run(&format!("ZADD z {}", members.join(" ")));
+        shell.run("EXPIRE z 100");
+
+        let line = format!("ZREMRANGEBYRANK z {} {}", removed.start, removed.end - 1);
+        assert_eq!(shell.run(&line), removed.len().to_string());
+
+        let mut kept = members;
+        kept.drain(removed);
+        shell.run(&format!("ZADD kept {}", kept.join(" ")));
+        let expected = shell.run("ZRANGE kept 0 -1 WITHSCORES");
+        assert_eq!(shell.run("ZRANGE z 0 -1 WITHSCORES"), expected, "{line}");
+
+        if !kept.is_empty() {
+            assert_eq!(shell.run("TTL z"), "100", "{line}");
+            assert!(
+                shell.run("OBJECT ENCODING z").contains("skiplist"),
+                "{line}"
+            );
+        }
+    }
+}
