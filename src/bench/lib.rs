@@ -23,6 +23,7 @@ mod backup;
 mod catch_up;
 mod client;
 mod cluster;
+mod commands;
 mod compare;
 mod delay_proxy;
 mod eviction;
@@ -85,7 +86,8 @@ Examples:
   pontoon bench join                  measure write latency while a node joins
   pontoon bench backup                measure write latency during full backups
   pontoon bench export                measure write latency while a replica syncs
-  pontoon bench field-expiry          compare expiring hash fields with Valkey"
+  pontoon bench field-expiry          compare expiring hash fields with Valkey
+  pontoon bench commands              compare every command on a large value"
 )]
 pub struct Args {
     #[command(flatten)]
@@ -110,6 +112,7 @@ enum What {
     Scripts(scripts::Args),
     Zones(zones::Args),
     CatchUp(catch_up::Args),
+    Commands(commands::Args),
 }
 
 /// Carries it out.
@@ -131,6 +134,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 Some(What::Scripts(args)) => scripts::run(args).await,
                 Some(What::Zones(args)) => zones::run(args).await,
                 Some(What::CatchUp(args)) => catch_up::run(args).await,
+                Some(What::Commands(args)) => commands::run(args).await,
             }
         };
         tokio::select! {
