@@ -22,12 +22,33 @@ pub(crate) fn check_table<T>(count: usize) -> Result<(), CommandError> {
     check::<u8>(buckets.saturating_mul(size_of::<T>() + 1))
 }
 
+/// Fails unless this many small collections may be unpacked at once.
+pub(crate) fn check_sources(count: usize) -> Result<(), CommandError> {
+    const UNPACKED_BYTES: usize = 1024;
+    check::<[u8; UNPACKED_BYTES]>(count)
+}
+
+/// Counts many allocations, and asks the budget once per step.
+#[derive(Default)]
+pub(crate) struct Meter(usize);
+
+impl Meter {
+    pub fn add(&mut self, bytes: usize) -> Result<(), CommandError> {
+        let before = self.0;
+        self.0 += alloc_size(bytes);
+        if memory::crosses_step(before, self.0) {
+            check::<u8>(bytes + memory::STEP)?;
+        }
+        Ok(())
+    }
+}
+
 /// A vector of intermediate results. After a refusal it ignores further items, so that a visitor
 /// that cannot fail may fill it.
 pub(crate) struct ScratchVec<T> {
     items: Vec<T>,
     /// Heap bytes of the copies that the items own.
-    copied: usize,
+    copied: Meter,
     state: Result<(), CommandError>,
 }
 
@@ -35,7 +56,7 @@ impl<T> ScratchVec<T> {
     pub fn new() -> Self {
         ScratchVec {
             items: Vec::new(),
-            copied: 0,
+            copied: Meter::default(),
             state: Ok(()),
         }
     }
@@ -53,10 +74,8 @@ impl<T> ScratchVec<T> {
 
     /// Adds an item that is made from a copy of `bytes`. Returns false if it was refused.
     pub fn push_copy(&mut self, bytes: &[u8], make: impl FnOnce(Box<[u8]>) -> T) -> bool {
-        let before = self.copied;
-        self.copied += alloc_size(bytes.len());
-        if self.state.is_ok() && memory::crosses_step(before, self.copied) {
-            self.state = check::<u8>(bytes.len() + memory::STEP);
+        if self.state.is_ok() {
+            self.state = self.copied.add(bytes.len());
         }
         self.state.is_ok() && self.push(make(bytes.into()))
     }

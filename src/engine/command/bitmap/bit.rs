@@ -1,10 +1,10 @@
 //! One bit: SETBIT and GETBIT.
 
-use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::super::settings::notify;
+use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx};
 
 /// SETBIT key offset bit: replies the bit that was there.
@@ -21,7 +21,7 @@ pub fn setbit(
         _ => return Err(CommandError::BIT_VALUE),
     };
     let (at, mask) = place(offset);
-    let byte = ctx.string_write(key)?.and_then(|string| byte(string, at));
+    let byte = bytes_of(ctx.find_write(key))?.and_then(|string| string.get(at).copied());
     let was = byte.is_some_and(|byte| byte & mask != 0);
     // A bit beyond the end makes the string longer even where it is 0.
     if byte.is_none() || was != on {
@@ -40,7 +40,7 @@ pub fn getbit(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let (at, mask) = place(offset(ctx, args[2])?);
-    let byte = ctx.string(args[1])?.and_then(|string| byte(string, at));
+    let byte = bytes_of(ctx.find(args[1]))?.and_then(|string| string.get(at).copied());
     out.int(i64::from(byte.is_some_and(|byte| byte & mask != 0)));
     Ok(())
 }
@@ -71,8 +71,4 @@ fn in_range(ctx: &Ctx<'_>, offset: Option<i64>) -> Result<u64, CommandError> {
 /// The byte that holds a bit, and the bit in it.
 fn place(offset: u64) -> (usize, u8) {
     ((offset >> 3) as usize, 0x80 >> (offset & 7))
-}
-
-fn byte(string: &Str, at: usize) -> Option<u8> {
-    string.as_bytes().get(at).copied()
 }

@@ -1,6 +1,5 @@
 //! BITOP: bitmaps combined into one.
 
-use pontoon_keyspace::Value;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
@@ -80,11 +79,7 @@ pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 
 /// Keys that were looked at, combined; shorter ones count as filled with zeros, absent ones as empty.
 fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
-    let string = |key: &&[u8]| {
-        ctx.peek(ctx.db, key)
-            .and_then(|e| Value::as_str(&e.value))
-            .map(Str::as_bytes)
-    };
+    let string = |key: &&[u8]| ctx.peek_key(ctx.db, key)?.string();
     let strings: Vec<_> = keys.iter().map(string).collect();
     let sources: Vec<&[u8]> = strings
         .iter()

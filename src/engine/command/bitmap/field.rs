@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use pontoon_keyspace::types::Str;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::super::args::int;
 use super::super::settings::notify;
+use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, Cursor};
 use super::bit::field_offset;
 
@@ -151,7 +151,7 @@ fn read(
     ops: &[Op],
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let string = ctx.string(key)?.map(Str::as_bytes);
+    let string = bytes_of(ctx.find(key))?;
     let bytes = string.as_deref().unwrap_or(b"");
     out.array(ops.len());
     for op in ops {
@@ -169,7 +169,7 @@ fn write(
     end: usize,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let string = ctx.string_write(key)?.map(Str::as_bytes);
+    let string = bytes_of(ctx.find_write(key))?;
     let old = string.as_deref().unwrap_or(b"");
     let grows = old.len() < end;
     let mut changed = false;
@@ -206,8 +206,8 @@ fn write(
         ctx.set_range(key, *first, bytes)?;
     }
     // The string is made long enough for every field, also where zeros or nothing were written.
-    let string = ctx.peek(ctx.db, key).and_then(|e| e.value.as_str());
-    if string.map_or(0, Str::len) < end {
+    let string = bytes_of(ctx.peek_key(ctx.db, key))?;
+    if string.map_or(0, |string| string.len()) < end {
         ctx.set_range(key, end - 1, &[0])?;
     }
     if changed {

@@ -1,19 +1,21 @@
 //! SORT and SORT_RO.
 //!
 //! Every key that BY and GET name is read through the context, so the reply waits for uncommitted
-//! changes to it. The values are not copied, because many elements may refer to one large value.
+//! changes to it. Large values are not copied, because many elements may refer to one large value.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use pontoon_common::limits::{BATCH_LEN_MAX, REPLY_LEN_MAX};
 use pontoon_common::memory;
 use pontoon_keyspace::mutation::Mutation;
-use pontoon_keyspace::types::{Str, View};
-use pontoon_keyspace::{Entry, Value};
+use pontoon_keyspace::types::View;
+use pontoon_keyspace::{KeyRef, Value};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::command::args as arg;
+use crate::command::ctx::as_hash;
 use crate::command::hash::LiveHash;
 use crate::command::scratch;
 use crate::command::settings::notify;
@@ -96,7 +98,7 @@ impl<'a> Options<'a> {
 enum Weight<'a> {
     /// The element itself, or a key that is not there in a numeric sort.
     Number(f64),
-    Text(Option<View<'a>>),
+    Text(Option<Cow<'a, [u8]>>),
 }
 
 /// An element's weight and index.
@@ -262,11 +264,18 @@ fn ordered(
     let ctx = &*ctx;
     scratch::check::<(Weighed<'_>, Element)>(elements.len())?;
     let mut weighed = Vec::with_capacity(elements.len());
+    let mut copied = scratch::Meter::default();
     for (i, element) in elements.iter().enumerate() {
         let by = match options.by {
             Some(pattern) => seen(ctx, pattern, element),
-            None => Some(View::Bytes(element)),
+            None => Some(Cow::from(&element[..])),
         };
+        if options.alpha
+            && let Some(Cow::Owned(copy)) = &by
+        {
+            copied.add(copy.len())?;
+        }
+
         let weight = match by {
             by if options.alpha => Weight::Text(by),
             None => Weight::Number(0.0),
@@ -320,20 +329,24 @@ fn score(text: &[u8]) -> Result<f64, CommandError> {
 
 /// The value that a pattern names for an element: `#` the element itself, `weight_*` a string,
 /// `object_*->field` a field of a hash.
-fn pointed_at<'a>(ctx: &'a mut Ctx<'_>, pattern: &[u8], element: &'a [u8]) -> Option<View<'a>> {
+fn pointed_at<'a>(
+    ctx: &'a mut Ctx<'_>,
+    pattern: &[u8],
+    element: &'a [u8],
+) -> Option<Cow<'a, [u8]>> {
     if pattern == b"#" {
-        return Some(View::Bytes(element));
+        return Some(element.into());
     }
     let (key, field) = named(pattern, element)?;
     let until = field.map_or(0, |_| ctx.expired_until());
-    held(ctx.lookup(&key)?, field, until)
+    held(ctx.find(&key)?, field, until)
 }
 
 /// The same of a key that was looked at already; for holding several at once.
-fn seen<'a>(ctx: &'a Ctx<'_>, pattern: &[u8], element: &[u8]) -> Option<View<'a>> {
+fn seen<'a>(ctx: &'a Ctx<'_>, pattern: &[u8], element: &[u8]) -> Option<Cow<'a, [u8]>> {
     let (key, field) = named(pattern, element)?;
     let until = field.map_or(0, |_| ctx.expired_until());
-    held(ctx.peek(ctx.db, &key)?, field, until)
+    held(ctx.peek_key(ctx.db, &key)?, field, until)
 }
 
 /// The key, and the field if there is one, that a pattern with a star names for an element.
@@ -350,12 +363,23 @@ fn named<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [
 }
 
 /// A key's string, or a field of its hash that does not expire by `until`.
-fn held<'a>(entry: &'a Entry, field: Option<&[u8]>, until: u64) -> Option<View<'a>> {
-    match (&entry.value, field) {
-        (Value::Hash(c), Some(field)) => LiveHash::new(&c.data, until).get(field).map(View::Bytes),
-        (value, None) => value.as_str().map(Str::as_bytes),
-        _ => None,
-    }
+fn held<'a>(key: KeyRef<'a>, field: Option<&[u8]>, until: u64) -> Option<Cow<'a, [u8]>> {
+    let Some(field) = field else {
+        return Some(match key.string()? {
+            View::Bytes(bytes) => bytes.into(),
+            number => number.to_vec().into(),
+        });
+    };
+
+    Some(match key.to_entry() {
+        Cow::Borrowed(entry) => LiveHash::new(as_hash(&entry.value)?, until)
+            .get(field)?
+            .into(),
+        Cow::Owned(entry) => LiveHash::new(as_hash(&entry.value)?, until)
+            .get(field)?
+            .to_vec()
+            .into(),
+    })
 }
 
 fn store(ctx: &mut Ctx<'_>, key: &[u8], values: &[Option<Box<[u8]>>]) -> Result<(), CommandError> {

@@ -5,6 +5,7 @@ use rand::Rng;
 use pontoon_resp::ReplyBuffer;
 
 use super::super::args::is;
+use super::super::string::bytes_of;
 use super::super::{Args, CommandError, Ctx, quoted};
 use super::sketch::{self, REGISTERS, Sketch};
 use super::{dense, hash, load, write};
@@ -21,7 +22,7 @@ pub fn pfdebug(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let (what, key) = (args[1], args[2]);
-    let old = load(ctx.string_write(key)?)?.ok_or(CommandError::HLL_NO_KEY)?;
+    let old = load(bytes_of(ctx.find_write(key))?)?.ok_or(CommandError::HLL_NO_KEY)?;
     if is(what, "GETREG") {
         let dense = to_dense(ctx, key, &old)?;
         out.array(REGISTERS);

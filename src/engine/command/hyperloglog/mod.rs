@@ -12,10 +12,11 @@ mod hash;
 mod sketch;
 mod sparse;
 
-use pontoon_keyspace::types::Str;
+use pontoon_keyspace::types::View;
 use pontoon_resp::ReplyBuffer;
 
 use super::settings::notify;
+use super::string::bytes_of;
 use super::{Args, CommandError, Ctx, Handler};
 use estimate::Histogram;
 use sketch::{Encoding, REGISTERS, Sketch};
@@ -38,14 +39,14 @@ const COMPARED_LEN: usize = 128;
 fn pfadd(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let key = args[1];
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
-    let string = ctx.string_write(key)?;
+    let string = bytes_of(ctx.find_write(key))?;
 
     // Most elements raise no register, and then nothing needs to be copied.
     let mut places = args[2..]
         .iter()
         .map(|element| hash::place(element))
         .peekable();
-    if let Some(bytes) = string.map(Str::as_bytes)
+    if let Some(bytes) = string
         && sketch::check(&bytes)? == Encoding::Dense
     {
         let is_known =
@@ -78,16 +79,15 @@ fn pfcount(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     if args.len() > 2 {
         let mut union = Union::new();
         for key in &args[1..] {
-            union.add(ctx.string(key)?)?;
+            union.add(bytes_of(ctx.find(key))?)?;
         }
         out.int(Histogram::of(&union.registers).estimate() as i64);
         return Ok(());
     }
-    let Some(string) = ctx.string(args[1])? else {
+    let Some(bytes) = bytes_of(ctx.find(args[1]))? else {
         out.int(0);
         return Ok(());
     };
-    let bytes = string.as_bytes();
     sketch::check(&bytes)?;
     let count = match sketch::kept_count(&bytes) {
         Some(count) => count,
@@ -109,10 +109,10 @@ fn pfmerge(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
     let key = args[1];
     let mut union = Union::new();
     for key in &args[1..] {
-        union.add(ctx.string(key)?)?;
+        union.add(bytes_of(ctx.find(key))?)?;
     }
     let bytes_max = ctx.settings.hll_sparse_bytes_max;
-    let old = load(ctx.string_write(key)?)?;
+    let old = load(bytes_of(ctx.find_write(key))?)?;
     let mut sketch = old.clone().unwrap_or_else(Sketch::empty);
     if union.any_dense {
         sketch.make_dense()?;
@@ -139,11 +139,10 @@ impl Union {
         }
     }
 
-    fn add(&mut self, string: Option<&Str>) -> Result<(), CommandError> {
-        let Some(string) = string else {
+    fn add(&mut self, string: Option<View<'_>>) -> Result<(), CommandError> {
+        let Some(bytes) = string else {
             return Ok(());
         };
-        let bytes = string.as_bytes();
         if sketch::check(&bytes)? == Encoding::Dense {
             self.any_dense = true;
             dense::merge_into(sketch::registers(&bytes), &mut self.registers);
@@ -162,10 +161,8 @@ impl Union {
 }
 
 /// A key's HyperLogLog, to be changed.
-fn load(string: Option<&Str>) -> Result<Option<Sketch>, CommandError> {
-    string
-        .map(|string| Sketch::load(&string.as_bytes()))
-        .transpose()
+fn load(string: Option<View<'_>>) -> Result<Option<Sketch>, CommandError> {
+    string.map(|string| Sketch::load(&string)).transpose()
 }
 
 /// Writes what changed of a HyperLogLog, at least a byte: who watches the key is told in any case.

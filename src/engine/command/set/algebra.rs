@@ -132,6 +132,7 @@ fn diff<'a>(
 
 /// Looks at all keys, then holds their sets at once.
 fn sources<'a>(ctx: &'a mut Ctx<'_>, keys: Args<'_>) -> Result<Vec<Option<&'a Set>>, CommandError> {
+    scratch::check_sources(keys.len())?;
     for key in keys {
         ctx.set(key)?;
     }

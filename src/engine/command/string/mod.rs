@@ -17,6 +17,7 @@ mod tests;
 use super::Handler;
 
 pub use range::byte_range;
+pub(crate) use range::bytes_of;
 
 /// Names and handlers.
 pub const COMMANDS: &[(&str, Handler)] = &[

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use pontoon_keyspace::types::Str;
+use pontoon_keyspace::KeyRef;
+use pontoon_keyspace::types::{Str, View};
 use pontoon_resp::ReplyBuffer;
 
 use super::super::args::int;
@@ -20,6 +21,12 @@ pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
     (start <= end).then_some(start..end + 1)
 }
 
+/// A key's string, without unpacking its record. Fails if the key has another type.
+pub(crate) fn bytes_of(key: Option<KeyRef<'_>>) -> Result<Option<View<'_>>, CommandError> {
+    key.map(|key| key.string().ok_or(CommandError::WRONG_TYPE))
+        .transpose()
+}
+
 /// GETRANGE key start end, SUBSTR key start end
 pub fn getrange(
     ctx: &mut Ctx<'_>,
@@ -27,14 +34,14 @@ pub fn getrange(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let (start, end) = (int(args[2])?, int(args[3])?);
-    let Some(string) = ctx.string(args[1])? else {
+    let Some(string) = bytes_of(ctx.find(args[1]))? else {
         out.bulk(b"");
         return Ok(());
     };
     // Told apart before both are cut to the front, where they would name the first byte.
     let backwards = start < 0 && end < 0 && start > end;
     match byte_range(start, end, string.len()).filter(|_| !backwards) {
-        Some(range) => out.bulk(&string.as_bytes()[range]),
+        Some(range) => out.bulk(&string[range]),
         None => out.bulk(b""),
     }
     Ok(())
@@ -90,7 +97,7 @@ pub fn strlen(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let len = ctx.string(args[1])?.map_or(0, Str::len);
+    let len = bytes_of(ctx.find(args[1]))?.map_or(0, |bytes| bytes.len());
     out.len_int(len);
     Ok(())
 }

@@ -131,6 +131,7 @@ impl<'a> Query<'a> {
             .filter(|count| *count <= args.len() - first)
             .ok_or(CommandError::SYNTAX)?;
         let keys = &args[first..first + count];
+        scratch::check_sources(count)?;
         for key in keys {
             let entry = ctx.lookup(key);
             if entry.is_some_and(|entry| Source::of(&entry.value).is_none()) {
