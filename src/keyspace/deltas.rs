@@ -8,6 +8,8 @@
 //! Invariant: [`Index`] lists exactly the delta rows that exist. They are deleted whenever their
 //! key's row is written or deleted.
 
+use std::borrow::Cow;
+use std::io;
 use std::ops::Range;
 
 use smallvec::SmallVec;
@@ -260,9 +262,68 @@ fn row_key(slot: u32, key: &[u8], index: usize) -> RowKey {
     row
 }
 
+/// A cursor over rows in key order.
+pub trait RowCursor {
+    /// The current row's key and value; `None` after the last.
+    fn row(&self) -> Option<(&[u8], &[u8])>;
+
+    fn advance(&mut self) -> io::Result<()>;
+}
+
+/// Merges delta rows into key rows, for readers that do not load the data set.
+pub struct Overlay<C> {
+    cursor: C,
+    next: Option<KeyDeltas>,
+}
+
+impl<C: RowCursor> Overlay<C> {
+    /// `cursor` is at the first delta row, if there is one.
+    pub fn new(cursor: C) -> io::Result<Self> {
+        let mut overlay = Overlay { cursor, next: None };
+        overlay.read_next()?;
+        Ok(overlay)
+    }
+
+    /// A row's value with its deltas applied. Call it for every key's row, in order.
+    pub fn resolve<'v>(&mut self, row: &[u8], value: &'v [u8]) -> io::Result<Cow<'v, [u8]>> {
+        let Some(deltas) = self.next.take_if(|next| next.key_row() == row) else {
+            return Ok(value.into());
+        };
+
+        self.read_next()?;
+        Ok(deltas.merge(value).ok_or_else(malformed)?.into())
+    }
+
+    /// Fails if a delta row had no key.
+    pub fn finish(self) -> io::Result<()> {
+        self.next.map_or(Ok(()), |_| Err(malformed()))
+    }
+
+    fn read_next(&mut self) -> io::Result<()> {
+        while let Some((row @ [DELTA, ..], value)) = self.cursor.row() {
+            if let Some(next) = &mut self.next {
+                if !next.add(row, value) {
+                    break;
+                }
+            } else {
+                self.next = Some(KeyDeltas::new(row, value).ok_or_else(malformed)?);
+            }
+            self.cursor.advance()?;
+        }
+        Ok(())
+    }
+}
+
+fn malformed() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        "the store has a malformed delta row",
+    )
+}
+
 /// Consecutive delta rows of one key, as read from the store.
 #[derive(Debug)]
-pub struct KeyDeltas {
+pub(crate) struct KeyDeltas {
     /// The key of a delta row, without its index.
     prefix: Vec<u8>,
     key_row: Box<[u8]>,

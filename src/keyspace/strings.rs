@@ -236,8 +236,9 @@ pub(super) fn load_row(string: &mut Str, name: &[u8], value: &[u8]) -> Option<()
 }
 
 /// Assembles a long string's chunks from its rows, for readers that do not load the whole string.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ChunkReader {
+    string_len: usize,
     digested_by_piece: bool,
     current: Option<Chunk>,
 }
@@ -256,6 +257,14 @@ pub struct Chunk {
 pub struct MalformedRow;
 
 impl ChunkReader {
+    pub fn new(string_len: usize) -> ChunkReader {
+        ChunkReader {
+            string_len,
+            digested_by_piece: false,
+            current: None,
+        }
+    }
+
     /// Takes the next row, and returns the previous chunk if the row starts another.
     pub fn row(&mut self, name: &[u8], value: &[u8]) -> Result<Option<Chunk>, MalformedRow> {
         if name.is_empty() {
@@ -264,6 +273,10 @@ impl ChunkReader {
         }
 
         let extent = extent(name, value).ok_or(MalformedRow)?;
+        if extent.start + value.len() > self.string_len {
+            return Err(MalformedRow);
+        }
+
         let at = extent.start % STR_ROW_MAX;
         let start = extent.start - at;
         let complete = self.current.take_if(|chunk| chunk.start != start);

@@ -11,15 +11,16 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use pontoon_keyspace::deltas::{self, DELTA, Overlay};
 use pontoon_keyspace::rdb::hash::ExpiringForm;
 use pontoon_keyspace::rdb::output::{put_len, put_plain, put_string};
 use pontoon_keyspace::rdb::{Dialect, Writer, kind, stream};
 use pontoon_keyspace::rows::{self, Kind};
 use pontoon_keyspace::streams;
+use pontoon_keyspace::strings::{Chunk, ChunkReader};
 use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::stream::Id;
 use pontoon_keyspace::types::{Limits, Stream};
-use pontoon_keyspace::value::STR_ROW_MAX;
 
 use super::owners::{Owner, Owners};
 use super::replica::Additions;
@@ -92,8 +93,7 @@ impl<'a> Dump<'a> {
             slots.advance()?;
         }
         drop(slots);
-        let mut keys = Scan::of(checkpoint, &[rows::KEY])?;
-        while let Some((name, value)) = keys.row() {
+        each_key(checkpoint, |name, value| {
             let key = dump.key(name, value)?;
             let size = dump.sizes.entry(key.db).or_default();
             *size = (size.0 + 1, size.1 + u64::from(key.expire_at != 0));
@@ -105,10 +105,8 @@ impl<'a> Dump<'a> {
                 };
                 dump.owners.push(owner, scratch)?;
             }
-            out.step()?;
-            keys.advance()?;
-        }
-        drop(keys);
+            out.step()
+        })?;
         dump.owners.finish();
         dump.additions = dump.find_additions(out)?;
         Ok(dump)
@@ -194,9 +192,8 @@ impl<'a> Dump<'a> {
 
     /// Writes the size of each database, and the keys whose value is in their own row.
     fn write_strings(&self, file: &mut Encoder<'_, '_>) -> io::Result<()> {
-        let mut keys = Scan::of(self.checkpoint, &[rows::KEY])?;
         let mut db = None;
-        while let Some((name, value)) = keys.row() {
+        each_key(self.checkpoint, |name, value| {
             let key = self.key(name, value)?;
             if db.replace(key.db) != Some(key.db) {
                 let (len, expires) = self.sizes.get(&key.db).copied().unwrap_or_default();
@@ -207,10 +204,32 @@ impl<'a> Dump<'a> {
                 file.string(value)?;
                 file.flush()?;
             }
-            file.step()?;
-            keys.advance()?;
-        }
-        Ok(())
+            file.step()
+        })
+    }
+}
+
+/// Visits each key's row with its deltas applied. The name is the row's key after [`rows::KEY`].
+fn each_key(
+    checkpoint: &dyn Checkpoint,
+    mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut overlay = Overlay::new(Scan::of(checkpoint, &[DELTA])?.cursor)?;
+    let mut keys = Scan::of(checkpoint, &[rows::KEY])?.cursor;
+    while let Some((row @ [rows::KEY, name @ ..], value)) = keys.row() {
+        visit(name, &overlay.resolve(row, value)?)?;
+        keys.advance()?;
+    }
+    overlay.finish()
+}
+
+impl deltas::RowCursor for Box<dyn Cursor + '_> {
+    fn row(&self) -> Option<(&[u8], &[u8])> {
+        Cursor::row(&**self)
+    }
+
+    fn advance(&mut self) -> io::Result<()> {
+        Cursor::advance(&mut **self)
     }
 }
 
@@ -471,18 +490,21 @@ impl Elements<'_> {
         file.begin(key, kind::STRING)?;
         put_len(&mut file.piece, len);
         let mut written = 0;
-        while let Some((number, chunk)) = self.rows.row() {
-            let from = u64::from(u32::from_be_bytes(fixed(number)?)) * STR_ROW_MAX as u64;
-            let to = from + chunk.len() as u64;
-            if from < written || to > len {
-                return Err(corrupt());
+        let mut write = |chunk: Option<Chunk>| {
+            if let Some(Chunk { start, bytes }) = chunk {
+                file.zeros(start as u64 - written)?;
+                file.raw(&bytes)?;
+                written = (start + bytes.len()) as u64;
             }
-            file.zeros(from - written)?;
-            file.raw(chunk)?;
-            written = to;
-            file.step()?;
+            file.step()
+        };
+
+        let mut chunks = ChunkReader::new(len as usize);
+        while let Some((name, value)) = self.rows.row() {
+            write(chunks.row(name, value).map_err(|_| corrupt())?)?;
             self.rows.advance()?;
         }
+        write(chunks.finish())?;
         file.zeros(len - written)
     }
 
