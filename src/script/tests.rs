@@ -753,3 +753,24 @@ fn libraries_refuse_what_they_are_given_as_in_c() {
         ),
     ]);
 }
+
+/// Keys with equal hashes are traversed in an order that does not depend on their text.
+#[test]
+fn every_byte_of_a_string_is_hashed() {
+    let code = "
+        local function order(len, at, first)
+            local keys, seen = {}, {}
+            for i = 1, 12 do
+                keys[('x'):rep(at - 1) .. string.char(first + i * i) .. ('x'):rep(len - at)] = i
+            end
+            for _, i in pairs(keys) do seen[#seen + 1] = i end
+            return table.concat(seen, ' ')
+        end
+        for _, len in ipairs{40, 128, 129, 160, 1000} do
+            for at = 1, len do
+                if order(len, at, 0) == order(len, at, 37) then return {len, at} end
+            end
+        end
+        return 0";
+    check(&[(code, ":0|")]);
+}
