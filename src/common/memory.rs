@@ -6,7 +6,11 @@
 //! [`set_plan`] is called, so unit tests and the simulation never depend on a measurement.
 //!
 //! Invariant: a reservation is granted only if resident memory plus all reservations stays
-//! `MARGIN` below the ceiling. Small requests never ask; the margin is for them.
+//! `MARGIN` below the ceiling. Small requests never ask; the margin is for them, and [`pressure`]
+//! watches it. Commands that free memory may exceed the plan ([`Freeing`]).
+
+mod cgroup;
+pub mod pressure;
 
 use std::cell::Cell;
 use std::fs::File;
@@ -35,11 +39,6 @@ const LOW: usize = 64 * MIB;
 const TURN_LEN_MIN: usize = 4 * MIB;
 /// jemalloc serves allocations of this size and above from an arena of their own.
 const HUGE_ALLOCATION: usize = 8 * MIB;
-/// The memory limit of a container, as seen from inside it, under cgroup v2 and v1.
-const CONTAINER_LIMITS: [&str; 2] = [
-    "/sys/fs/cgroup/memory.max",
-    "/sys/fs/cgroup/memory/memory.limit_in_bytes",
-];
 
 struct Plan {
     bytes: usize,
@@ -50,6 +49,8 @@ struct Plan {
 static PLAN: OnceLock<Plan> = OnceLock::new();
 /// Set while `maxmemory` is 0 or above the plan's memory: the operator has lifted the limit.
 static LIFTED: AtomicBool = AtomicBool::new(false);
+/// The resident bytes at which the kernel would kill a process of this cgroup.
+static CGROUP_CEILING: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// The sum of all reservations.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
 /// The part of that sum which is the store's.
@@ -62,6 +63,8 @@ thread_local! {
     static CREDIT: Cell<usize> = const { Cell::new(0) };
     /// The part of that which [`draw`] has not handed out yet.
     static UNDRAWN: Cell<usize> = const { Cell::new(0) };
+    /// Whether this thread is executing a command that frees memory.
+    static FREEING: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Limits this process to a plan of `memory_mib`. Only the first call has an effect.
@@ -75,16 +78,13 @@ pub fn set_plan(memory_mib: u64) {
     };
     let in_bytes = |mib: u64| usize::try_from(mib << 20).unwrap_or(usize::MAX);
     let bytes = in_bytes(memory_mib);
-    let read = |path: &&str| std::fs::read_to_string(path).ok()?.trim().parse().ok();
-    // A container that is smaller than the plan is misconfigured, and no budget would fit it.
-    let container = CONTAINER_LIMITS.iter().filter_map(read);
-    let container = container.filter(|limit| *limit >= bytes);
-    let ceiling = container.fold(in_bytes(memory_mib + OVERHEAD_MIB), usize::min);
+    let ceiling = in_bytes(memory_mib + OVERHEAD_MIB);
     let _ = PLAN.set(Plan {
         bytes,
         ceiling,
         statm,
     });
+    pressure::read_cgroups();
     release_huge_allocations_at_once();
 }
 
@@ -100,13 +100,19 @@ pub fn is_planned() -> bool {
     PLAN.get().is_some()
 }
 
+#[inline]
 fn plan() -> Option<&'static Plan> {
     PLAN.get().filter(|_| !LIFTED.load(Relaxed))
 }
 
 /// A quarter of the plan's memory: the limit of one request, and of all subscriptions and watches.
 pub fn quarter_of_plan() -> Option<usize> {
-    plan().map(|plan| plan.bytes / 4)
+    share_of_plan(4)
+}
+
+/// The plan's memory divided by `divisor`, unless the budget is lifted.
+pub fn share_of_plan(divisor: usize) -> Option<usize> {
+    plan().map(|plan| plan.bytes / divisor)
 }
 
 /// Bytes of executed changes above which requests wait for the log: 1/32 of the plan's memory.
@@ -120,20 +126,40 @@ impl Plan {
     fn resident(&self) -> usize {
         let mut text = [0; 128];
         let len = self.statm.read_at(&mut text, 0).unwrap_or(0);
-        anonymous_pages(&text[..len]).unwrap_or(0) * rustix::param::page_size()
+        let bytes = anonymous_pages(&text[..len]).unwrap_or(0) * rustix::param::page_size();
+        pressure::RESIDENT.store(bytes, Relaxed);
+        bytes
+    }
+
+    /// The lower of the plan's limit and what the cgroup leaves this process.
+    fn ceiling(&self) -> usize {
+        self.ceiling.min(CGROUP_CEILING.load(Relaxed))
     }
 
     /// Bytes that can still be granted, if `own` bytes of the reservations are the caller's.
     fn free(&self, own: usize) -> usize {
+        self.free_below(self.ceiling().saturating_sub(MARGIN), own)
+    }
+
+    fn free_below(&self, limit: usize, own: usize) -> usize {
         let others = RESERVED.load(Relaxed).saturating_sub(own);
-        self.ceiling
-            .saturating_sub(MARGIN + self.resident() + others)
+        limit.saturating_sub(self.resident() + others)
     }
 
     fn fits(&self, bytes: usize, own: usize) -> bool {
-        bytes <= self.free(own) || {
+        let limit = if FREEING.get() {
+            // The second bound stops a script that sets expiry times in an endless loop.
+            let survivable = CGROUP_CEILING
+                .load(Relaxed)
+                .saturating_sub(pressure::CRITICAL);
+            survivable.min(self.ceiling.saturating_mul(4))
+        } else {
+            self.ceiling().saturating_sub(MARGIN)
+        };
+
+        bytes <= self.free_below(limit, own) || {
             let _ = purge();
-            bytes <= self.free(own)
+            bytes <= self.free_below(limit, own)
         }
     }
 }
@@ -179,12 +205,34 @@ pub fn relieve() -> usize {
         let _ = purge();
     }
     LAST_FREE.store(plan.free(0), Relaxed);
-    (plan.resident() + MARGIN / 2).saturating_sub(plan.ceiling)
+    (plan.resident() + pressure::CRITICAL).saturating_sub(plan.ceiling())
 }
 
 /// The free bytes at the last [`relieve`], for callers that cannot afford a system call.
 pub fn recently_free() -> usize {
     LAST_FREE.load(Relaxed)
+}
+
+/// While this lives, the thread works for a command that frees memory. Its request, log entry and
+/// reply may exceed the plan, but not the cgroup's limit: a killed node would free nothing.
+pub struct Freeing {
+    was_freeing: bool,
+}
+
+impl Freeing {
+    #[inline]
+    pub fn begin() -> Freeing {
+        Freeing {
+            was_freeing: FREEING.replace(true),
+        }
+    }
+}
+
+impl Drop for Freeing {
+    #[inline]
+    fn drop(&mut self) {
+        FREEING.set(self.was_freeing);
+    }
 }
 
 /// Memory that is promised to a request and not allocated yet. Dropping it ends the promise.
@@ -333,5 +381,10 @@ mod tests {
         assert!(plan.resident() > 0);
         assert!(plan.fits(1 << 39, 0));
         assert!(!plan.fits(plan.ceiling - MARGIN, usize::MAX));
+
+        let freeing = Freeing::begin();
+        assert!(plan.fits(plan.ceiling, 0));
+        drop(freeing);
+        assert!(!plan.fits(plan.ceiling, 0));
     }
 }

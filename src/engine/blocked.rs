@@ -10,13 +10,18 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
+use pontoon_common::memory::pressure;
 use pontoon_keyspace::Entry;
 use pontoon_resp::ReplyBuffer;
 
 use super::state::EngineState;
+use crate::budget;
 use crate::command::acl::Denied;
-use crate::command::blocking::{BlockedReply, Ran, Waiter};
+use crate::command::blocking::{BlockedReply, Kind, Ran, Waiter};
 use crate::command::{self, CommandError};
+
+/// A blocked read with a longer reply is refused while memory is low.
+const SMALL_REPLY_LEN: usize = 4096;
 
 impl EngineState {
     /// Runs the commands of those who wait for keys that have changed. Called after every command, or after the
@@ -80,6 +85,7 @@ impl EngineState {
         let begun = self.mark();
         let mark = self.begin_record();
         let (mut result, wait, block) = self.within_budget(|core| {
+            let _exempt = budget::exempt(spec);
             let mut ctx = core.ctx(waiter.db);
             ctx.client = waiter.client;
             ctx.no_touch = waiter.no_touch;
@@ -93,10 +99,16 @@ impl EngineState {
             };
             (result, ctx.wait.max(rules), ctx.block.take())
         });
+
+        // One write can answer thousands of readers, each with a copy, before any reply is sent.
+        pressure::note_growth(out.len());
+        let is_large_copy = out.len() > SMALL_REPLY_LEN && waiter.block.kind == Kind::Stream;
         let refusal = if self.bytes_since(&begun) > BATCH_LEN_MAX {
             Some(CommandError::TOO_MUCH)
         } else if result == Err(CommandError::NO_MEMORY) {
             Some(CommandError::NO_MEMORY)
+        } else if is_large_copy && pressure::is_low() {
+            Some(CommandError::NO_MEMORY_FOR_REPLY)
         } else {
             CommandError::of_overflow(&mut out)
         };

@@ -13,7 +13,7 @@ impl EngineState {
     /// Evicts until the data fits maxmemory or the policy has nothing left. Says whether it fits. Where the service follows
     /// another Redis, that one evicts.
     pub fn make_room(&mut self) -> bool {
-        let max = self.settings.maxmemory;
+        let max = self.data_limit();
         if self.memory() <= max || !self.may_evict() {
             return true;
         }
@@ -36,7 +36,7 @@ impl EngineState {
             return false;
         }
         self.tick();
-        if self.memory() <= self.settings.maxmemory || !self.may_evict() {
+        if self.memory() <= self.data_limit() || !self.may_evict() {
             self.evicted_to = 0;
             return false;
         }

@@ -16,6 +16,7 @@
 
 pub mod apply;
 pub mod blocked;
+pub mod budget;
 pub mod clock;
 pub mod command;
 pub mod defrag;

@@ -227,7 +227,7 @@ impl EngineState {
         }
     }
 
-    /// Bytes that count against maxmemory: INFO's used_memory.
+    /// Bytes that count against maxmemory. INFO's used_memory adds the state of clients.
     pub fn memory(&self) -> u64 {
         MEMORY_BASE + self.ks.bytes()
     }

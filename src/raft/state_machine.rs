@@ -332,6 +332,9 @@ impl RaftStateMachine<Config> for StateMachine {
             {
                 tokio::time::sleep(std::time::Duration::from_millis(3)).await;
             }
+            if let EntryPayload::Normal(Payload(payload)) = &entry.payload {
+                pontoon_engine::budget::make_room_for_entry(&self.engine, payload.len()).await;
+            }
             let (garbage, at_once) = {
                 let mut core = self.engine.locked().await;
                 let served = core.serves();

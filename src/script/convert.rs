@@ -1,5 +1,6 @@
 //! Converts replies to Lua values and Lua values to replies, by Redis's rules.
 
+use pontoon_common::memory::{self, STEP};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number::parse_i64;
 
@@ -99,6 +100,8 @@ pub fn write_reply(lua: &Lua, value: Value<'_>, out: &mut ReplyBuffer, depth: us
     if out.len() > SCRIPT_REPLY_LEN_MAX {
         return Err(error::out_of_memory());
     }
+
+    let before = out.len();
     match value {
         _ if depth > SCRIPT_REPLY_DEPTH_MAX => out.error("ERR reached lua stack limit"),
         Value::String(text) => out.bulk(text),
@@ -108,7 +111,19 @@ pub fn write_reply(lua: &Lua, value: Value<'_>, out: &mut ReplyBuffer, depth: us
         Value::Table(table) => write_table(lua, table, out, depth + 1)?,
         _ => out.null(),
     }
+
+    if memory::crosses_step(before, out.len()) && !may_grow(out) {
+        return Err(error::out_of_memory());
+    }
     Ok(())
+}
+
+/// Whether a reply may grow by another step. The buffer itself asks only for bulk strings.
+#[cold]
+fn may_grow(out: &mut ReplyBuffer) -> bool {
+    let len = out.len();
+    let is_copied = out.buffer_mut().capacity() <= len + STEP;
+    len < 2 * STEP || memory::fits(STEP + if is_copied { len } else { 0 })
 }
 
 /// A number as C converts it to a `long long` on x86: out of range and NaN give the smallest.
@@ -158,6 +173,11 @@ fn write_typed(
     depth: usize,
 ) -> Result<bool> {
     match (value, name) {
+        (Value::String(text), "err" | "ok" | "big_number")
+            if text.len() >= STEP && !memory::fits(2 * text.len() + out.len()) =>
+        {
+            return Err(error::out_of_memory());
+        }
         (Value::String(text), "err") => out.error_bytes(text),
         (Value::String(text), "ok") => {
             let blank = |&byte: &u8| if b"\r\n".contains(&byte) { b' ' } else { byte };

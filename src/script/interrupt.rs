@@ -8,9 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use pontoon_common::memory::STEP;
+
 use crate::error::{self, Result};
 use crate::limits::SCRIPT_STRING_MAX;
 use crate::lua::Lua;
+use crate::memory;
 
 const KILLED: &str = "Script killed by user with SCRIPT KILL...";
 /// Bytes or items that native functions process between two checks.
@@ -109,7 +112,8 @@ pub fn spend(lua: &Lua, steps: usize) -> Result<()> {
 /// Fails if a library may not make a string of that many bytes.
 #[inline]
 pub fn may_hold(bytes: usize) -> Result<()> {
-    if bytes > SCRIPT_STRING_MAX {
+    // The string is built outside Lua and then copied into it, where it would not fit either.
+    if bytes > SCRIPT_STRING_MAX || bytes > STEP && bytes > memory::limit(0) {
         return Err(error::out_of_memory());
     }
     Ok(())

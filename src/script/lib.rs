@@ -28,7 +28,7 @@ mod vm;
 
 pub use flags::ScriptFlags;
 pub use library::{BAD_NAME, Registered, is_name};
-pub use vm::{Ended, Run, Script, Vm, sha1_hex};
+pub use vm::{Ended, Run, Script, Vm, collect_garbage, compiled_bytes, sha1_hex};
 
 /// What `redis.call` and `redis.acl_check_cmd` reach.
 pub trait Host {

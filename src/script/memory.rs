@@ -1,7 +1,9 @@
-//! Fits a Lua VM's memory limit to the node's free memory.
+//! Fits a Lua VM's memory limit and its full collections to the node's free memory.
 
 use pontoon_common::limits::SCRIPT_MEMORY_MAX;
 use pontoon_common::memory;
+
+use crate::limits::SCRIPT_MEMORY_KEPT;
 
 /// Bytes that a script may allocate however little memory the node has free.
 const ALLOWANCE_MIN: usize = 8 * 1024 * 1024;
@@ -13,10 +15,37 @@ pub fn limit(used: usize) -> usize {
     SCRIPT_MEMORY_MAX.min(used.saturating_add(allowance))
 }
 
-/// Lets the next script use what a garbage collection has just freed.
-pub fn collected(limit: usize) {
-    if limit < SCRIPT_MEMORY_MAX {
+/// Whether a VM that has grown from `live` to `used` bytes needs a full collection.
+///
+/// A collection takes time in proportion to `live`. It therefore waits for a proportional amount of
+/// garbage, however little memory is free, so that each script pays only for what it allocated.
+pub fn needs_collection(live: usize, used: usize, limit: usize) -> bool {
+    let tolerated = (limit.saturating_sub(live) / 2).max(live / 2);
+    let near_maximum = SCRIPT_MEMORY_MAX.saturating_sub(live) / 2;
+    used.saturating_sub(live)
+        > tolerated
+            .clamp(ALLOWANCE_MIN, SCRIPT_MEMORY_KEPT)
+            .min(near_maximum)
+}
+
+/// Lets the next script use the `freed` bytes of a garbage collection.
+pub fn collected(freed: usize, limit: usize) {
+    if limit < SCRIPT_MEMORY_MAX && freed > 2 * ALLOWANCE_MIN {
         let _ = memory::purge();
         memory::relieve();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_node_collects_for_garbage_and_not_for_cached_scripts() {
+        for live in [1 << 20, 20 << 20, 120 << 20] {
+            let limit = live + ALLOWANCE_MIN;
+            assert!(!needs_collection(live, live + 100_000, limit));
+            assert!(needs_collection(live, 2 * live + ALLOWANCE_MIN, limit));
+        }
     }
 }

@@ -13,7 +13,6 @@ use pontoon_resp::ReplyBuffer;
 
 use crate::context::Context;
 use crate::error::{self, COUNTED, Raised, Result};
-use crate::limits::SCRIPT_MEMORY_KEPT;
 use crate::lua::{Lua, Reference, State, Value};
 use crate::{
     Host, Registered, api, bits, convert, json, memory, msgpack, strings, structs, tables,
@@ -31,6 +30,8 @@ pub struct Script(Arc<Compiled>);
 struct Compiled {
     function: Reference,
     was_slow: AtomicBool,
+    /// See [`compiled_bytes`].
+    bytes: AtomicUsize,
 }
 
 impl Script {
@@ -39,6 +40,7 @@ impl Script {
         Ok(Script(Arc::new(Compiled {
             function: lua.pop_reference()?,
             was_slow: AtomicBool::new(false),
+            bytes: AtomicUsize::new(0),
         })))
     }
 
@@ -150,16 +152,21 @@ impl Vm {
         let limit = memory::limit(state.used_memory());
         state.set_memory_limit(limit);
         let result = f(state);
-        // A full collection after each run would take longer than the runs.
-        let much = SCRIPT_MEMORY_KEPT + self.live.load(Relaxed);
-        if state.used_memory() > much.min(limit / 2) {
-            state.release();
-            state.collect_garbage();
-            self.live.store(state.used_memory(), Relaxed);
-            memory::collected(limit);
+
+        let used = state.used_memory();
+        self.used.store(used, Relaxed);
+        if memory::needs_collection(self.live.load(Relaxed), used, limit) {
+            self.collect(state);
+            memory::collected(used.saturating_sub(state.used_memory()), limit);
         }
-        self.used.store(state.used_memory(), Relaxed);
         result
+    }
+
+    fn collect(&self, state: &mut State) {
+        state.release();
+        state.collect_garbage();
+        self.live.store(state.used_memory(), Relaxed);
+        self.used.store(state.used_memory(), Relaxed);
     }
 
     /// Lets the collector free the scripts and functions that were dropped.
@@ -293,6 +300,16 @@ impl Vm {
     }
 }
 
+/// Frees all garbage now, including the scripts that were dropped.
+pub fn collect_garbage(vm: &Vm) {
+    vm.collect(&mut vm.state.lock());
+}
+
+/// The bytes that compiling a script allocated: an upper bound of what it holds.
+pub fn compiled_bytes(script: &Script) -> usize {
+    script.0.bytes.load(Relaxed)
+}
+
 /// Like [`State::enter`], with an error as text.
 fn enter<T>(
     state: &mut State,
@@ -304,13 +321,18 @@ fn enter<T>(
 
 fn compile(state: &mut State, code: &[u8], chunk: &CStr) -> Result<Script, String> {
     state.release();
-    enter(state, None, |lua| {
+    let before = state.allocated();
+    let script = enter(state, None, |lua| {
         if code.len() > SCRIPT_CODE_MAX {
             return Err(error::out_of_memory());
         }
         lua.push_chunk(code, chunk)?;
         Script::pop(lua)
-    })
+    })?;
+
+    let bytes = state.allocated().wrapping_sub(before);
+    script.0.bytes.store(bytes, Relaxed);
+    Ok(script)
 }
 
 fn push_list(lua: &Lua, items: &[&[u8]]) -> Result<()> {

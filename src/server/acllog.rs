@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::limits::{ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX};
+use crate::limits::{ACL_LOG_ENTRIES_MAX, ACL_LOG_OBJECT_LEN_MAX, log_bytes_max};
 
 /// Within this time refusals that are alike are counted in one entry, milliseconds.
 const ALIKE_MS: u64 = 60_000;
@@ -65,11 +65,18 @@ pub struct Entry {
     pub updated_ms: u64,
 }
 
+impl Entry {
+    fn bytes(&self) -> usize {
+        size_of::<Entry>() + self.object.len() + self.user.len() + self.client.capacity()
+    }
+}
+
 /// The refusals of one node.
 #[derive(Debug, Default)]
 pub struct AclLog {
     entries: VecDeque<Entry>,
     next: u64,
+    pub(crate) bytes: usize,
 }
 
 impl AclLog {
@@ -90,7 +97,9 @@ impl AclLog {
                 && e.user == new.user
         };
         let found = self.entries.iter().take(MERGE_SEARCH_DEPTH).position(alike);
+        self.bytes += new.bytes();
         if let Some(mut known) = found.and_then(|at| self.entries.remove(at)) {
+            self.bytes -= known.bytes();
             known.count += 1;
             known.client = new.client;
             known.updated_ms = new.updated_ms;
@@ -99,7 +108,14 @@ impl AclLog {
             new.id = self.next;
             self.next += 1;
             self.entries.push_front(new);
-            self.entries.truncate(max.min(ACL_LOG_ENTRIES_MAX));
+        }
+
+        // As in Redis, only a new entry applies a lowered `max`.
+        let max = found.map_or(max, |_| usize::MAX).min(ACL_LOG_ENTRIES_MAX);
+        while (self.entries.len() > max || self.bytes > log_bytes_max())
+            && let Some(oldest) = self.entries.pop_back()
+        {
+            self.bytes -= oldest.bytes();
         }
     }
 
@@ -111,6 +127,7 @@ impl AclLog {
     /// Forgets all entries; ids go on.
     pub fn clear(&mut self) {
         self.entries.clear();
+        self.bytes = 0;
     }
 }
 

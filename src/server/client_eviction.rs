@@ -1,7 +1,6 @@
 //! Client eviction. It disconnects subscribers that leave messages unread for too long, and the
 //! largest clients while all together exceed `maxmemory-clients` (Redis documentation, "Client
-//! Eviction"). Clients with large buffers are also evicted when the node is about to exceed its
-//! memory.
+//! Eviction"). `memory_guard` closes clients when the node itself runs out of memory.
 //!
 //! Invariant: a background task does the checks, so requests do not pay for them. Between two
 //! checks, each client's own limits apply.
@@ -10,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pontoon_common::{background, memory};
+use pontoon_common::memory;
 use pontoon_engine::command::Settings;
 
 use super::Server;
@@ -24,7 +23,7 @@ const POLL_INTERVAL_WITH_LIMIT: Duration = Duration::from_millis(100);
 /// Looks at the clients for as long as there is the server.
 pub async fn watch(server: Weak<Server>) {
     if memory::is_planned() {
-        tokio::spawn(watch_memory(server.clone()));
+        tokio::spawn(crate::memory_guard::run(server.clone()));
     }
     let mut most = None;
     loop {
@@ -40,38 +39,6 @@ pub async fn watch(server: Weak<Server>) {
         let evicted = most.map_or(0, |most| evict(&server.clients, most));
         server.counters.evicted.fetch_add(evicted, Relaxed);
     }
-}
-
-/// Keeps the process within its memory budget where data grew after clients had filled their buffers.
-async fn watch_memory(server: Weak<Server>) {
-    loop {
-        tokio::time::sleep(POLL_INTERVAL_WITH_LIMIT).await;
-        // Releasing pages takes milliseconds, and this thread also sends Raft's heartbeats.
-        let excess = background::blocking(memory::relieve).await.unwrap_or(0);
-        let Some(server) = server.upgrade() else {
-            return;
-        };
-        if excess > 0 {
-            let evicted = shed(&server.clients, excess);
-            server.counters.evicted.fetch_add(evicted, Relaxed);
-        }
-    }
-}
-
-/// Disconnects clients with large buffers, the largest first, to free `excess` bytes. Returns how many.
-fn shed(clients: &Clients, mut excess: usize) -> u64 {
-    let (_, mut candidates) = candidates(clients);
-    let mut evicted = 0;
-    while excess > 0
-        && let Some((bytes, client)) = candidates.pop().filter(|(bytes, _)| *bytes >= memory::STEP)
-    {
-        let (id, addr) = (client.id, &client.addr);
-        tracing::warn!(id, addr, bytes, "client evicted: the node is out of memory");
-        clients.end(&client);
-        excess = excess.saturating_sub(bytes);
-        evicted += 1;
-    }
-    evicted
 }
 
 /// What all clients together must stay below, bytes; none where that is not set, or is a share of a maxmemory that is not.
@@ -152,20 +119,6 @@ mod tests {
         assert_eq!(of("1048576", 0), Some(MIB));
         assert_eq!(of("25%", 8 << 20), Some(2 * MIB));
         assert_eq!(of("1", 0), Some(CLIENTS_MEMORY_LEAST));
-    }
-
-    #[test]
-    fn only_clients_with_large_buffers_are_evicted_for_the_nodes_memory() {
-        let clients = Clients::new(1);
-        let [small, middle, large] = [0, 2, 8].map(|mib| {
-            let client = clients.add("a".into(), "b".into(), -1, 10).unwrap();
-            client.about.lock().output = mib * MIB;
-            client
-        });
-        assert_eq!(shed(&clients, 5 * MIB), 1);
-        assert!(large.killed() && !middle.killed());
-        assert_eq!(shed(&clients, 100 * MIB), 1);
-        assert!(middle.killed() && !small.killed());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The connected clients, as other clients see and reach them.
 
+pub(crate) mod footprint;
 mod names;
 
 use std::collections::VecDeque;
@@ -11,6 +12,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use pontoon_common::memory::pressure;
+
+use self::footprint::{Footprint, MESSAGE_OVERHEAD};
 use self::names::Names;
 use crate::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
@@ -33,6 +37,7 @@ pub struct Client {
     bounds: Arc<Bounds>,
     /// The memory of its subscriptions and watched keys.
     pub(crate) names: Arc<Names>,
+    pub(crate) footprint: Footprint,
     /// What it announced with REPLCONF.
     pub(crate) announced: Mutex<crate::replicas::Announced>,
     /// It has sent CLIENT CAPA REDIRECT. Nothing takes that back, not even RESET.
@@ -41,6 +46,9 @@ pub struct Client {
 
 /// What a connection costs besides its buffers, bytes: its task, session and parser.
 const FIXED_BYTES: usize = 1800;
+
+/// Messages that an empty inbox keeps room for.
+const INBOX_KEPT: usize = 128;
 
 /// client-output-buffer-limit until it is set.
 pub const OUTPUT_LIMITS: &str =
@@ -172,6 +180,7 @@ impl Client {
 
     /// `soft`: what may be exceeded for a while only; 0: nothing is.
     fn put(&self, message: Bytes, max: usize, soft: usize) {
+        pressure::note_growth(MESSAGE_OVERHEAD + message.len());
         let mut inbox = self.inbox.lock();
         inbox.bytes += message.len();
         let late = soft > 0 && inbox.bytes > soft && {
@@ -201,7 +210,10 @@ impl Client {
                     inbox.over = None;
                 }
             }
-            None => self.wait(&mut inbox, waker),
+            None => {
+                inbox.messages.shrink_to(INBOX_KEPT);
+                self.wait(&mut inbox, waker);
+            }
         }
         message
     }
@@ -368,6 +380,7 @@ impl Clients {
             killed: Arc::default(),
             bounds: self.bounds.clone(),
             names: Names::new(self.names.clone()),
+            footprint: Footprint::default(),
             announced: Mutex::default(),
             capa_redirect: AtomicBool::new(false),
         });

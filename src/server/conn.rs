@@ -17,6 +17,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
+use pontoon_common::memory::pressure;
 use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
 use pontoon_net::transport::Stream;
@@ -28,6 +29,7 @@ use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, staleness};
 use crate::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX};
+pub(crate) use buffer_limits::shrink_if_empty;
 use intake::{Admission, Backlog, Intake};
 use prefetch::Ahead;
 
@@ -226,6 +228,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         }
         self.count_blocked(false);
         self.server.clients.remove(self.session.client.id);
+        if self.session.client.killed() {
+            // Closing waits for the client, which may have been evicted for these buffers.
+            self.input = BytesMut::new();
+            self.held = PendingReplies::new(self.held.out.proto());
+            self.session.multi = None;
+            self.session.unwatch();
+            self.intake.release();
+        }
         self.close().await;
     }
 
@@ -295,7 +305,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             if self.server.engine.holds_up(cx.waker()) {
                 return Poll::Pending;
             }
-            let mut progress = self.push_messages(cx);
+            // While the memory guard makes room, replies are still sent, because that frees memory.
+            let lacks_memory = pressure::is_paused(cx.waker());
+            let mut progress = !lacks_memory && self.push_messages(cx);
             if self.pushing.is_empty() {
                 progress |= self.unblock(cx);
                 progress |= self.long_done(cx);
@@ -321,6 +333,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(_)) => return Poll::Ready(Event::Closed),
                 Poll::Pending => {}
+            }
+            if lacks_memory {
+                self.session.client.wake_at_end(cx.waker());
+                return Poll::Pending;
             }
             progress |= full && self.held.len() < REPLY_BACKLOG_MAX;
             progress |= deferred && !self.held.defers();
@@ -591,6 +607,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let command = waiting.command;
         let until = waiting.deadline.as_ref().map(|sleep| sleep.deadline());
         self.blocked = None;
+        self.session.client.footprint.blocked.set(0);
         if let Some(request) = delivery.unserved.take().filter(|_| self.may_wait_on()) {
             let len = 0;
             self.wait_on(Again {
@@ -664,6 +681,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         // The last command may have run elsewhere, and long ago.
         (self.session.begins, self.session.ended) = (None, None);
         let credit = self.intake.credit();
+        let batch_bytes = core.turn_len();
         let run = self.held.begin_run();
         let mut long = None;
         let mut ran = 0;
@@ -768,12 +786,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let now = self.session.begins.take().unwrap_or_else(Instant::now);
         let counts = self.server.counters.rated();
         self.server.stats.sample(now, counts, || core.memory());
+        let changed_bytes = core.turn_len().saturating_sub(batch_bytes);
         drop((core, credit));
+        pressure::note_growth(at + changed_bytes);
         self.count_blocked(self.paused.is_some() && !asleep || self.blocked.is_some());
         self.consume(at);
-        if self.input.is_empty() && self.input.capacity() > READ_LEN {
-            self.input = BytesMut::new();
-        }
+        shrink_if_empty(&mut self.input);
         self.session.memory.input = self.input.len();
         self.session.memory.input_free = self.input.capacity() - self.input.len();
         self.session.memory.output = self.held.len();

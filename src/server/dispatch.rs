@@ -13,7 +13,8 @@ pub use execute::{execute, served, wall_us};
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::QUEUED_BYTES_MAX;
-use pontoon_common::memory;
+use pontoon_common::memory::{self, pressure};
+use pontoon_engine::budget;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::batch::Event;
@@ -75,12 +76,25 @@ pub struct Exec<'a> {
 const DISK_FULL: CommandError =
     CommandError::new("MISCONF the disk is full; writes are refused until disk space is freed");
 
+/// How often a write is tried again while the cgroup has no memory for it.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A user or setting of up to this many bytes is accepted however little memory is free.
+const SMALL_ENTRY_LEN: usize = 4096;
+
 impl Exec<'_> {
     /// Changes a table beside the databases; the reply waits for it.
     pub fn change_system(&mut self, mutation: Mutation<'_>) -> Result<(), CommandError> {
         if self.server.disk.for_commands() == Space::Full {
             return Err(DISK_FULL);
         }
+        // Users do not count toward maxmemory, and each can have a megabyte of rules.
+        if let Mutation::SystemPut { value, .. } = mutation
+            && value.len() > SMALL_ENTRY_LEN
+            && pressure::is_low()
+        {
+            return Err(CommandError::NO_MEMORY);
+        }
+
         let mut ctx = self.core.ctx(0);
         ctx.apply(mutation)?;
         self.wait = self.wait.max(ctx.wait);
@@ -300,12 +314,20 @@ fn gates(
     }
     // Whatever the command: the one before may have grown beyond the bound. What is queued takes memory too.
     let queues = session.multi.is_some() && !transaction_word;
-    let fits = !leading || core.make_room();
+    let grows = queues && !budget::frees_memory(spec) || flags.intersects(Flags::DENYOOM);
+    let mut fits = !leading || core.make_room();
+    if leading && fits && pressure::is_exhausted() {
+        if grows && pressure::may_recover() {
+            let until = Instant::now() + MEMORY_RETRY_INTERVAL;
+            return DispatchResult::Held { until };
+        }
+        fits = false;
+    }
     session.full = !fits;
     if session.tracking.on && out.proto() == Proto::Resp3 {
         session.told_ahead = core.tracking.take_own(session.client.id);
     }
-    if !fits && (queues || flags.intersects(Flags::DENYOOM)) {
+    if !fits && grows {
         return refuse(server, session, Some(spec), out, &CommandError::OOM);
     }
     if let Some(fail) = no_room(server.disk.for_commands(), flags) {
@@ -442,6 +464,10 @@ fn queue(
     } else {
         // EXEC copies the queue twice: into the keyspace and into the log entry.
         let asks = memory::crosses_step(before, multi.bytes);
+        let exempt = budget::exempt(spec).filter(|_| !multi.flags.intersects(Flags::DENYOOM));
+        if asks && exempt.is_some() {
+            session.client.footprint.spare();
+        }
         (asks && !memory::fits(2 * multi.bytes)).then_some(CommandError::NO_MEMORY)
     };
     if let Some(fail) = refusal {

@@ -10,6 +10,7 @@ use pontoon_engine::command::tracking::{Invalidation, Options};
 use pontoon_resp::{Proto, ReplyBuffer};
 
 use super::clients::Client;
+use super::clients::footprint::indexed_bytes;
 use super::session::Tracks;
 use super::{Server, Session};
 
@@ -130,5 +131,8 @@ impl Session {
         }
         // With the prefixes that it had before.
         self.tracked = core.tracking.options(id).cloned();
+
+        let prefixes = self.tracked.iter().flat_map(|options| &options.prefixes);
+        self.client.footprint.prefixes.set(indexed_bytes(prefixes));
     }
 }

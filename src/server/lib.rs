@@ -23,6 +23,7 @@ pub mod handoff;
 pub mod invalidation;
 pub mod limits;
 pub mod listener;
+mod memory_guard;
 pub mod metrics;
 pub mod monitor;
 pub mod pending_replies;

@@ -1,5 +1,7 @@
 //! The limits of this crate, each with what happens when it is reached.
 
+use pontoon_common::memory::share_of_plan;
+
 /// The most unread message bytes of a subscriber, whatever client-output-buffer-limit says. A limit
 /// of 0, unlimited in Redis, means this value. Beyond: it is disconnected, as in Redis.
 pub const SUBSCRIBER_BACKLOG_MAX: usize = 1024 * 1024 * 1024;
@@ -10,6 +12,8 @@ pub const CLIENTS_MEMORY_LEAST: usize = 128 * 1024;
 /// read, up to the size limit of one request, because many drivers send a whole pipeline before
 /// they read.
 pub const REPLY_BACKLOG_MAX: usize = 1024 * 1024;
+/// Capacity that an empty input or forwarding buffer keeps, in bytes. Beyond: it is freed.
+pub(crate) const IDLE_BUFFER_MAX: usize = 8 * 1024;
 /// Commands of one connection run under one hold of the engine's lock.
 pub const COMMANDS_PER_TURN_MAX: usize = 128;
 /// Commands queued in one MULTI. Beyond: the transaction is discarded with an error.
@@ -122,3 +126,18 @@ pub const LIBRARIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const LIBRARY_AGAIN_MAX: std::time::Duration = std::time::Duration::from_secs(2);
 /// Admin sessions per node, in addition to maxclients. Beyond: a new one is closed.
 pub const OPERATORS_MAX: usize = 32;
+
+/// Bytes of the slow log, of each command log and of ACL LOG: 1/64 of the plan, from 4 to 256 MiB.
+/// Beyond: the oldest entry is dropped.
+pub(crate) fn log_bytes_max() -> usize {
+    let share = share_of_plan(64).unwrap_or(usize::MAX);
+    share.clamp(4 << 20, 256 << 20)
+}
+
+/// Bytes of compiled scripts: 1/16 of the plan, from 4 to 64 MiB. Beyond: the least recently used
+/// are compiled again when they next run. While memory is low, it also limits the growth of script
+/// sources and of function libraries.
+pub(crate) fn script_share() -> usize {
+    let share = share_of_plan(16).unwrap_or(usize::MAX);
+    share.clamp(4 << 20, SCRIPTS_BYTES_MAX)
+}

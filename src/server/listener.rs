@@ -15,6 +15,7 @@ use tokio_rustls::TlsAcceptor;
 use pontoon_common::limits::{
     CLIENTS_RESERVED, FILES_RESERVED, HANDSHAKE_SECONDS_MAX, THREAD_STACK_LEN,
 };
+use pontoon_common::memory::pressure;
 use pontoon_common::rlimit::open_files_limit;
 use pontoon_net::socket::tune;
 use pontoon_net::tls::Identity;
@@ -25,7 +26,9 @@ use super::conn::Conn;
 use super::forward;
 use super::handoff::GatewayPermit;
 use super::{Server, Session};
+use crate::clients::footprint::CONNECTION_BYTES;
 use crate::limits::HANDSHAKES_MAX;
+use crate::memory_guard;
 
 /// What a client beyond maxclients is told.
 pub const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -156,6 +159,16 @@ async fn work(
 ) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     while let Some(job) = jobs.recv().await {
+        // Sockets that are still in their handshake take memory too. Each task holds the semaphore.
+        pressure::note_growth(CONNECTION_BYTES);
+        if matches!(job, Job::Client(..) | Job::Plain(..))
+            && pressure::headroom() < pressure::CRITICAL
+            && memory_guard::are_many(Arc::strong_count(&handshakes))
+        {
+            server.counters.rejected.fetch_add(1, Relaxed);
+            continue;
+        }
+
         tokio::task::spawn_local(serve(job, server.clone(), tls.clone(), handshakes.clone()));
     }
 }
@@ -274,7 +287,7 @@ async fn admit<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>(
     server: Arc<Server>,
 ) {
     server.counters.connections.fetch_add(1, Relaxed);
-    let max = server.live.maxclients.load(Relaxed);
+    let max = memory_guard::client_limit(&server);
     let Some(client) = server.clients.add(addr.to_string(), laddr, fd, max) else {
         server.counters.rejected.fetch_add(1, Relaxed);
         let _ = stream.write_all(TOO_MANY).await;

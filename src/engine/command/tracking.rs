@@ -8,17 +8,28 @@
 //! Invariant: `pending` holds the invalidations for the changes made so far. The code that drains
 //! it sends them when those changes commit, never earlier.
 
+mod reads;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use hashbrown::HashMap;
-use rand::Rng;
 use rand::rngs::SmallRng;
 use serde::{Deserialize, Serialize};
 
+use pontoon_common::memory::{self, STEP};
+
+use self::reads::{Read, Reads};
 use super::Args;
 use super::table::{self, Flags, Spec};
 use crate::limits::TRACKING_FORGET_PER_COMMAND_MAX;
+
+/// The most bytes of the table on any plan. It keeps positions within 32 bits.
+const TABLE_BYTES_MAX: usize = 2 << 30;
+
+/// Bytes that the table of tracked keys takes.
+pub fn table_bytes(tracking: &Tracking) -> usize {
+    tracking.reads.bytes
+}
 
 /// How a client tracks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,13 +58,6 @@ pub struct Invalidation {
     pub to: Vec<Recipient>,
 }
 
-/// A key that somebody may have cached.
-struct Read {
-    /// Its place in `order`.
-    at: usize,
-    by: BTreeSet<u64>,
-}
-
 /// A prefix that somebody broadcasts by: who, and the keys that changed with who changed them last.
 #[derive(Default)]
 struct Prefix {
@@ -64,10 +68,11 @@ struct Prefix {
 /// Everything that is tracked at this node.
 pub struct Tracking {
     clients: BTreeMap<u64, Options>,
-    reads: HashMap<Bytes, Read>,
-    /// The keys of `reads`, so that one can be picked by chance.
-    order: Vec<Bytes>,
-    items: usize,
+    reads: Reads,
+    /// The limit of `reads`: an eighth of the plan. Beyond: random keys are invalidated.
+    bytes_max: fn() -> usize,
+    /// Bytes of the keys in `pending` that were invalidated for that limit.
+    evicted_bytes: usize,
     prefixes: BTreeMap<Bytes, Prefix>,
     changed: bool,
     pending: Vec<Invalidation>,
@@ -79,9 +84,13 @@ impl Default for Tracking {
     fn default() -> Self {
         Tracking {
             clients: BTreeMap::new(),
-            reads: HashMap::new(),
-            order: Vec::new(),
-            items: 0,
+            reads: Reads::default(),
+            bytes_max: || {
+                memory::share_of_plan(8)
+                    .unwrap_or(usize::MAX)
+                    .min(TABLE_BYTES_MAX)
+            },
+            evicted_bytes: 0,
             prefixes: BTreeMap::new(),
             changed: false,
             pending: Vec::new(),
@@ -103,7 +112,7 @@ impl Tracking {
 
     /// Pairs of a key and a client that are remembered.
     pub fn items(&self) -> usize {
-        self.items
+        self.reads.items
     }
 
     /// Prefixes that somebody broadcasts by.
@@ -139,6 +148,11 @@ impl Tracking {
         let Some(options) = self.clients.remove(&client) else {
             return;
         };
+        // A small table stays, because INFO counts its keys as Redis does.
+        if self.clients.is_empty() && self.reads.bytes > STEP {
+            self.reads = Reads::default();
+        }
+
         for prefix in &options.prefixes {
             if let Some(known) = self.prefixes.get_mut(&prefix[..]) {
                 known.clients.remove(&client);
@@ -159,39 +173,40 @@ impl Tracking {
         if options.broadcast || untracked || !reads {
             return;
         }
+
+        let bytes_max = (self.bytes_max)();
         for key in table::keys(spec, args) {
-            let name = args[key.at];
-            let read = match self.reads.get_mut(name) {
-                Some(read) => read,
-                None => {
-                    let name = Bytes::copy_from_slice(name);
-                    let at = self.order.len();
-                    self.order.push(name.clone());
-                    let by = BTreeSet::new();
-                    self.reads.entry(name).or_insert(Read { at, by })
+            self.reads.insert(args[key.at], client, |readers| {
+                // A key may never change, so clients that have left are removed here.
+                if readers.len() > 2 * self.clients.len() {
+                    readers.retain(|id| self.clients.contains_key(id));
                 }
-            };
-            self.items += usize::from(read.by.insert(client));
-            // Clients come and go while a key may never change: those that have gone are forgotten here.
-            let readers = read.by.len();
-            if readers > 2 * self.clients.len() {
-                read.by.retain(|id| self.clients.contains_key(id));
-                self.items -= readers - read.by.len();
+            });
+
+            // Naming this many keys would take more memory than tracking them. The flush follows
+            // the reply, so it also covers the command's remaining keys.
+            if self.reads.bytes > bytes_max + bytes_max / 8 {
+                return self.touch_all();
             }
         }
     }
 
-    /// Forgets keys, by chance, until no more are remembered than may be; who has them is told.
+    /// Invalidates random keys until the table is within its limits.
     pub fn bound(&mut self, rng: &mut SmallRng) {
-        if self.keys_max == 0 {
-            return;
-        }
         for _ in 0..TRACKING_FORGET_PER_COMMAND_MAX {
-            if self.order.len() <= self.keys_max {
-                return;
+            if self.keys_max == 0 || self.reads.len() <= self.keys_max {
+                break;
             }
-            let key = self.order[rng.random_range(0..self.order.len())].clone();
-            self.tell_readers(&key, 0);
+            let read = self.reads.remove_random(rng);
+            self.invalidate(&read, 0);
+        }
+
+        let bytes_max = (self.bytes_max)();
+        while self.reads.bytes > bytes_max && self.evicted_bytes < bytes_max / 16 {
+            let read = self.reads.remove_random(rng);
+            if self.invalidate(&read, 0) {
+                self.evicted_bytes += read.bytes();
+            }
         }
     }
 
@@ -211,37 +226,31 @@ impl Tracking {
                 self.changed = true;
             }
         }
-        self.tell_readers(key, by);
+        if let Some(read) = self.reads.remove(key) {
+            self.invalidate(&read, by);
+        }
     }
 
-    fn tell_readers(&mut self, key: &[u8], by: u64) {
-        let Some((key, read)) = self.reads.remove_entry(key) else {
-            return;
-        };
-        self.order.swap_remove(read.at);
-        if let Some(moved) = self.order.get(read.at)
-            && let Some(moved) = self.reads.get_mut(moved)
-        {
-            moved.at = read.at;
-        }
-        self.items -= read.by.len();
+    /// Returns whether any client is notified.
+    fn invalidate(&mut self, read: &Read, by: u64) -> bool {
         let told = |client: &u64| {
             let options = self.clients.get(client)?;
             let own = options.no_loop && *client == by;
             (!options.broadcast && !own).then_some((*client, options.redirect))
         };
-        let to: Vec<Recipient> = read.by.iter().filter_map(told).collect();
-        if !to.is_empty() {
-            let keys = Some(vec![key]);
-            self.pending.push(Invalidation { keys, to });
+        let to: Vec<Recipient> = read.readers().iter().filter_map(told).collect();
+        if to.is_empty() {
+            return false;
         }
+
+        let keys = Some(vec![Bytes::copy_from_slice(&read.name)]);
+        self.pending.push(Invalidation { keys, to });
+        true
     }
 
     /// Everything may have changed: every client is told so, and nothing is remembered.
     pub fn touch_all(&mut self) {
-        self.reads.clear();
-        self.order.clear();
-        self.items = 0;
+        self.reads = Reads::default();
         for prefix in self.prefixes.values_mut() {
             prefix.changed.clear();
         }
@@ -273,6 +282,7 @@ impl Tracking {
         if all && self.changed {
             self.broadcast();
         }
+        self.evicted_bytes = 0;
         std::mem::take(&mut self.pending)
     }
 
@@ -371,7 +381,7 @@ mod tests {
         assert_eq!(told(&mut t), ["a to [1]"]);
         t.touch(b"b", 0, 0);
         assert_eq!(told(&mut t), ["b to [1, 2]"]);
-        assert_eq!((t.keys(), t.items(), t.order.len()), (0, 0, 0));
+        assert_eq!((t.keys(), t.items(), table_bytes(&t)), (0, 0, 0));
         read(&mut t, 1, "get a");
         t.disable(1);
         t.touch(b"a", 0, 0);
@@ -445,10 +455,30 @@ mod tests {
         let mut rng = SmallRng::seed_from_u64(1);
         read(&mut t, 1, "mget a b c d e f");
         t.bound(&mut rng);
-        assert_eq!((t.keys(), t.items(), t.order.len()), (3, 3, 3));
+        assert_eq!((t.keys(), t.items()), (3, 3));
         assert_eq!(told(&mut t).len(), 3);
-        for (at, key) in t.order.iter().enumerate() {
-            assert_eq!(t.reads[key].at, at);
+    }
+
+    #[test]
+    fn keys_beyond_the_byte_limit_are_invalidated() {
+        let mut t = Tracking {
+            bytes_max: || 5000,
+            ..Tracking::default()
+        };
+        t.enable(1, Options::default());
+        let mut rng = SmallRng::seed_from_u64(1);
+
+        let mut invalidated = BTreeSet::new();
+        for n in 0..300 {
+            read(&mut t, 1, &format!("get {n}"));
+            t.bound(&mut rng);
+            invalidated.extend(told(&mut t));
         }
+        assert_eq!((t.keys(), invalidated.len()), (100, 200));
+
+        let names: Vec<String> = (300..900).map(|n| n.to_string()).collect();
+        read(&mut t, 1, &format!("mget {}", names.join(" ")));
+        assert_eq!(told(&mut t), ["* to [1]"]);
+        assert_eq!(table_bytes(&t), 0);
     }
 }

@@ -53,6 +53,8 @@ const PINNED_MESSAGES: [&CStr; 3] = [
 /// What the callbacks of one state share. They find it as the allocator's user data.
 struct Shared {
     used: Cell<usize>,
+    /// All growth so far, wrapping.
+    allocated: Cell<usize>,
     limit: Cell<usize>,
     /// Whether the allocator may refuse: the nearest Rust frame is behind a protected call.
     protected: Cell<bool>,
@@ -92,6 +94,7 @@ impl State {
     pub fn new(context: Context) -> State {
         let shared = NonNull::from(Box::leak(Box::new(Shared {
             used: Cell::new(0),
+            allocated: Cell::new(0),
             limit: Cell::new(usize::MAX),
             protected: Cell::new(false),
             operation: Cell::new(ffi::LUA_NOREF),
@@ -140,6 +143,11 @@ impl State {
     /// Bytes that Lua has allocated, garbage included.
     pub fn used_memory(&self) -> usize {
         self.shared().used.get()
+    }
+
+    /// A wrapping count of allocated bytes, which the collector does not reduce.
+    pub fn allocated(&self) -> usize {
+        self.shared().allocated.get()
     }
 
     pub fn set_memory_limit(&mut self, bytes: usize) {
@@ -206,6 +214,9 @@ unsafe extern "C" fn allocate(
         return ptr::null_mut();
     }
     shared.used.set(used);
+    shared
+        .allocated
+        .update(|sum| sum.wrapping_add(new.saturating_sub(old)));
     let Ok(layout) = Layout::from_size_align(new, ALIGN) else {
         alloc::handle_alloc_error(Layout::new::<u8>());
     };

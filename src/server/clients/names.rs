@@ -72,6 +72,7 @@ impl Names {
 
     /// A copy of `name` that is charged until it is dropped.
     pub(crate) fn charge(self: &Arc<Self>, name: &[u8]) -> Bytes {
+        memory::pressure::note_growth(cost(name));
         self.own.fetch_add(cost(name), Relaxed);
         self.node.fetch_add(cost(name), Relaxed);
         Bytes::from_owner(Charged {

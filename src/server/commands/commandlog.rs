@@ -64,6 +64,10 @@ impl SizeLog {
         self.entries.lock().keep(entries);
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        self.entries.lock().bytes
+    }
+
     fn is_large(&self, bytes: usize) -> bool {
         bytes as u64 >= self.threshold.load(Relaxed)
     }

@@ -8,6 +8,7 @@ use std::time::Instant;
 use smallvec::SmallVec;
 
 use pontoon_common::limits::LIBRARY_LOAD_MAX;
+use pontoon_common::memory;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
@@ -21,7 +22,7 @@ use pontoon_script::Registered;
 
 use crate::Server;
 use crate::dispatch::{Exec, Handler};
-use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX};
+use crate::limits::{LIBRARIES_BYTES_MAX, LIBRARIES_MAX, script_share};
 use crate::scripts::caller::{self, Plan, number_of_keys};
 use crate::scripts::{CachedVm, Library, Running};
 
@@ -98,6 +99,13 @@ fn put(x: &mut Exec<'_>, libraries: Vec<(Vec<u8>, Library)>) -> Result<(), Comma
             "ERR the number or total size of function libraries exceeds the limit",
         ));
     }
+
+    // Libraries cannot be evicted, so they must leave room to run them.
+    let held = bytes + x.server.scripts.memory.load(Relaxed);
+    if held > script_share() && !x.session.source && !memory::fits(script_share()) {
+        return Err(CommandError::NO_MEMORY);
+    }
+
     let mut ctx = x.core.ctx(0);
     for (name, library) in &libraries {
         ctx.apply(Mutation::SystemPut {

@@ -8,18 +8,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use smallvec::SmallVec;
 
 use pontoon_common::disk_space::Space;
-use pontoon_common::limits::{SCRIPT_CODE_MAX, SCRIPT_MEMORY_MAX};
+use pontoon_common::limits::SCRIPT_CODE_MAX;
+use pontoon_common::memory;
 use pontoon_engine::command::args::{int, is};
 use pontoon_engine::command::help;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::command::{Args, CommandError};
+use pontoon_keyspace::System;
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 use pontoon_script::sha1_hex;
 
 use crate::dispatch::{self, Exec, Handler};
-use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX};
+use crate::limits::{SCRIPTS_BYTES_MAX, SCRIPTS_MAX, script_share};
 use crate::scripts::caller::{self, Plan, number_of_keys};
 
 pub const COMMANDS: &[(&str, Handler)] = &[
@@ -122,17 +124,8 @@ fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
     if body.len() > SCRIPTS_BYTES_MAX {
         return Ok(());
     }
-    let (count, bytes) = system.size(Table::Scripts);
-    let (mut count, mut bytes) = (count + 1, bytes + body.len());
-    let mut forgotten: SmallVec<[Vec<u8>; 1]> = SmallVec::new();
-    for (name, script) in system.iter(Table::Scripts) {
-        if count <= SCRIPTS_MAX && bytes <= SCRIPTS_BYTES_MAX {
-            break;
-        }
-        count -= 1;
-        bytes -= script.len();
-        forgotten.push(name.to_vec());
-    }
+
+    let forgotten = displaced(system, sha.as_bytes(), body.len());
     let mut ctx = x.core.ctx(0);
     let table = Table::Scripts as u8;
     for name in &forgotten {
@@ -147,16 +140,39 @@ fn keep(x: &mut Exec<'_>, sha: &str, body: &[u8]) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// The cached scripts that must make room for a new one of `len` bytes.
+fn displaced(system: &System, sha: &[u8], len: usize) -> SmallVec<[Vec<u8>; 1]> {
+    let (mut count, mut bytes) = system.size(Table::Scripts);
+    let bytes_max = if memory::recently_free() < 2 * script_share() {
+        bytes.clamp(script_share(), SCRIPTS_BYTES_MAX)
+    } else {
+        SCRIPTS_BYTES_MAX
+    };
+
+    // Starting at the new name picks at random. Starting at the lowest would leave only high names,
+    // and each new script would then displace the one that was loaded just before it.
+    let later = system
+        .iter(Table::Scripts)
+        .skip_while(|(name, _)| *name < sha);
+    let mut candidates = later.chain(system.iter(Table::Scripts)).take(count);
+
+    let mut names = SmallVec::new();
+    while (count >= SCRIPTS_MAX || bytes + len > bytes_max)
+        && let Some((name, script)) = candidates.next()
+    {
+        count -= 1;
+        bytes -= script.len();
+        names.push(name.to_vec());
+    }
+    names
+}
+
 fn load(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let sha = name(args[2])?;
     let scripts = &x.server.scripts;
     scripts.machine(&x.server.engine.kill, &x.core.ks.system, |m| {
         m.script(&sha, args[2]).map(|_| ())
     })??;
-    if scripts.memory.load(Relaxed) > SCRIPT_MEMORY_MAX / 2 {
-        // As after a run: what was compiled must not starve the scripts to come.
-        scripts.forget_machine();
-    }
     keep(x, &sha, args[2])?;
     out.bulk(sha.as_bytes());
     Ok(())
@@ -198,6 +214,7 @@ fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
         ctx.apply(Mutation::SystemDel { table, name })?;
     }
     x.wait = x.wait.max(ctx.wait).max(x.core.gate.system());
+    x.server.scripts.shrink();
     if let Some(machine) = &mut *x.server.scripts.machine.lock() {
         machine.forget_scripts();
     }

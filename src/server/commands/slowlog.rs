@@ -9,6 +9,7 @@ use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use crate::dispatch::{Exec, Handler};
+use crate::limits::log_bytes_max;
 
 pub const COMMANDS: &[(&str, Handler)] = &[
     ("slowlog|get", get),
@@ -26,6 +27,7 @@ const ARG_LEN_KEPT: usize = 128;
 pub struct Slowlog {
     entries: VecDeque<Entry>,
     next: u64,
+    pub(crate) bytes: usize,
 }
 
 /// One slow command.
@@ -40,6 +42,16 @@ pub struct Entry {
     pub name: String,
 }
 
+impl Entry {
+    fn bytes(&self) -> usize {
+        let args = self
+            .args
+            .iter()
+            .map(|arg| size_of_val(arg) + arg.capacity());
+        size_of::<Entry>() + args.sum::<usize>() + self.addr.len() + self.name.len()
+    }
+}
+
 impl Slowlog {
     /// Notes a command; keeps at most `max`.
     pub fn add(&mut self, args: Args<'_>, micros: u64, max: usize, addr: &str, name: &str) {
@@ -51,13 +63,19 @@ impl Slowlog {
             addr: addr.into(),
             name: name.into(),
         });
+        self.bytes += self.entries[0].bytes();
         self.next += 1;
         self.keep(max);
     }
 
-    /// Forgets all but the newest `max`.
+    /// Forgets all but the newest `max`, and those beyond the limit in bytes.
     pub fn keep(&mut self, max: usize) {
-        self.entries.truncate(max);
+        while (self.entries.len() > max || self.bytes > log_bytes_max())
+            && let Some(oldest) = self.entries.pop_back()
+        {
+            self.bytes -= oldest.bytes();
+        }
+        self.entries.shrink_to(4 * self.entries.len());
     }
 
     pub(super) fn entry_count(&self) -> usize {
@@ -130,7 +148,7 @@ fn len(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comma
 }
 
 fn reset(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    x.server.slowlog.lock().entries.clear();
+    x.server.slowlog.lock().keep(0);
     out.ok();
     Ok(())
 }

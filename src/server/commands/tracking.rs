@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use pontoon_common::memory;
 use pontoon_engine::command::tracking::Options;
 use pontoon_engine::command::{Args, CommandError, Cursor, quoted};
 use pontoon_resp::ReplyBuffer;
 
+use crate::clients::footprint::indexed_bytes;
 use crate::dispatch::{Exec, Handler};
 use crate::limits::TRACKING_PREFIXES_LEN_MAX;
 
@@ -126,6 +128,9 @@ fn tracking(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
         if options.broadcast {
             let none = BTreeSet::new();
             overlaps(&prefixes, before.map_or(&none, |b| &b.prefixes))?;
+            if !memory::fits_scratch(indexed_bytes(&prefixes)) {
+                return Err(CommandError::NO_MEMORY);
+            }
             options.prefixes = prefixes.iter().map(|p| p.to_vec()).collect();
         }
         x.session.track(x.core, Some(options));

@@ -246,4 +246,18 @@ mod tests {
         assert_eq!(s.info("errorstats", "errorstat_EXECABORT"), "count=1");
         assert_eq!(s.info("errorstats", "errorstat_ERR"), "(absent)");
     }
+
+    #[test]
+    fn commands_that_free_memory_are_queued_above_maxmemory() {
+        Shell::new().check(&[
+            ("rpush list a b c", "3"),
+            ("config set maxmemory 1", "OK"),
+            ("multi", "OK"),
+            ("ltrim list 0 1", "QUEUED"),
+            ("expire list 100", "QUEUED"),
+            ("del list", "QUEUED"),
+            ("script flush", "QUEUED"),
+            ("exec", "[OK, 1, 1, OK]"),
+        ]);
+    }
 }

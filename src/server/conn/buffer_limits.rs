@@ -7,10 +7,33 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use bytes::BytesMut;
+
 use super::Conn;
-use crate::limits::{LOGIN_MAX, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX};
+use crate::clients::footprint::TLS_BACKLOG_BYTES;
+use crate::limits::{IDLE_BUFFER_MAX, LOGIN_MAX, REPLY_BACKLOG_MAX, UNAUTHENTICATED_BACKLOG_MAX};
+
+/// Frees a large buffer that is empty.
+#[inline]
+pub(crate) fn shrink_if_empty(buffer: &mut BytesMut) {
+    // `capacity` would leave out the bytes that were consumed, which are still allocated.
+    if buffer.is_empty() && buffer.try_reclaim(IDLE_BUFFER_MAX + 1) {
+        *buffer = BytesMut::new();
+    }
+}
 
 impl<S> Conn<S> {
+    /// Publishes the size of the connection's buffers.
+    #[inline]
+    pub(super) fn count_buffers(&mut self) {
+        let queued = self.session.multi.as_ref().map_or(0, |multi| multi.bytes);
+        let replies = self.held.len().max(self.held.room());
+        let encrypted = if self.flushing { TLS_BACKLOG_BYTES } else { 0 };
+
+        let bytes = self.input.capacity() + queued + replies + encrypted;
+        self.session.client.footprint.buffers.set(bytes);
+    }
+
     /// Reply bytes above which no further request is run.
     pub(super) fn backlog_max(&self) -> usize {
         if self.is_stranger() {

@@ -48,7 +48,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
     /// Serves the client until the connection closes or needs another node.
     pub(super) fn next_event(&mut self, cx: &mut Context<'_>) -> Poll<Event> {
         self.forwarding.had_primary |= self.server.engine.leading();
-        match self.drive(cx) {
+        let event = self.drive(cx);
+        self.count_buffers();
+        match event {
             Poll::Pending => self.poll_rejoin(cx),
             event => event,
         }

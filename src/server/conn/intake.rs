@@ -14,9 +14,10 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::time::{Instant, Sleep};
 
-use pontoon_common::memory::{self, Reservation, STEP};
-use pontoon_engine::command::CommandError;
+use pontoon_common::memory::{self, Freeing, Reservation, STEP};
+use pontoon_engine::budget::frees_memory;
 use pontoon_engine::command::args::is;
+use pontoon_engine::command::{CommandError, table};
 use pontoon_resp::{Parser, Partial, Skip};
 
 use super::{Conn, READ_LEN};
@@ -205,12 +206,18 @@ impl<S> Conn<S> {
             .name
             .map_or(&[][..], |name| &self.input[name.range()]);
         let copies = COPIES - usize::from(STRING_WRITES.iter().any(|write| is(name, write)));
+        let frees = table::resolve(&[name]).is_ok_and(frees_memory);
         let state = self.intake.0.get_or_insert_default();
         let cost = |len: usize| len * copies + READ_LEN - buffered;
         // Requests of many arguments that each reserved only what they have declared so far would
         // fill the budget together, and none could finish.
         let likely = request.likely_len().clamp(known, limit);
-        let alone = !state.reservation.has_rivals();
+        // A request that frees memory waits for its turn too, but is then admitted.
+        let overdue = state
+            .wait
+            .is_some_and(|wait| wait.since.elapsed() >= IDLE_TIMEOUT);
+        let alone = !state.reservation.has_rivals() || frees && overdue;
+        let _exempt = (frees && alone).then(Freeing::begin);
         let granted = if state.reservation.try_resize(cost(likely)) {
             Some(likely)
         } else if alone && known < STEP {
@@ -220,6 +227,9 @@ impl<S> Conn<S> {
             (alone && state.reservation.try_resize(cost(known))).then_some(known)
         };
         if let Some(len) = granted {
+            if frees && len >= STEP {
+                self.session.client.footprint.spare();
+            }
             // In one piece: a buffer that doubles is copied each time.
             if self.input.capacity() < len + READ_LEN {
                 self.input.reserve(len + 2 * READ_LEN - buffered);

@@ -12,13 +12,14 @@ use smallvec::SmallVec;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 use pontoon_common::memory;
-use pontoon_engine::EngineState;
 use pontoon_engine::command::blocking::{self, Block, BlockedReply, ReplySlot, Waiter};
 use pontoon_engine::command::table::{CommandId, Flags, Spec};
 use pontoon_engine::command::{self, Args, CommandError};
+use pontoon_engine::{EngineState, budget};
 use pontoon_resp::ReplyBuffer;
 
 use super::{Blocked, DispatchResult, Exec, out_of_reach};
+use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
 
@@ -54,12 +55,18 @@ pub fn execute(
     let nested = session.in_exec;
     // Discard a refusal from outside any command, such as one met while serving a blocked client.
     core.take_version_refused();
+    let exempt = budget::exempt(spec);
     let mut run = |core: &mut EngineState| handle(server, core, session, spec, args, out);
     let mut ran = if nested {
         run(core)
     } else {
         core.within_budget(run)
     };
+    if exempt.is_some() && memory::crosses_step(from, out.len()) {
+        session.client.footprint.spare();
+    }
+    drop(exempt);
+
     let version_refused = core.take_version_refused();
     let overflow = CommandError::of_overflow(out);
     // A transaction or script is refused as a whole if one of its writes does not fit in memory.
@@ -196,6 +203,9 @@ fn handle(
         ctx.source = session.source;
         let result = handler(&mut ctx, args, out);
         let (block, wait) = (ctx.block.take(), ctx.wait);
+        if block.is_some() && !session.in_exec && !memory::fits_scratch(indexed_bytes(args)) {
+            return Ran::new(wait, Err(CommandError::NO_MEMORY));
+        }
         if session.tracking.on {
             remember(core, session, spec, args);
         }
@@ -285,6 +295,7 @@ fn stand_in_line(
         command: spec.id,
         timeout_ms: block.timeout_ms,
     };
+    session.client.footprint.blocked.set(indexed_bytes(args));
     core.blocking.add(Waiter {
         client: session.client.id,
         command: spec.id,

@@ -20,6 +20,7 @@ use pontoon_resp::Proto;
 
 use super::{Capabilities, Preamble};
 use crate::Session;
+use crate::conn::shrink_if_empty;
 use crate::limits::{RELAY_FRAME_LEN_MAX, RELAY_NOTE_LEN_MAX, RELAY_TAIL_MAX};
 
 /// Kinds of frames; each has its length behind it, four bytes, big end first.
@@ -181,9 +182,7 @@ impl Framed {
                 Poll::Pending => return Poll::Pending,
             }
         }
-        if out.capacity() > RELAY_FRAME_LEN_MAX * 2 {
-            *out = BytesMut::new();
-        }
+        shrink_if_empty(&mut out);
         Poll::Ready(Ok(()))
     }
 }

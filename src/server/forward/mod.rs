@@ -338,7 +338,7 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         Ok(Err(e)) => return tracing::warn!(error = %e, "forwarded connection refused"),
         Err(_) => return tracing::warn!("forwarded connection timed out before its preamble"),
     };
-    let max = server.live.maxclients.load(Relaxed);
+    let max = crate::memory_guard::client_limit(&server);
     let (addr, laddr) = (preamble.addr.clone(), preamble.laddr.clone());
     let clients = &server.clients;
     // A node that was started anew counts from the beginning: its client may have the id of one that is about to be

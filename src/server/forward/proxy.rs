@@ -15,6 +15,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
+use pontoon_common::memory::pressure;
 use pontoon_net::transport::Stream;
 
 use super::frames::{Frame, Frames, SessionState};
@@ -22,10 +23,15 @@ use super::retry::{self, BlockedRead};
 use super::{Capabilities, Preamble};
 use crate::Server;
 use crate::clients::Client;
+use crate::clients::footprint::TLS_BACKLOG_BYTES;
+use crate::conn::shrink_if_empty;
 use crate::limits::RELAY_TAIL_MAX;
 
 /// How long a former primary may be silent while it owes replies. Beyond: it counts as lost.
 const GRACE: Duration = Duration::from_millis(300);
+
+/// Bytes of the connection to the primary: its TLS state, and a buffer for each direction.
+const UPSTREAM_BYTES: usize = 22 * 1024;
 
 /// What has become of a relayed session.
 pub enum After {
@@ -112,14 +118,22 @@ impl Pipe {
         match &mut self.tail {
             Some(tail) => {
                 tail.advance(more as usize);
-                if tail.is_empty() && tail.capacity() > 64 * 1024 {
-                    *tail = BytesMut::new();
-                }
+                shrink_if_empty(tail);
             }
             None if consumed == self.sent => self.tail = Some(BytesMut::new()),
             None => {}
         }
         Ok(())
+    }
+
+    /// Bytes that forwarding the session takes on this node.
+    fn bytes(&self) -> usize {
+        let requests = self
+            .tail
+            .as_ref()
+            .map_or(TLS_BACKLOG_BYTES, BytesMut::capacity);
+        let replies = self.heard_at.map_or(TLS_BACKLOG_BYTES, |_| 0);
+        UPSTREAM_BYTES + requests + replies
     }
 
     /// Whether nothing is owed to the client.
@@ -197,15 +211,25 @@ pub async fn forward<C: AsyncRead + AsyncWrite + Unpin>(
     way.lock().send(&input);
     drop(input);
     let (from, to) = tokio::io::split(socket);
-    let ended = tokio::select! {
-        ended = up(first, from, writing, &way) => ended,
-        ended = down(Frames::new(reading), to, &way) => ended,
-        () = poll_fn(|cx| {
-            // Who finds nothing there is woken, and nobody else.
-            while client.receive(cx.waker()).is_some() {}
-            if client.killed() { Poll::Ready(()) } else { Poll::Pending }
-        }) => Ended::Session,
-        () = overtaken(server, node, &way) => Ended::Lost,
+    let ended = {
+        let mut carrying = std::pin::pin!(async {
+            tokio::select! {
+                ended = up(first, from, writing, &way) => ended,
+                ended = down(Frames::new(reading), to, &way) => ended,
+                () = poll_fn(|cx| {
+                    // Who finds nothing there is woken, and nobody else.
+                    while client.receive(cx.waker()).is_some() {}
+                    if client.killed() { Poll::Ready(()) } else { Poll::Pending }
+                }) => Ended::Session,
+                () = overtaken(server, node, &way) => Ended::Lost,
+            }
+        });
+        poll_fn(|cx| {
+            let ended = carrying.as_mut().poll(cx);
+            client.footprint.buffers.set(way.lock().bytes());
+            ended
+        })
+        .await
     };
     let way = way.into_inner();
     way.note.capabilities.grant(client);
@@ -245,6 +269,7 @@ async fn up<C: AsyncRead + AsyncWrite + Unpin>(
             Err(_) => return Ended::Client,
         };
         way.lock().send(&buffer[..len]);
+        pressure::resumed().await;
         if to.write_all(&buffer[..len]).await.is_err() || to.flush().await.is_err() {
             // What the primary said last may still be on its way: the other direction finds its end.
             return std::future::pending().await;
@@ -276,6 +301,7 @@ async fn down<C: AsyncRead + AsyncWrite + Unpin>(
                     let mut way = way.lock();
                     (way.open, way.heard_at) = (true, None);
                 }
+                pressure::resumed().await;
                 if to.write_all(&bytes).await.is_err() || to.flush().await.is_err() {
                     return Ended::Client;
                 }

@@ -10,14 +10,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use pontoon_common::limits::SCRIPT_MEMORY_MAX;
+use pontoon_common::memory::{STEP, pressure};
 use pontoon_engine::command::CommandError;
 use pontoon_keyspace::System;
 use pontoon_keyspace::system::Table;
 use pontoon_resp as resp;
-use pontoon_script::{BAD_NAME, Registered, Script, ScriptFlags, Vm, is_name};
+use pontoon_script::{
+    BAD_NAME, Registered, Script, ScriptFlags, Vm, collect_garbage, compiled_bytes, is_name,
+};
 
 use super::Scripts;
-use crate::limits::{LIBRARY_AGAIN_MAX, SCRIPTS_MAX};
+use crate::limits::{LIBRARY_AGAIN_MAX, SCRIPTS_MAX, script_share};
 
 /// A library of functions.
 pub struct Library {
@@ -26,10 +30,22 @@ pub struct Library {
     pub functions: Vec<Registered>,
 }
 
+struct CachedScript {
+    script: Script,
+    flags: Option<ScriptFlags>,
+    /// The value of `CachedVm::lookups` at its last use.
+    used_at: u64,
+}
+
 /// A virtual machine and what it has compiled.
 pub struct CachedVm {
     pub vm: Vm,
-    scripts: HashMap<String, (Script, Option<ScriptFlags>)>,
+    scripts: HashMap<String, CachedScript>,
+    /// The compiled size of `scripts`.
+    script_bytes: usize,
+    lookups: u64,
+    /// Bytes of the VM when its libraries last changed.
+    loaded_bytes: usize,
     libraries: BTreeMap<Vec<u8>, Library>,
     /// Lower-case name of a function -> its library, and its place there.
     functions: HashMap<Vec<u8>, (Vec<u8>, usize)>,
@@ -61,6 +77,17 @@ impl Scripts {
         Ok(result)
     }
 
+    /// Frees the compiled scripts, if they are large enough to be worth a garbage collection.
+    pub(crate) fn shrink(&self) {
+        if let Some(machine) = &mut *self.machine.lock()
+            && machine.script_bytes > 2 * STEP
+        {
+            machine.forget_scripts();
+            collect_garbage(&machine.vm);
+            self.memory.store(machine.vm.memory(), Relaxed);
+        }
+    }
+
     /// Drops the machine: it is made anew when it is needed.
     pub fn forget_machine(&self) {
         *self.machine.lock() = None;
@@ -72,6 +99,9 @@ impl CachedVm {
         Ok(CachedVm {
             vm: Vm::new(kill).map_err(CommandError::text)?,
             scripts: HashMap::new(),
+            script_bytes: 0,
+            lookups: 0,
+            loaded_bytes: 0,
             libraries: BTreeMap::new(),
             functions: HashMap::new(),
             version: 0,
@@ -87,23 +117,56 @@ impl CachedVm {
         sha: &str,
         body: &[u8],
     ) -> Result<(Script, Option<ScriptFlags>), CommandError> {
-        if let Some(found) = self.scripts.get(sha) {
-            return Ok(found.clone());
+        self.lookups += 1;
+        if let Some(found) = self.scripts.get_mut(sha) {
+            found.used_at = self.lookups;
+            return Ok((found.script.clone(), found.flags));
         }
+
         let (marks, skipped) = shebang(body)?;
         let script = self.vm.compile(&body[skipped..]).map_err(|e| {
             CommandError::text(format!("ERR Error compiling script (new function): {e}"))
         })?;
-        if self.scripts.len() >= SCRIPTS_MAX {
-            self.forget_scripts();
+
+        while self.scripts.len() >= SCRIPTS_MAX || self.script_bytes > script_share() {
+            self.evict_scripts();
         }
-        self.scripts.insert(sha.to_owned(), (script.clone(), marks));
+        pressure::note_growth(compiled_bytes(&script));
+        self.script_bytes += compiled_bytes(&script);
+        let cached = CachedScript {
+            script: script.clone(),
+            flags: marks,
+            used_at: self.lookups,
+        };
+        self.scripts.insert(sha.to_owned(), cached);
         Ok((script, marks))
+    }
+
+    /// Drops the least recently used quarter of the compiled scripts, and at least one.
+    fn evict_scripts(&mut self) {
+        let mut uses: Vec<u64> = self.scripts.values().map(|cached| cached.used_at).collect();
+        let cutoff = *uses.select_nth_unstable(self.scripts.len() / 4).1;
+        for (_, evicted) in self
+            .scripts
+            .extract_if(|_, cached| cached.used_at <= cutoff)
+        {
+            self.script_bytes -= compiled_bytes(&evicted.script);
+        }
+    }
+
+    /// Whether functions have accumulated so much in their variables that the VM must be replaced.
+    pub(crate) fn is_overgrown(&self) -> bool {
+        let held = self.vm.memory();
+        // Garbage can double what the libraries and scripts take.
+        let expected = 2 * (self.loaded_bytes + self.script_bytes) + 16 * STEP;
+        let is_large = held > SCRIPT_MEMORY_MAX / 2 && held > self.loaded_bytes + 32 * STEP;
+        is_large || held > expected && pressure::is_low()
     }
 
     /// Forgets all compiled scripts.
     pub fn forget_scripts(&mut self) {
         self.scripts.clear();
+        self.script_bytes = 0;
         self.vm.release();
     }
 
@@ -185,6 +248,7 @@ impl CachedVm {
 
     fn index(&mut self, version: u64) {
         self.version = version;
+        self.loaded_bytes = self.vm.memory();
         self.functions.clear();
         for (name, library) in &self.libraries {
             for (at, f) in library.functions.iter().enumerate() {

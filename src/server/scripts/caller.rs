@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use pontoon_common::limits::SCRIPT_MEMORY_MAX;
+use pontoon_common::memory::{Freeing, STEP, pressure};
+use pontoon_engine::budget::frees_memory;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
 use pontoon_engine::command::table::{self, Flags, Spec};
@@ -121,6 +122,8 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
         read_only: plan.read_only || plan.marks.is_some_and(ScriptFlags::no_writes),
         full: full && !plan.marks.is_some_and(ScriptFlags::allow_oom),
         wrote: false,
+        popped_bytes: 0,
+        exempt: None,
         out: None,
         slot: (server.live.redirects() && !cross_slot).then(|| {
             let first = plan.command.get(3).filter(|_| plan.keys > 0);
@@ -141,7 +144,10 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
     let ended = machine
         .as_ref()
         .map(|m| m.vm.run(&plan.script, &run, &mut host, out));
+    drop(host);
     let held = machine.as_ref().map_or(0, |m| m.vm.memory());
+    pressure::note_growth(held.saturating_sub(server.scripts.memory.load(Relaxed)));
+    let is_overgrown = machine.as_ref().is_some_and(|m| m.is_overgrown());
     drop(machine);
     x.session.in_exec = in_exec;
     x.session.in_script = false;
@@ -155,8 +161,7 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
             plan.script.note_slow();
         }
     }
-    if held > SCRIPT_MEMORY_MAX / 2 {
-        // What functions hold on to, since garbage was collected: it must not starve the scripts to come.
+    if is_overgrown {
         server.scripts.forget_machine();
     }
     match ended {
@@ -202,6 +207,10 @@ struct Caller<'a, 'b> {
     full: bool,
     /// It has called a command that writes: from here on it is not refused for what may change by itself.
     wrote: bool,
+    /// Bytes of the replies of commands that free memory.
+    popped_bytes: usize,
+    /// Lets the script return those replies. Never held while a command runs.
+    exempt: Option<Freeing>,
     /// All keys must be of one slot: the one that is known, if one is.
     slot: Option<Option<u16>>,
     /// The empty buffer of the last command's reply.
@@ -308,6 +317,7 @@ impl Caller<'_, '_> {
 
 impl Host for Caller<'_, '_> {
     fn call(&mut self, args: &[&[u8]], resp3: bool, reply: &mut Vec<u8>) {
+        self.exempt = None;
         let proto = if resp3 { Proto::Resp3 } else { Proto::Resp2 };
         let mut out = self.out.take().unwrap_or_else(|| {
             let out = ReplyBuffer::with_capacity(proto, SMALL_REPLY_LEN);
@@ -337,6 +347,9 @@ impl Host for Caller<'_, '_> {
                 if let DispatchResult::Replied { wait: waits } = step {
                     *wait = (*wait).max(waits);
                 }
+                if frees_memory(spec) {
+                    self.popped_bytes += out.len();
+                }
             }
             Err(fail) => {
                 let server = self.x.server;
@@ -350,6 +363,12 @@ impl Host for Caller<'_, '_> {
                 out.error(fail.as_str());
             }
         }
+
+        if self.popped_bytes >= STEP {
+            self.exempt = Some(Freeing::begin());
+            self.x.session.client.footprint.spare();
+        }
+
         if out.error_count() > 0 && counts {
             self.x.server.counters.errors.fetch_add(1, Relaxed);
         }

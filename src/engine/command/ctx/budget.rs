@@ -5,6 +5,8 @@
 //!
 //! Invariant: a refused mutation has changed nothing. The caller undoes the rest of the request.
 
+use rand::Rng;
+
 use pontoon_common::memory::{self, STEP};
 use pontoon_keyspace::Entry;
 use pontoon_keyspace::mutation::Mutation;
@@ -76,9 +78,14 @@ impl Ctx<'_> {
         held: usize,
         cost: usize,
     ) -> Result<(), CommandError> {
-        // Deleting frees memory, and a followed Redis has already made its change.
+        // With a fixed distance, every check in a loop of writes and removals could meet a removal.
+        let next_check = Some(held + self.rng.random_range(STEP * 7 / 8..=STEP));
+
+        // Deleting a key and expiry always run. Other removals ask under `memory::Freeing`.
         let frees = self.expires || matches!(m, Mutation::Del { .. } | Mutation::FlushDb { .. });
-        if self.source || frees {
+        if frees {
+            // A small write that follows is not refused for what the deletions took.
+            self.turn.mutations.check_at = next_check;
             return Ok(());
         }
         let (log, room) = (&mut self.turn.mutations, payload_len(m) + STEP);
@@ -91,7 +98,7 @@ impl Ctx<'_> {
         if log.copied_by(room) > 0 || log.is_empty() {
             log.reserve(room + STEP);
         }
-        log.check_at = Some(held + STEP);
+        log.check_at = next_check;
         Ok(())
     }
 }

@@ -2,17 +2,24 @@
 //! process as the allocator and the kernel report it.
 
 use pontoon_common::limits::MEMORY_BASE;
+use pontoon_common::memory::pressure;
+use pontoon_engine::command::tracking;
+use pontoon_keyspace::system::Table;
 
 use super::{field, human};
+use crate::clients::footprint::CONNECTION_BYTES;
 use crate::commands::scripting;
 use crate::dispatch::Exec;
+
+/// Bytes that an entry of a system table takes apart from its value.
+const SYSTEM_ENTRY_OVERHEAD: usize = 160;
 
 /// Bytes, measured at one moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Memory {
     /// Keys and values: what maxmemory is held against.
     pub data: u64,
-    /// The most that `data` was.
+    /// The most that `used_memory` was.
     pub peak: u64,
     /// Given out by the allocator, to everything in the process.
     pub allocated: u64,
@@ -66,22 +73,50 @@ fn total() -> Option<u64> {
     Some(kib * 1024)
 }
 
+/// Bytes of the logs, and of the scripts, libraries and users that are stored beside the data.
+fn logs_and_tables(x: &Exec<'_>) -> usize {
+    let stats = &x.server.stats;
+    let logs = x.server.slowlog.lock().bytes
+        + x.server.acl_log.lock().bytes
+        + stats.large_requests.bytes()
+        + stats.large_replies.bytes();
+
+    let tables = [Table::Scripts, Table::Libraries, Table::Users].map(|table| {
+        let (entries, bytes) = x.core.ks.system.size(table);
+        bytes + entries * SYSTEM_ENTRY_OVERHEAD
+    });
+    logs + tables.iter().sum::<usize>()
+}
+
 /// INFO memory.
 pub fn section(x: &Exec<'_>, text: &mut String) {
     let m = Memory::now(x);
     let settings = &x.core.settings;
-    field(text, "used_memory", m.data);
-    field(text, "used_memory_human", human(m.data));
+
+    let clients = x.server.clients.list();
+    let clients: usize = clients
+        .iter()
+        .map(|c| CONNECTION_BYTES + c.held_bytes())
+        .sum();
+    let tracked = tracking::table_bytes(&x.core.tracking);
+    // The data's base already pays for the first clients.
+    let beside_data = ((clients + tracked + logs_and_tables(x)) as u64).saturating_sub(MEMORY_BASE);
+    let used = m.data + beside_data;
+    let peak = x.server.stats.peak(used);
+
+    field(text, "used_memory", used);
+    field(text, "used_memory_human", human(used));
     field(text, "used_memory_rss", m.rss);
     field(text, "used_memory_rss_human", human(m.rss));
-    field(text, "used_memory_peak", m.peak);
-    field(text, "used_memory_peak_human", human(m.peak));
-    let percent = 100.0 * ratio(m.data, m.peak);
+    field(text, "used_memory_peak", peak);
+    field(text, "used_memory_peak_human", human(peak));
+    let percent = 100.0 * ratio(used, peak);
     field(text, "used_memory_peak_perc", format!("{percent:.2}%"));
     field(text, "used_memory_overhead", m.overhead());
     field(text, "used_memory_startup", MEMORY_BASE);
     field(text, "used_memory_dataset", m.data - MEMORY_BASE);
-    field(text, "used_memory_dataset_perc", "100.00%");
+    let percent = 100.0 * ratio(m.data - MEMORY_BASE, used - MEMORY_BASE);
+    field(text, "used_memory_dataset_perc", format!("{percent:.2}%"));
     field(text, "allocator_allocated", m.allocated);
     field(text, "allocator_active", m.active);
     field(text, "allocator_resident", m.resident);
@@ -108,6 +143,11 @@ pub fn section(x: &Exec<'_>, text: &mut String) {
     field(text, "used_memory_scripts_human", human(scripts));
     field(text, "maxmemory", settings.maxmemory);
     field(text, "maxmemory_human", human(settings.maxmemory));
+    field(
+        text,
+        "maxmemory_effective",
+        pressure::data_limit(settings.maxmemory),
+    );
     field(text, "maxmemory_policy", settings.eviction.policy.name());
     for (name, a, b) in [
         ("allocator_frag", m.active, m.allocated),
@@ -122,14 +162,8 @@ pub fn section(x: &Exec<'_>, text: &mut String) {
         );
         field(text, &format!("{name}_bytes"), a as i64 - b as i64);
     }
-    let clients: usize = x
-        .server
-        .clients
-        .list()
-        .iter()
-        .map(|c| c.about.lock().buffers())
-        .sum();
-    field(text, "mem_not_counted_for_evict", 0);
+    field(text, "mem_not_counted_for_evict", beside_data);
+    field(text, "mem_tracking_table", tracked);
     field(text, "mem_replication_backlog", 0);
     field(text, "mem_total_replication_buffers", 0);
     field(text, "mem_clients_slaves", 0);

@@ -1,0 +1,173 @@
+//! The memory limits of a process's cgroup and of its ancestors, under cgroup v1 and v2.
+//!
+//! Usage is what the kernel cannot reclaim. The kernel's own totals include the page cache, which
+//! the log and the store fill up to any limit.
+
+use std::fs::read_to_string;
+use std::path::{Path, PathBuf};
+
+/// Cgroup v1 reports "no limit" as a number just below 2^63.
+const UNLIMITED: usize = usize::MAX / 4;
+/// The fields of `memory.stat` that cannot be reclaimed without swap.
+const V1_FIELDS: [&str; 2] = ["total_rss", "total_shmem"];
+const V2_FIELDS: [&str; 7] = [
+    "anon",
+    "shmem",
+    "sock",
+    "kernel_stack",
+    "pagetables",
+    "percpu",
+    "slab_unreclaimable",
+];
+
+/// A cgroup that has a memory limit.
+pub(super) struct Cgroup {
+    directory: PathBuf,
+    is_v1: bool,
+    pub limit: usize,
+}
+
+impl Cgroup {
+    /// The cgroups that limit this process.
+    pub fn of_this_process() -> Vec<Cgroup> {
+        let memberships = read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let mounts = read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        Cgroup::find(&memberships, &mounts).unwrap_or_default()
+    }
+
+    fn find(memberships: &str, mounts: &str) -> Option<Vec<Cgroup>> {
+        let v1_path = member_path(memberships, "memory");
+        let is_v1 = v1_path.is_some();
+        let path = Path::new(v1_path.or_else(|| member_path(memberships, ""))?);
+
+        let (mount_point, relative) = mounts.lines().find_map(|line| {
+            let (root, mount_point) = memory_mount(line, is_v1)?;
+            Some((Path::new(mount_point), path.strip_prefix(root).ok()?))
+        })?;
+
+        let limited = relative.ancestors().filter_map(|ancestor| {
+            let directory = mount_point.join(ancestor);
+            let limit = if is_v1 {
+                // This includes the limits of ancestors that a container cannot see.
+                sum_of_fields(&directory, &["hierarchical_memory_limit"])?
+            } else {
+                read_number(&directory.join("memory.max"))?
+            };
+            (1..UNLIMITED).contains(&limit).then_some(Cgroup {
+                directory,
+                is_v1,
+                limit,
+            })
+        });
+        Some(limited.collect())
+    }
+
+    /// The unreclaimable bytes of all processes in the cgroup.
+    pub fn usage(&self) -> Option<usize> {
+        if !self.is_v1 {
+            return sum_of_fields(&self.directory, &V2_FIELDS);
+        }
+
+        // Version 1 does not separate page tables and sockets from the reclaimable directory cache,
+        // which can have any size. Count only as much as the former plausibly take.
+        let kernel = read_number(&self.directory.join("memory.kmem.usage_in_bytes"));
+        let kernel = kernel.unwrap_or(0).min(self.limit / 32);
+        Some(sum_of_fields(&self.directory, &V1_FIELDS)? + kernel)
+    }
+}
+
+/// The path for a controller in `/proc/self/cgroup`. Version 2 has an empty controller name.
+fn member_path<'a>(memberships: &'a str, controller: &str) -> Option<&'a str> {
+    memberships.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let mut controllers = controllers.split(',');
+        controllers.any(|name| name == controller).then_some(path)
+    })
+}
+
+/// The root and the mount point in a line of `mountinfo`, if it mounts the memory controller.
+fn memory_mount(line: &str, is_v1: bool) -> Option<(&str, &str)> {
+    let (mount, file_system) = line.split_once(" - ")?;
+    let mut words = file_system.split([' ', ',']);
+    let matches = match words.next()? {
+        "cgroup" => is_v1 && words.any(|option| option == "memory"),
+        "cgroup2" => !is_v1,
+        _ => false,
+    };
+
+    let mut fields = mount.split(' ').skip(3);
+    fields.next().zip(fields.next()).filter(|_| matches)
+}
+
+fn read_number(path: &Path) -> Option<usize> {
+    read_to_string(path).ok()?.trim().parse().ok()
+}
+
+fn sum_of_fields(directory: &Path, names: &[&str]) -> Option<usize> {
+    let stat = read_to_string(directory.join("memory.stat")).ok()?;
+    let fields = stat.lines().filter_map(|line| line.split_once(' '));
+    let wanted = fields.filter(|(name, _)| names.contains(name));
+    wanted.map(|(_, value)| value.parse::<usize>().ok()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The limits and usages that are found if `files` are mounted at `MOUNT`.
+    fn found(memberships: &str, mounts: &str, files: &[(&str, &str)]) -> Vec<(usize, usize)> {
+        let top = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            let path = top.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+
+        let mounts = mounts.replace("MOUNT", top.path().to_str().unwrap());
+        let cgroups = Cgroup::find(memberships, &mounts).unwrap_or_default();
+        let figures = |cgroup: &Cgroup| (cgroup.limit, cgroup.usage().unwrap());
+        cgroups.iter().map(figures).collect()
+    }
+
+    #[test]
+    fn version_2_counts_ancestors_and_no_page_cache() {
+        let mounts = "30 23 0:26 / MOUNT rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
+        let stat = "anon 500\nfile 400\nsock 20\nshmem 3\nanon_thp 200\nslab_reclaimable 70\n";
+        let files = [
+            ("a/b/c/memory.max", "1000\n"),
+            ("a/b/c/memory.stat", stat),
+            ("a/b/memory.max", "max\n"),
+            ("a/memory.max", "2000\n"),
+            ("a/memory.stat", "anon 1900\n"),
+        ];
+        assert_eq!(
+            found("0::/a/b/c\n", mounts, &files),
+            [(1000, 523), (2000, 1900)]
+        );
+        assert_eq!(found("0::/other\n", mounts, &files), []);
+
+        let namespace = [("memory.max", "1000\n"), ("memory.stat", stat)];
+        assert_eq!(found("0::/\n", mounts, &namespace), [(1000, 523)]);
+    }
+
+    #[test]
+    fn version_1_is_found_in_a_container_that_mounts_only_its_own_cgroup() {
+        let memberships = "5:cpu,cpuacct:/\n4:memory:/docker/1f\n0::/\n";
+        let mounts = "37 36 0:33 / /cpu rw - cgroup cgroup rw,cpu,cpuacct\n\
+                      38 36 0:34 / /unified rw - cgroup2 cgroup2 rw\n\
+                      40 36 0:36 /docker/1f MOUNT ro - cgroup cgroup rw,memory";
+        let stat = "rss 1\nhierarchical_memory_limit 3200\ntotal_cache 900\ntotal_rss 500\n";
+        let files = [
+            ("memory.stat", stat),
+            ("memory.kmem.usage_in_bytes", "1800\n"),
+        ];
+        assert_eq!(found(memberships, mounts, &files), [(3200, 600)]);
+
+        let unlimited = [(
+            "memory.stat",
+            "hierarchical_memory_limit 9223372036854771712\n",
+        )];
+        assert_eq!(found(memberships, mounts, &unlimited), []);
+        assert_eq!(found("", "", &[]), []);
+    }
+}

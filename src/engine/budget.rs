@@ -1,0 +1,48 @@
+//! The engine's side of the memory budget: which commands are exempt, how much data may be held,
+//! and room for a batch that a standby cannot refuse.
+
+use bytes::Bytes;
+
+use pontoon_common::memory::{self, Freeing, STEP, pressure};
+
+use crate::command::table::{CommandId, Flags, Spec};
+use crate::{Engine, EngineState};
+
+/// Whether a command removes data or changes when it expires.
+#[inline]
+pub fn frees_memory(spec: &Spec) -> bool {
+    use CommandId::*;
+    match spec.id {
+        ScriptFlush => true,
+        // Redis also runs these above maxmemory, but they move or add data.
+        Move | Rename | Renamenx | Smove | Swapdb | Xautoclaim | Xclaim | XgroupSetid | Xnack
+        | Xreadgroup => false,
+        _ => spec.has(Flags::WRITE) && !spec.has(Flags::DENYOOM),
+    }
+}
+
+/// Exempts a command that frees memory from the plan's budget, for as long as the result lives.
+#[inline]
+pub fn exempt(spec: &Spec) -> Option<Freeing> {
+    frees_memory(spec).then(Freeing::begin)
+}
+
+/// Makes a standby's clients give way to a log entry of `len` bytes. The primary admitted the write
+/// by its own free memory.
+pub async fn make_room_for_entry(engine: &Engine, len: usize) {
+    if len < STEP / 2 || !memory::is_planned() || engine.leading() {
+        return;
+    }
+
+    let earlier_parts: usize = engine.locked().await.parts.iter().map(Bytes::len).sum();
+    // The batch is copied into the keyspace and into the store's rows.
+    pressure::make_room(2 * (earlier_parts + len)).await;
+}
+
+impl EngineState {
+    /// `maxmemory`, or less while the node is about to exceed its cgroup's limit.
+    #[inline]
+    pub(crate) fn data_limit(&self) -> u64 {
+        pressure::data_limit(self.settings.maxmemory)
+    }
+}

@@ -1,0 +1,269 @@
+//! Keeps a node within its memory when many small allocations add up.
+//!
+//! Near the limit the guard gives up what costs least first: unused pages, then the tracking table
+//! and compiled scripts, then the clients with the largest buffers, and last data.
+//!
+//! Invariant: data is limited below `maxmemory` only while a cgroup's limit is about to be reached,
+//! which would kill the node.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use pontoon_common::background;
+use pontoon_common::memory::pressure::{self, CRITICAL, Round};
+use pontoon_common::memory::{self, STEP};
+use pontoon_engine::command::tracking;
+
+use crate::Server;
+use crate::clients::footprint::CONNECTION_BYTES;
+use crate::clients::{Client, Clients};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long connections stay paused while replies are sent and the store writes its backlog.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long evicted keys get to return their memory before more are evicted.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+/// Bytes that connections, and also their small buffers, may take however little is free.
+const CLIENT_ALLOWANCE: usize = 16 * STEP;
+/// A client that holds fewer bytes is never closed. An idle one holds less.
+const CLOSABLE_BYTES_MIN: usize = 32 * 1024;
+
+/// Whether this many connections are a likely cause of a lack of memory.
+pub(crate) fn are_many(connections: usize) -> bool {
+    connections * CONNECTION_BYTES > CLIENT_ALLOWANCE
+}
+
+/// `maxclients`, or 0 while there is no memory for another connection.
+pub(crate) fn client_limit(server: &Server) -> usize {
+    if pressure::is_low() && are_many(server.clients.len()) {
+        return 0;
+    }
+    server.live.maxclients.load(Relaxed)
+}
+
+/// Guards the node's memory for as long as the server exists.
+pub(crate) async fn run(server: Weak<Server>) {
+    let mut data_limit = DataLimit::default();
+    loop {
+        let round = Round::next(POLL_INTERVAL).await;
+        let Some(server) = server.upgrade() else {
+            return;
+        };
+
+        if shortage(&round).await > 0 {
+            drop_caches(&server).await;
+            shed_clients(&server, &round).await;
+        }
+        data_limit.update(&server).await;
+    }
+}
+
+/// Releases unused pages, and returns the bytes that must still be freed.
+async fn shortage(round: &Round) -> usize {
+    // This takes milliseconds, and the caller's thread also sends Raft's heartbeats.
+    let excess = background::blocking(|| {
+        pressure::read_cgroups();
+        memory::relieve()
+    });
+    let excess = excess.await.unwrap_or(0);
+    let spare = pressure::headroom().saturating_sub(CRITICAL);
+    excess + round.demand.saturating_sub(spare)
+}
+
+async fn drop_caches(server: &Arc<Server>) {
+    let server = server.clone();
+    let dropping = background::blocking(move || {
+        let Some(mut core) = server.engine.try_lock() else {
+            return;
+        };
+
+        let bytes = tracking::table_bytes(&core.tracking);
+        if bytes > STEP {
+            tracing::warn!(bytes, "tracking table flushed: the node is out of memory");
+            core.tracking.touch_all();
+            core.settle_events();
+        }
+        server.scripts.shrink();
+    });
+    let _ = dropping.await;
+}
+
+async fn shed_clients(server: &Server, round: &Round) {
+    let clients = &server.clients;
+    let may_drain =
+        pressure::cgroup_headroom() < CRITICAL || closable(clients).0 > CLIENT_ALLOWANCE;
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+
+    let mut missing = shortage(round).await;
+    while missing > 0 && may_drain && Instant::now() < deadline {
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        missing = shortage(round).await;
+    }
+    if missing == 0 {
+        return;
+    }
+
+    let closed = close_largest(clients, missing);
+    if closed > 0 {
+        server.counters.evicted.fetch_add(closed, Relaxed);
+        // Their tasks free the buffers, which must be measured before any data is evicted.
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        shortage(round).await;
+    }
+}
+
+/// The bytes of all clients that may be closed, and those clients with the largest last.
+fn closable(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
+    let mut found = Vec::new();
+    for client in clients.list() {
+        let about = client.about.lock();
+        let is_exempt = about.replica || client.operator;
+        let is_spared = about.no_evict || client.footprint.is_spared();
+        drop(about);
+        if is_exempt || client.killed() || is_spared && !pressure::is_exhausted() {
+            continue;
+        }
+
+        let bytes = client.held_bytes();
+        if bytes >= CLOSABLE_BYTES_MIN {
+            found.push((bytes, client));
+        }
+    }
+
+    found.sort_by_key(|(bytes, _)| *bytes);
+    (found.iter().map(|(bytes, _)| bytes).sum(), found)
+}
+
+/// Closes clients, the largest first, to free at least `missing` bytes. Returns how many.
+fn close_largest(clients: &Clients, missing: usize) -> u64 {
+    let (mut held, mut candidates) = closable(clients);
+    // Freeing only what is missing would pause all clients again a megabyte later.
+    let target = held.saturating_sub(missing.max(held / 4));
+
+    let mut closed = 0;
+    while held > target
+        && let Some((bytes, client)) = candidates.pop()
+        && (bytes >= STEP || held > CLIENT_ALLOWANCE)
+    {
+        tracing::warn!(
+            id = client.id,
+            addr = client.addr,
+            bytes,
+            "client evicted: the node is out of memory"
+        );
+        clients.end(&client);
+        held -= bytes;
+        closed += 1;
+    }
+    closed
+}
+
+/// A limit on data below `maxmemory`. The eviction policy decides between evicting and refusing.
+#[derive(Default)]
+struct DataLimit(Option<Lowered>);
+
+struct Lowered {
+    bytes: u64,
+    /// Evicting may free no pages, so it stops at half of the data that the node had.
+    floor: u64,
+    changed_at: Instant,
+}
+
+impl DataLimit {
+    async fn update(&mut self, server: &Server) {
+        let headroom = pressure::cgroup_headroom();
+        if headroom > CRITICAL * 3 / 2 || !server.engine.leading() {
+            if self.0.take().is_some() {
+                tracing::info!("data may grow to maxmemory again");
+            }
+        } else if headroom < CRITICAL
+            && let Some(core) = server.engine.locked_soon().await
+        {
+            // Where other processes use most of the cgroup, they would take whatever is evicted.
+            let missing = if pressure::shares_cgroup() {
+                0
+            } else {
+                CRITICAL - headroom + STEP
+            };
+            self.lower(core.memory(), missing as u64, Instant::now());
+        }
+
+        pressure::set_data_limit(self.0.as_ref().map(|limit| limit.bytes));
+    }
+
+    /// Stops growth at once, and gives up data only if the shortage lasts.
+    fn lower(&mut self, data: u64, missing: u64, now: Instant) {
+        let limit = self.0.get_or_insert_with(|| {
+            tracing::warn!(
+                bytes = data,
+                "data limited below maxmemory: the cgroup is nearly out of memory; raise its limit"
+            );
+            Lowered {
+                bytes: data,
+                floor: data / 2,
+                changed_at: now,
+            }
+        });
+
+        if now - limit.changed_at >= EVICTION_INTERVAL {
+            limit.bytes = data.saturating_sub(missing).clamp(limit.floor, limit.bytes);
+            limit.changed_at = now;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn client_holding(clients: &Clients, bytes: usize) -> Arc<Client> {
+        let client = clients.add("a".into(), "b".into(), -1, 1000).unwrap();
+        client.footprint.buffers.set(bytes);
+        client
+    }
+
+    #[test]
+    fn the_largest_clients_are_closed_unless_they_are_freeing_memory() {
+        let clients = Clients::new(1);
+        let [small, middle, large, popping] =
+            [MIB / 2, 2 * MIB, 8 * MIB, 9 * MIB].map(|bytes| client_holding(&clients, bytes));
+        popping.footprint.spare();
+
+        assert_eq!(close_largest(&clients, 5 * MIB), 1);
+        assert!(large.killed() && !middle.killed());
+        assert_eq!(close_largest(&clients, 100 * MIB), 1);
+        assert!(middle.killed() && !small.killed() && !popping.killed());
+    }
+
+    #[test]
+    fn small_buffers_are_closed_only_down_to_their_allowance() {
+        let clients = Clients::new(1);
+        let idle = client_holding(&clients, 24 * 1024);
+        for _ in 0..100 {
+            client_holding(&clients, MIB / 4);
+        }
+
+        assert_eq!(close_largest(&clients, 100 * MIB), 36);
+        assert!(!idle.killed());
+    }
+
+    #[test]
+    fn only_a_lasting_shortage_evicts_and_never_more_than_half() {
+        let start = Instant::now();
+        let mut limit = DataLimit::default();
+        let mut lower = |data, ms| {
+            limit.lower(data, 30, start + Duration::from_millis(ms));
+            limit.0.as_ref().unwrap().bytes
+        };
+
+        assert_eq!(lower(100, 0), 100);
+        assert_eq!(lower(101, 900), 100);
+        assert_eq!(lower(100, 1000), 70);
+        assert_eq!(lower(70, 2000), 50);
+        assert_eq!(lower(50, 3000), 50);
+    }
+}
