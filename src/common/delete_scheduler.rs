@@ -49,7 +49,10 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
 pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
     let held: Vec<File> = match fs::read_dir(dir) {
         Ok(entries) => entries
-            .filter_map(|entry| hold(&entry.ok()?.path()))
+            .flatten()
+            // Most files of a checkpoint stay in the store, and would crowd out the others.
+            .filter(|entry| entry.metadata().is_ok_and(|meta| meta.nlink() == 1))
+            .filter_map(|entry| hold(&entry.path()))
             .take(limits::REMAINS_MAX)
             .collect(),
         Err(_) => Vec::new(),

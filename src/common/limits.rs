@@ -49,8 +49,8 @@ pub const LOG_SEGMENT_LEN: u32 = 32 * 1024 * 1024;
 pub const LOG_READ_LEN: u32 = 1024 * 1024;
 /// Below this much free disk, commands that grow the data are refused, bytes.
 pub const LOG_SPACE_LOW: u64 = 512 * 1024 * 1024;
-/// The default limit of the log on disk, in bytes. Beyond: entries are no longer retained for the
-/// archive, and then for lagging nodes.
+/// The default limit of the log in bytes, unless a quarter of the disk is more. Beyond: entries are
+/// no longer retained for the archive, and then for lagging nodes.
 pub const LOG_CAP: u64 = 8 << 30;
 /// Bytes reserved so that deletes and the log can continue on a full disk. With less than a quarter
 /// left, all writes are refused and a standby accepts no entries.
@@ -60,8 +60,8 @@ pub const STORE_WINDOW_BYTES: usize = 16 * 1024 * 1024;
 /// Bytes of unwritten rows above which the proposer waits (`Store::over_limit`).
 pub const STORE_BACKLOG_BYTES: usize = 48 * 1024 * 1024;
 /// Large files that await gradual deletion (`delete_scheduler`), and large store files watched for
-/// it. Beyond: a deleted file is freed at once.
-pub const REMAINS_MAX: usize = 512;
+/// it. Both count toward `FILES_RESERVED`. Beyond: a deleted file is freed at once.
+pub const REMAINS_MAX: usize = 160;
 
 // The largest entry fits a segment several times over, so that little of one is left unused.
 const _: () = assert!(ENTRY_LEN_MAX * 4 <= LOG_SEGMENT_LEN as usize);

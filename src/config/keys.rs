@@ -159,6 +159,7 @@ keys! {
     log_segment_bytes: u64, Number, 64 << 20, "";
     /// The maximum size of the log on disk, in bytes. Above it, the node raises an alarm and stops
     /// retaining entries, first for the archive and then for lagging nodes.
+    /// The default value stands for 8 GiB or a quarter of the disk (disk_mib), whichever is more.
     log_disk_cap_bytes: u64, Number, limits::LOG_CAP, "";
     /// The interval between scrubs, which read the whole log and store and verify their checksums,
     /// in seconds. 0 = no scrubbing while the node runs.
@@ -171,6 +172,7 @@ keys! {
     disk_low_mib: u64, Number, limits::LOG_SPACE_LOW >> 20, "";
     /// Reserved disk space in MiB. It is released when the disk is nearly full, so that deletes and
     /// the log can continue. All writes are refused when less than a quarter of it is left.
+    /// Unless this is 0, store_backlog_bytes is added, for the writes that were already accepted.
     disk_ballast_mib: u64, Number, limits::LOG_BALLAST_LEN >> 20, "";
     /// The size of the buffer that collects committed changes before they are written to the store
     /// as one sorted run, in bytes. A larger buffer coalesces more writes and costs twice its size

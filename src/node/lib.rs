@@ -4,6 +4,7 @@
 mod checkpoints;
 mod clock_anchor;
 pub mod corruption;
+mod disk_limits;
 pub mod env;
 pub mod limits;
 pub mod preflight;
@@ -46,7 +47,6 @@ use pontoon_server::{
     self as server, Clients, ClusterView, Peer, RaftStats, Server, replicas, staleness,
 };
 use pontoon_store::Store;
-use pontoon_wal::disk::Quota;
 use pontoon_wal::{self as wal, Log};
 
 use self::env::{Env, SystemEnv};
@@ -145,6 +145,8 @@ async fn serve_on(
     let witness = config.role == config::Role::Witness;
 
     // The log, the store, and the data that they hold; the log is read while the data is loaded.
+    let log_options = disk_limits::log_options(&config, ground);
+    let backend = disk_limits::store_backend(&config, ground, &log_options);
     let log = {
         let fatal = fatal.clone();
         let on_fatal: wal::Fatal =
@@ -152,7 +154,7 @@ async fn serve_on(
         let options = wal::Options {
             space: server.disk.clone(),
             on_fatal: Some(on_fatal),
-            ..log_options(&config, ground)
+            ..log_options
         };
         let dir = config.data_dir.join("log");
         async {
@@ -164,7 +166,7 @@ async fn serve_on(
             window_bytes: window_of(&config),
             backlog_bytes: config.store_backlog_bytes as usize,
             flush_interval: Duration::from_millis(config.store_flush_interval_ms),
-            base: ground.base(),
+            base: backend,
             pace: ground.pace(),
             disk_room: {
                 let disk = server.disk.clone();
@@ -343,22 +345,6 @@ async fn serve_on(
     ended
 }
 
-/// How the log is kept.
-fn log_options(config: &config::Node, ground: &impl Env) -> wal::Options {
-    let (disk, dir) = (ground.disk(), config.data_dir.clone());
-    wal::Options {
-        segment_len: config.log_segment_bytes as u32,
-        space_low: config.disk_low_mib << 20,
-        ballast_len: config.disk_ballast_mib << 20,
-        disk: match config.disk_mib {
-            0 => disk,
-            most => Arc::new(Quota::new(disk, dir, most << 20)),
-        },
-        pace: ground.pace(),
-        ..Default::default()
-    }
-}
-
 /// How this member of the group is run.
 fn group_options(config: &config::Node, clock: Clock) -> Options {
     Options {
@@ -368,7 +354,7 @@ fn group_options(config: &config::Node, clock: Clock) -> Options {
         election_timeout_min: Duration::from_millis(config.election_timeout_min_ms),
         election_timeout_max: Duration::from_millis(config.election_timeout_max_ms),
         log_keep_bytes: (config.log_segment_bytes * 4).min(config.log_disk_cap_bytes / 2),
-        log_cap_bytes: config.log_disk_cap_bytes,
+        log_cap_bytes: disk_limits::log_cap(config),
         witness: config.role == config::Role::Witness,
         certificates: certificates(config).into_iter().map(|c| c.1).collect(),
         clock,

@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use pontoon_common::limits::{LOG_CAP, LOG_SPACE_LOW};
+use pontoon_common::limits::LOG_SPACE_LOW;
 use pontoon_config as config;
 use pontoon_kube::launch::{NodeLaunch, env, path};
 use pontoon_kube::names::{CLIENT_PORT, METRICS_PORT, Names, PEER_PORT};
@@ -111,7 +111,7 @@ impl Pod {
             keys["password_file"] = json!(self.file(path::SERVER, "password"));
             keys["disk_mib"] = json!(launch.disk_mib);
             // The store needs room beside the log, and as much again during a compaction.
-            keys["log_disk_cap_bytes"] = json!((launch.disk_mib / 4).min(LOG_CAP >> 20) << 20);
+            keys["log_disk_cap_bytes"] = json!((launch.disk_mib / 4) << 20);
         }
         Ok(config::Node::parse(&toml::to_string(&keys)?, &[], &[])?)
     }
@@ -162,7 +162,7 @@ pub mod tests {
             let config = pod.config(true).unwrap();
             (config.log_disk_cap_bytes >> 20, config.disk_low_mib)
         });
-        assert_eq!(sizes, [(256, 128), (4096, 512), (8192, 512)]);
+        assert_eq!(sizes, [(256, 128), (4096, 512), (1 << 28, 512)]);
     }
 
     #[test]

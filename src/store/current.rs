@@ -14,6 +14,7 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use pontoon_common::delete_scheduler;
@@ -147,10 +148,21 @@ pub fn remove(root: &Path, path: &Path) -> Result<(), Error> {
 
 /// Syncs every file in `dir`, the directory itself, and its entry in its parent.
 pub fn sync_tree(dir: &Path) -> Result<(), Error> {
+    sync_files(dir, |_| true)
+}
+
+/// Like [`sync_tree`], but skips hard links to the store's files. Those are already on disk, and a
+/// large store has thousands.
+pub fn sync_checkpoint(dir: &Path) -> Result<(), Error> {
+    sync_files(dir, |file| file.nlink() == 1)
+}
+
+fn sync_files(dir: &Path, needs_sync: impl Fn(&fs::Metadata) -> bool) -> Result<(), Error> {
     let sync = || -> std::io::Result<()> {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if entry.file_type()?.is_file() {
+            let metadata = entry.metadata()?;
+            if metadata.is_file() && needs_sync(&metadata) {
                 File::open(entry.path())?.sync_all()?;
             }
         }

@@ -13,12 +13,14 @@
 pub mod backend;
 mod current;
 mod error;
+mod heap;
 mod large_rows;
 pub mod limits;
 mod load;
 mod partition;
 mod position;
 mod reader;
+mod reserve;
 mod rocks;
 mod tasks;
 mod write_buffer;
@@ -43,6 +45,7 @@ pub use load::scan_range;
 pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
 pub use position::Position;
 pub use reader::{Cursor, Reader};
+pub use reserve::Reserve;
 pub use rocks::Rocks;
 pub use write_buffer::WriteBuffer;
 

@@ -3,7 +3,7 @@
 pub(crate) use pontoon_common::limits::*;
 
 /// The most files that RocksDB keeps open. They count toward `FILES_RESERVED`.
-pub const STORE_OPEN_FILES_MAX: u64 = 768;
+pub const STORE_OPEN_FILES_MAX: u64 = 256;
 /// Runs that wait for compaction. At the limit, the store waits before it writes another.
 pub const STORE_RUNS_MAX: u64 = 32;
 /// The size of RocksDB's cache of index and data blocks, in bytes.

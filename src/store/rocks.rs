@@ -19,8 +19,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedOptions, Cache, ChecksumType, CompactionDecision, DB, DBCompactionStyle,
-    DBCompressionType, InfoLogger, IngestExternalFileOptions, LogLevel, ReadOptions, SstFileWriter,
-    UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
+    DBCompressionType, InfoLogger, IngestExternalFileOptions, LogLevel, LruCacheOptions,
+    ReadOptions, SstFileWriter, UniversalCompactOptions, WriteOptions, checkpoint::Checkpoint,
 };
 
 // A prebuilt RocksDB (cluster/build-env) refers to Zstandard, which this crate supplies.
@@ -30,6 +30,7 @@ use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::{background, delete_scheduler};
 
 use super::backend::{Backend, Directory, OnRow};
+use super::reserve::{CompactionGuard, Reserve};
 use super::write_buffer::WriteBuffer;
 use super::{Error, Position, RowOp, current, error, partition};
 use crate::limits;
@@ -66,24 +67,44 @@ const MERGE_READAHEAD: usize = 256 * 1024;
 /// Read ahead of each run while loading, bytes.
 pub const LOAD_READAHEAD: usize = 512 * 1024;
 
-/// What RocksDB said of the merges that failed.
-#[derive(Default)]
-struct Failed {
-    /// Those that ended for want of room.
+/// The size of an index as a fraction of its file, for keys of up to about 50 bytes.
+const INDEX_SIZE_DIVISOR: u64 = 256;
+
+/// The state that a database shares with its options and callbacks.
+struct Context {
+    /// The number of compactions that failed for lack of disk space.
     crowded_out: AtomicU64,
-    /// Which file is damaged, where one ended for that.
+    /// The corruption that a compaction found.
     damage: OnceLock<String>,
+    guard: CompactionGuard,
+    cache: Cache,
+}
+
+impl Default for Context {
+    fn default() -> Context {
+        let mut cache = LruCacheOptions::default();
+        cache.set_capacity(limits::STORE_CACHE_BYTES);
+        // An index that is larger than its shard would be read again at every use.
+        cache.set_num_shard_bits(0);
+
+        Context {
+            crowded_out: AtomicU64::new(0),
+            damage: OnceLock::new(),
+            guard: CompactionGuard::default(),
+            cache: Cache::new_lru_cache_opts(&cache),
+        }
+    }
 }
 
 /// An open RocksDB directory.
 pub struct Db {
-    db: DB,
+    db: Arc<DB>,
     dir: PathBuf,
     options: rocksdb::Options,
     scratch: PathBuf,
     /// Its large files, by name: RocksDB removes those of a merge all at once.
     held: Mutex<HashMap<OsString, File>>,
-    failed: Arc<Failed>,
+    context: Arc<Context>,
     /// RocksDB begins no merge of its own accord.
     merges_held: AtomicBool,
 }
@@ -104,28 +125,52 @@ impl Db {
 
     /// Opens `dir` for writing. Also the position that it holds, none if no window was ever written.
     pub fn open(dir: &Path) -> Result<(Self, Option<Position>), Error> {
-        let failed: Arc<Failed> = Arc::default();
-        let options = options(Arc::clone(&failed));
+        let context: Arc<Context> = Arc::default();
+        let options = options(Arc::clone(&context));
         check_present(dir)?;
         let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
-        Self::checked(db, dir, options, failed)
+        Self::checked(db, dir, options, context)
     }
 
-    /// Opens `dir` without changing anything in it.
-    fn open_read_only(dir: &Path) -> Result<(Self, Option<Position>), Error> {
-        let mut options = options(Arc::default());
-        // Opens each file at once, so that one which is missing or cut is found here.
-        options.set_max_open_files(-1);
+    /// Like [`Self::open`], but compactions wait for `hold_merges(false)` and leave `reserve` free.
+    fn open_with_reserve(dir: &Path, reserve: Reserve) -> Result<(Self, Option<Position>), Error> {
+        let context: Arc<Context> = Arc::default();
+        let mut options = options(Arc::clone(&context));
+        options.set_disable_auto_compactions(true);
         check_present(dir)?;
-        let db = DB::open_for_read_only(&options, dir, false).map_err(|e| Error::rocks(dir, &e))?;
-        Self::checked(db, dir, options, Arc::default())
+        let db = DB::open(&options, dir).map_err(|e| Error::rocks(dir, &e))?;
+
+        let (db, position) = Self::checked(db, dir, options, context)?;
+        db.merges_held.store(true, Ordering::Relaxed);
+        db.context.guard.enforce(&db.db, reserve);
+        Ok((db, position))
+    }
+
+    /// Opens `dir` without changing anything in it, and checks that no file is missing or truncated.
+    fn open_read_only(dir: &Path) -> Result<(Self, Option<Position>), Error> {
+        let db = open_checkpoint(dir)?;
+
+        for file in db.live_files().map_err(|e| Error::rocks(dir, &e))? {
+            let name = file.name.trim_start_matches('/');
+            match std::fs::metadata(dir.join(name)) {
+                Ok(found) if found.len() == file.size as u64 => {}
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(Error::io(dir, &format!("read {name}"), &e));
+                }
+                _ => {
+                    let what = format!("{name} is missing or does not have {} bytes", file.size);
+                    return Err(Error::damage(dir, what));
+                }
+            }
+        }
+        Self::checked(db, dir, rocksdb::Options::default(), Arc::default())
     }
 
     fn checked(
         db: DB,
         dir: &Path,
         options: rocksdb::Options,
-        failed: Arc<Failed>,
+        context: Arc<Context>,
     ) -> Result<(Self, Option<Position>), Error> {
         let get = |key| db.get(key).map_err(|e| Error::rocks(dir, &e));
         match get(FORMAT_ROW)?.as_deref() {
@@ -144,13 +189,13 @@ impl Db {
             Some(bytes) => Some(Position::decode(&bytes).map_err(|what| Error::damage(dir, what))?),
         };
         let db = Self {
-            db,
+            db: Arc::new(db),
             dir: dir.to_path_buf(),
             options,
             // RocksDB ignores files that are not named as its own; the next window overwrites it.
             scratch: dir.join("window.next"),
             held: Mutex::default(),
-            failed,
+            context,
             merges_held: AtomicBool::new(false),
         };
         Ok((db, position))
@@ -231,9 +276,11 @@ impl Db {
             return;
         };
         for entry in entries.flatten() {
+            if held.len() >= limits::REMAINS_MAX {
+                return;
+            }
             let name = entry.file_name();
-            if held.len() < limits::REMAINS_MAX
-                && Path::new(&name).extension().is_some_and(|e| e == "sst")
+            if Path::new(&name).extension().is_some_and(|e| e == "sst")
                 && !held.contains_key(&name)
                 && let Some(file) = delete_scheduler::hold(&entry.path())
             {
@@ -260,6 +307,13 @@ impl Db {
     }
 }
 
+impl Drop for Db {
+    fn drop(&mut self) {
+        // See `CompactionGuard::enforce`.
+        self.cancel();
+    }
+}
+
 /// RocksDB.
 pub struct Rocks;
 
@@ -279,6 +333,31 @@ impl Backend for Rocks {
 
     fn verify(&self, dir: &Path) -> Result<Position, Error> {
         Db::verify(dir)
+    }
+
+    fn with_reserve(&self, reserve: Reserve) -> Option<Arc<dyn Backend>> {
+        Some(Arc::new(RocksWithReserve(reserve)))
+    }
+}
+
+struct RocksWithReserve(Reserve);
+
+impl Backend for RocksWithReserve {
+    fn create(&self, dir: &Path) -> Result<(), Error> {
+        Rocks.create(dir)
+    }
+
+    fn open(&self, dir: &Path) -> Result<(Arc<dyn Directory>, Option<Position>), Error> {
+        let (db, position) = Db::open_with_reserve(dir, self.0.clone())?;
+        Ok((Arc::new(db), position))
+    }
+
+    fn position(&self, dir: &Path) -> Result<Position, Error> {
+        Rocks.position(dir)
+    }
+
+    fn verify(&self, dir: &Path) -> Result<Position, Error> {
+        Rocks.verify(dir)
     }
 }
 
@@ -315,18 +394,26 @@ impl Directory for Db {
     /// A consistent copy in the new directory `to`, by hard links where `to` is on the same file system;
     /// on disk on return.
     fn checkpoint(&self, to: &Path) -> Result<(), Error> {
-        Checkpoint::new(&self.db)
-            .and_then(|checkpoint| checkpoint.create_checkpoint(to))
+        // Memtables are always empty, and a flush would fail once compactions are cancelled.
+        Checkpoint::new(&*self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(to, u64::MAX))
             .map_err(|e| Error::rocks(to, &e))?;
-        current::sync_tree(to)
+        current::sync_checkpoint(to)
     }
 
     fn cuts(&self) -> Result<Vec<Vec<u8>>, Error> {
+        // Each estimate reads an index of every run. No data is loaded yet, so they all have room.
+        let mut cache = self.context.cache.clone();
+        let indexes = (self.disk_bytes() / INDEX_SIZE_DIVISOR) as usize;
+        cache.set_capacity(indexes.max(limits::STORE_CACHE_BYTES));
+
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let mut cuts = partition::cuts(self.disk_bytes(), threads, |key| {
             let before = rocksdb::Range::new(&[0], key);
             self.db.get_approximate_sizes(&[before]).iter().sum()
         });
+        cache.set_capacity(limits::STORE_CACHE_BYTES);
+
         cuts.retain(|key| key.as_slice() > FIRST_ROW.as_slice());
         Ok(cuts)
     }
@@ -358,7 +445,8 @@ impl Directory for Db {
 
     /// Merges all runs into one without what was removed. Takes as much disk as it leaves until it is done. Blocks.
     fn merge_all(&self) {
-        self.db.compact_range::<&[u8], &[u8]>(None, None);
+        let compact = || self.db.compact_range::<&[u8], &[u8]>(None, None);
+        self.context.guard.run_requested(compact);
     }
 
     fn hold_merges(&self, held: bool) {
@@ -373,22 +461,23 @@ impl Directory for Db {
     }
 
     fn lacked_room(&self) -> bool {
-        self.failed.crowded_out.load(Ordering::Relaxed) > 0
+        self.context.crowded_out.load(Ordering::Relaxed) > 0 || self.context.guard.has_cancelled()
     }
 
     /// Fails if merging in the background has failed: RocksDB then takes nothing more, and says so here only. A merge that found no
     /// room has changed nothing, and RocksDB goes on.
     fn health(&self) -> Result<(), Error> {
+        self.context.guard.poll(&self.db);
         self.look_at_files();
         let failed = || {
             let all = self.number("rocksdb.background-errors");
-            all.saturating_sub(self.failed.crowded_out.load(Ordering::Relaxed))
+            all.saturating_sub(self.context.crowded_out.load(Ordering::Relaxed))
         };
         if failed() > 0 {
             // It counts an error a moment before it says which.
             std::thread::sleep(ERROR_REPORT_DELAY);
         }
-        match (failed(), self.failed.damage.get()) {
+        match (failed(), self.context.damage.get()) {
             (0, _) => Ok(()),
             // A load need not find it: it passes over what was removed, and a merge reads that.
             (_, Some(what)) => Err(Error::damage(&self.dir, what.clone())),
@@ -426,18 +515,23 @@ fn check_present(dir: &Path) -> Result<(), Error> {
     }
 }
 
-/// `failed` gets what is said of merges that fail.
-fn options(failed: Arc<Failed>) -> rocksdb::Options {
-    let mut options = rocksdb::Options::default();
+fn options(context: Arc<Context>) -> rocksdb::Options {
+    // A compaction would otherwise allocate a whole file in one step, past the guard's checks.
+    let mut options = rocksdb::Options::default()
+        .get_options_from_string("allow_fallocate=false")
+        .expect("a valid option");
     options.set_paranoid_checks(true);
+
+    let cache = context.cache.clone();
+    let filter_context = Arc::clone(&context);
     options.set_info_logger(InfoLogger::new_callback_logger(
         LogLevel::Warn,
         move |level, text| {
             if lacks_room(text) {
-                failed.crowded_out.fetch_add(1, Ordering::Relaxed);
+                context.crowded_out.fetch_add(1, Ordering::Relaxed);
             }
             if let Some(what) = damage_in(text) {
-                let _ = failed.damage.set(what.to_owned());
+                let _ = context.damage.set(what.to_owned());
             }
             report(level, text);
         },
@@ -460,7 +554,8 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     options.set_max_background_jobs(3);
     options.set_max_subcompactions(1);
     // The one place at which a merge calls us between its rows.
-    options.set_compaction_filter("gives-way", |_: u32, _: &[u8], _: &[u8]| {
+    options.set_compaction_filter("gives-way", move |_: u32, key: &[u8], value: &[u8]| {
+        filter_context.guard.before_row(key.len() + value.len());
         background::step();
         CompactionDecision::Keep
     });
@@ -474,7 +569,7 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     table.set_format_version(SST_FORMAT_VERSION);
     table.set_block_size(BLOCK_BYTES);
     table.set_checksum_type(ChecksumType::XXH3);
-    table.set_block_cache(&Cache::new_lru_cache(limits::STORE_CACHE_BYTES));
+    table.set_block_cache(&cache);
     table.set_cache_index_and_filter_blocks(true);
     options.set_block_based_table_factory(&table);
 
@@ -482,6 +577,8 @@ fn options(failed: Arc<Failed>) -> rocksdb::Options {
     options.set_write_buffer_size(256 * 1024);
     // A few more are open for a moment while a run is written or merged.
     options.set_max_open_files(limits::STORE_OPEN_FILES_MAX as i32 - 128);
+    // Each shard would round its share of that limit up.
+    options.set_table_cache_num_shard_bits(0);
     // A checkpoint copies the manifest, which else would only ever grow.
     options.set_max_manifest_file_size(4 * 1024 * 1024);
     // Writes once in a while anyway; a merge should not leave a second's worth of dirty pages to one sync.

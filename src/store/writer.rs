@@ -7,18 +7,18 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use pontoon_common::background;
+use pontoon_common::{background, memory};
 
 use super::backend::{Backend, Directory};
 use super::large_rows::LargeRows;
 use super::write_buffer::WriteBuffer;
-use super::{Error, FatalHook, Position, WriteBatch, current};
+use super::{Error, FatalHook, Position, WriteBatch, current, heap};
 use crate::limits;
 
 /// How often a failed merge in the background is looked for.
@@ -37,6 +37,10 @@ const DELAY_BACKLOG_DIVISOR: usize = 8;
 const IDLE_FACTOR: u32 = 6;
 /// How much lower than clients' threads the writer's and RocksDB's rank: they yield where both want a core.
 const NICENESS: i32 = 5;
+/// The store is idle when fewer bytes than this wait after [`HEALTH_INTERVAL`].
+const IDLE_BYTES: usize = 256 * 1024;
+/// How often compaction is retried while the disk may still be too small for it.
+const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Tells whoever asked.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
@@ -97,6 +101,9 @@ pub struct Shared {
     pub closing: AtomicBool,
     fatal: FatalHook,
     large_rows: Mutex<LargeRows>,
+    reopened_at: Mutex<Option<Instant>>,
+    /// The size of the store's files when unused memory was last released.
+    released_at_size: AtomicU64,
 }
 
 impl Shared {
@@ -118,6 +125,8 @@ impl Shared {
             closing: AtomicBool::new(false),
             fatal,
             large_rows: Mutex::default(),
+            reopened_at: Mutex::default(),
+            released_at_size: AtomicU64::new(0),
         }
     }
 
@@ -325,8 +334,39 @@ impl Shared {
         let mut queue = self.queue.lock();
         while let Some(patience) = self.patience(&queue) {
             if self.wake.wait_for(&mut queue, patience).timed_out() {
-                parking_lot::MutexGuard::unlocked(&mut queue, || self.db()?.health())?;
+                parking_lot::MutexGuard::unlocked(&mut queue, || self.maintain())?;
             }
+        }
+        Ok(())
+    }
+
+    /// Checks on compactions, and releases the memory that they and the writes have left behind.
+    fn maintain(&self) -> Result<(), Error> {
+        let db = self.db()?;
+        db.health()?;
+
+        let size = db.disk_bytes();
+        let has_worked = size != self.released_at_size.load(Ordering::Relaxed);
+        if has_worked && self.backlog() < IDLE_BYTES && memory::is_planned() {
+            self.released_at_size.store(size, Ordering::Relaxed);
+            heap::trim();
+            let _ = memory::purge();
+        }
+        Ok(())
+    }
+
+    /// Reopens the store if its compactions stopped for lack of disk space and may now succeed.
+    fn resume_compactions(&self) -> Result<(), Error> {
+        let db = self.db()?;
+        if !db.lacked_room() || self.is_crowded() {
+            return Ok(());
+        }
+
+        let reopened_at = *self.reopened_at.lock();
+        let may_retry = reopened_at.is_none_or(|at| at.elapsed() >= COMPACTION_RETRY_DELAY);
+        if !self.lacks_room(&*db) || may_retry && db.runs() >= limits::STORE_RUNS_MAX {
+            drop(db);
+            self.reopen()?;
         }
         Ok(())
     }
@@ -372,9 +412,11 @@ impl Shared {
 
     /// `awaited`: somebody asked for it.
     fn write(&self, window: &WriteBuffer, last: Position, awaited: bool) -> Result<(), Error> {
+        self.db()?.health()?;
+        self.resume_compactions()?;
+
         let db = self.db()?;
-        db.health()?;
-        // A merge that is under way cannot be ended, and deletes would find no room. `Store::reclaim` merges what has it.
+        // A compaction that does not fit would be wasted. `Store::reclaim` starts one that does.
         db.hold_merges(self.lacks_room(&*db) && db.runs() < limits::STORE_RUNS_MAX);
         while db.runs() >= limits::STORE_RUNS_MAX && !self.is_crowded() && !db.lacked_room() {
             std::thread::sleep(RUNS_INTERVAL);
@@ -393,6 +435,7 @@ impl Shared {
             }
             // A merge may have taken it: that one ends for want of room, and another would begin at once.
             db.hold_merges(true);
+            db.health()?;
             if !said {
                 tracing::error!("{error}; retrying until space is available");
                 said = true;
@@ -433,6 +476,7 @@ impl Shared {
             let dir = old.dir().to_path_buf();
             drop(old);
             *slot = Some(self.base.open(&dir)?.0);
+            *self.reopened_at.lock() = Some(Instant::now());
         }
         Ok(())
     }

@@ -381,7 +381,7 @@ pub fn config_text(spec: &Spec, node: &Node, base: &Path, data: &Path) -> anyhow
         t.insert("disk_mib".into(), number(spec.disk_mib)?);
         // The store needs room beside the log, and again as much while it merges.
         let log = (spec.disk_mib << 20) / 4;
-        let log = log.clamp(limits::LOG_CAP_LEAST, limits::LOG_CAP);
+        let log = log.max(limits::LOG_CAP_LEAST);
         t.insert("log_disk_cap_bytes".into(), number(log)?);
     }
     let first = spec.nodes.first().map(|n| n.id);

@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The operations whose failure or loss the log must survive, or stop at.
 pub trait Disk: Send + Sync + 'static {
@@ -17,6 +18,11 @@ pub trait Disk: Send + Sync + 'static {
     fn allocate(&self, file: &File, path: &Path, len: u64) -> io::Result<()>;
     /// Free bytes of the file system that holds `dir`, for users other than root.
     fn free(&self, dir: &Path) -> io::Result<u64>;
+    /// Like `free`, but in constant time. It may rely on the last call of `free`.
+    #[doc(hidden)]
+    fn free_estimate(&self, dir: &Path) -> io::Result<u64> {
+        self.free(dir)
+    }
 }
 
 /// The operating system's.
@@ -46,22 +52,39 @@ impl Disk for Os {
     }
 }
 
+/// The size of the file system that holds `dir`, in bytes.
+pub fn capacity(dir: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(dir)?;
+    Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
+}
+
 /// A part of a disk: no more of it than a plan has, whoever else is on it.
 pub struct Quota {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     most: u64,
+    /// The bytes in use at the last walk of `dir`, plus those logged since.
+    used: AtomicU64,
 }
 
 impl Quota {
     /// Of `disk` as much as makes the files below `dir` take `most` bytes.
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf, most: u64) -> Quota {
-        Quota { disk, dir, most }
+        Quota {
+            disk,
+            dir,
+            most,
+            used: AtomicU64::new(0),
+        }
     }
 }
 
 impl Disk for Quota {
     fn write_at(&self, file: &File, path: &Path, bytes: &[u8], offset: u64) -> io::Result<()> {
+        // The segment is already allocated, but the store will soon write as much.
+        if path.extension().is_some_and(|extension| extension == "log") {
+            self.used.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
         self.disk.write_at(file, path, bytes, offset)
     }
 
@@ -74,7 +97,12 @@ impl Disk for Quota {
     }
 
     fn free(&self, dir: &Path) -> io::Result<u64> {
-        let left = self.most.saturating_sub(used(&self.dir)?);
+        self.used.store(used(&self.dir)?, Ordering::Relaxed);
+        self.free_estimate(dir)
+    }
+
+    fn free_estimate(&self, dir: &Path) -> io::Result<u64> {
+        let left = self.most.saturating_sub(self.used.load(Ordering::Relaxed));
         Ok(self.disk.free(dir)?.min(left))
     }
 }
@@ -108,6 +136,22 @@ fn used(dir: &Path) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_estimate_counts_logged_bytes_and_walks_no_directory() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        let quota = Quota::new(Arc::new(Os), dir.to_path_buf(), 1 << 20);
+        let before = quota.free(dir).unwrap();
+
+        let path = dir.join("1.log");
+        let file = File::create(&path).unwrap();
+        quota.write_at(&file, &path, &[1; 4096], 0).unwrap();
+        std::fs::write(dir.join("other"), vec![1; 256 << 10]).unwrap();
+
+        assert_eq!(quota.free_estimate(dir).unwrap(), before - 4096);
+        assert!(quota.free(dir).unwrap() < before - (256 << 10));
+    }
 
     #[test]
     fn a_share_has_what_its_files_leave_of_it() {

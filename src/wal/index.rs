@@ -1,16 +1,17 @@
 //! The in-memory index of the log: each entry's term and location, and the bodies of recent
 //! entries.
 //!
-//! Entries are contiguous. `slots` has one element per entry, starting at `first`. `recent` holds
-//! the bodies of the last entries, including every entry that is not on disk yet.
+//! Entries are contiguous. `recent` holds the last ones with their bodies, including every entry
+//! that is not on disk yet. `extents` locates all earlier ones.
 
+use super::extents::{Extent, Extents};
+use super::read::Collector;
 use super::state::State;
 use super::{Entry, Id};
-use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Where an entry's record lies. Segment 0: not on disk yet.
+/// Where an entry's record lies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Slot {
     pub segment: u32,
@@ -22,14 +23,15 @@ pub(super) struct Slot {
 struct Recent {
     /// Tells this entry from another that took its index after a truncation.
     ticket: u64,
-    kind: u8,
-    body: Bytes,
+    entry: Entry,
+    /// `None` until the entry is on disk.
+    slot: Option<Slot>,
 }
 
 impl Recent {
     /// Memory that it takes, about.
     fn cost(&self) -> usize {
-        self.body.len() + ENTRY_COST
+        self.entry.body.len() + ENTRY_COST
     }
 }
 
@@ -42,17 +44,18 @@ struct Run {
     term: u64,
 }
 
-/// Where an entry of a selection is to be had.
-pub(super) enum Source {
-    Memory(Entry),
-    Disk(Id, Slot),
+/// Consecutive entries: first those that must be read from disk, then those in memory.
+pub(super) struct Selection {
+    pub on_disk: Vec<(Extent, Range<u64>)>,
+    pub in_memory: Vec<Entry>,
 }
 
 /// The entries, the state, and what follows from them.
 #[derive(Default)]
 pub(super) struct LogIndex {
     first: u64,
-    slots: VecDeque<Slot>,
+    len: u64,
+    extents: Extents,
     recent: VecDeque<Recent>,
     recent_cost: usize,
     runs: VecDeque<Run>,
@@ -64,12 +67,12 @@ pub(super) struct LogIndex {
 impl LogIndex {
     /// Index of the first entry, if there is one.
     pub fn first(&self) -> Option<u64> {
-        (!self.slots.is_empty()).then_some(self.first)
+        (self.len > 0).then_some(self.first)
     }
 
     /// One past the last entry; where there is none, one past what was purged.
     fn end(&self) -> u64 {
-        match self.slots.len() as u64 {
+        match self.len {
             0 => self.state.purged.map_or(0, |p| p.index + 1),
             n => self.first + n,
         }
@@ -88,18 +91,23 @@ impl LogIndex {
 
     /// The only index that may be appended, or none where any may: the log was never written.
     pub fn next(&self) -> Option<u64> {
-        if self.slots.is_empty() && self.state.purged.is_none() {
+        if self.len == 0 && self.state.purged.is_none() {
             None
         } else {
             Some(self.end())
         }
     }
 
-    fn push_slot(&mut self, id: Id, slot: Slot) {
-        if self.slots.is_empty() {
+    /// The index of the first entry in `recent`.
+    fn recent_first(&self) -> u64 {
+        self.first + self.len - self.recent.len() as u64
+    }
+
+    fn push_id(&mut self, id: Id) {
+        if self.len == 0 {
             self.first = id.index;
         }
-        self.slots.push_back(slot);
+        self.len += 1;
         if self.runs.back().is_none_or(|r| r.term != id.term) {
             self.runs.push_back(Run {
                 first: id.index,
@@ -111,22 +119,18 @@ impl LogIndex {
     /// Adds an entry that is on disk. Only while nothing is in memory alone: when opening.
     pub fn push_stored(&mut self, id: Id, slot: Slot) {
         debug_assert!(self.recent.is_empty());
-        self.push_slot(id, slot);
+        self.push_id(id);
+        self.extents.push(id.index, slot);
     }
 
     /// Adds an entry that is on its way to disk, and returns its ticket.
     pub fn push(&mut self, entry: &Entry) -> u64 {
-        let slot = Slot {
-            segment: 0,
-            offset: 0,
-            len: entry.body.len() as u32,
-        };
-        self.push_slot(entry.id, slot);
+        self.push_id(entry.id);
         self.next_ticket += 1;
         let recent = Recent {
             ticket: self.next_ticket,
-            kind: entry.kind,
-            body: entry.body.clone(),
+            entry: entry.clone(),
+            slot: None,
         };
         self.recent_cost += recent.cost();
         self.recent.push_back(recent);
@@ -135,24 +139,25 @@ impl LogIndex {
 
     /// Notes where the entry with this ticket lies on disk, unless it was truncated or purged since.
     pub fn placed(&mut self, index: u64, ticket: u64, slot: Slot) {
-        let end = self.first + self.slots.len() as u64;
-        let recent_first = end - self.recent.len() as u64;
-        if index < recent_first || index >= end {
-            return;
-        }
-        if self.recent[(index - recent_first) as usize].ticket == ticket {
-            self.slots[(index - self.first) as usize] = slot;
+        if let Some(position) = index.checked_sub(self.recent_first())
+            && let Some(recent) = self.recent.get_mut(position as usize)
+            && recent.ticket == ticket
+        {
+            recent.slot = Some(slot);
         }
     }
 
     /// Forgets the oldest bodies that are on disk while they cost more than `max`.
     pub fn evict(&mut self, max: usize) {
-        while self.recent_cost > max {
-            let slot = self.slots[self.slots.len() - self.recent.len()];
-            if slot.segment == 0 {
-                return;
-            }
+        while self.recent_cost > max
+            && let Some(slot) = self.recent[0].slot
+        {
+            self.extents.push(self.recent_first(), slot);
             self.pop_recent_front();
+        }
+
+        if self.recent.capacity() / 4 > self.recent.len() {
+            self.recent.shrink_to(2 * self.recent.len());
         }
     }
 
@@ -164,13 +169,14 @@ impl LogIndex {
 
     /// Removes entries from `from` on.
     pub fn truncate(&mut self, from: u64) {
-        let keep = from.saturating_sub(self.first).min(self.slots.len() as u64) as usize;
-        while self.slots.len() > keep {
-            self.slots.pop_back();
-            if let Some(r) = self.recent.pop_back() {
-                self.recent_cost -= r.cost();
-            }
+        let keep = from.saturating_sub(self.first).min(self.len);
+        let keep_recent = self.recent.len().saturating_sub((self.len - keep) as usize);
+        for recent in self.recent.drain(keep_recent..) {
+            self.recent_cost -= recent.cost();
         }
+        self.len = keep;
+        self.extents.retain(self.first..self.recent_first());
+
         while self
             .runs
             .back()
@@ -187,18 +193,20 @@ impl LogIndex {
             return;
         }
         self.state.purged = Some(id);
-        while self.slots.front().is_some() && self.first <= id.index {
-            if self.recent.len() == self.slots.len() {
-                self.pop_recent_front();
-            }
-            self.slots.pop_front();
-            self.first += 1;
+
+        let count = id
+            .index
+            .saturating_add(1)
+            .saturating_sub(self.first)
+            .min(self.len);
+        self.first += count;
+        self.len -= count;
+        while self.recent.len() as u64 > self.len {
+            self.pop_recent_front();
         }
-        // A log that was long once does not keep the memory for it.
-        if self.slots.capacity() / 4 > self.slots.len() {
-            self.slots.shrink_to(2 * self.slots.len());
-        }
-        if self.slots.is_empty() {
+        self.extents.retain(self.first..self.recent_first());
+
+        if self.len == 0 {
             self.runs.clear();
         }
         while self.runs.get(1).is_some_and(|r| r.first <= self.first) {
@@ -206,49 +214,38 @@ impl LogIndex {
         }
     }
 
-    /// Where entries of `range` that exist are to be had: from its first one on, at least one and
-    /// then until `max` bytes of bodies.
-    pub fn select(&self, range: Range<u64>, max: usize) -> Vec<Source> {
-        let end = (self.first + self.slots.len() as u64).min(range.end);
+    /// Locates the existing entries of `range`: at least one, and all within its first `max` bytes.
+    pub fn select(&self, range: Range<u64>, max: usize) -> Selection {
         let start = range.start.max(self.first);
-        if self.slots.is_empty() || start >= end {
-            return Vec::new();
+        let end = range.end.min(self.first + self.len);
+        let recent_first = self.recent_first();
+        let on_disk = self.extents.select(start..end.min(recent_first), max);
+
+        let mut collector = Collector::new(max);
+        let next = on_disk.last().map_or(start, |(_, indexes)| indexes.end);
+        if (recent_first..end).contains(&next) {
+            let positions = (next - recent_first) as usize..(end - recent_first) as usize;
+            collector.extend(self.recent.range(positions).map(|r| r.entry.clone()));
         }
-        let recent_first = self.first + (self.slots.len() - self.recent.len()) as u64;
-        let mut run = self.runs.partition_point(|r| r.first <= start) - 1;
-        let mut left = max;
-        let mut out = Vec::with_capacity((end - start).min(1024) as usize);
-        for index in start..end {
-            let slot = self.slots[(index - self.first) as usize];
-            if !out.is_empty() && slot.len as usize > left {
-                break;
-            }
-            left = left.saturating_sub(slot.len as usize);
-            if self.runs.get(run + 1).is_some_and(|r| r.first <= index) {
-                run += 1;
-            }
-            let id = Id {
-                term: self.runs[run].term,
-                index,
-            };
-            out.push(match index.checked_sub(recent_first) {
-                Some(i) => {
-                    let r = &self.recent[i as usize];
-                    Source::Memory(Entry {
-                        id,
-                        kind: r.kind,
-                        body: r.body.clone(),
-                    })
-                }
-                None => Source::Disk(id, slot),
-            });
+        Selection {
+            on_disk,
+            in_memory: collector.entries,
         }
-        out
+    }
+
+    /// About how many bytes the entries after `index` have.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let start = index.saturating_add(1).max(self.first);
+        let Some(position) = start.checked_sub(self.recent_first()) else {
+            return self.extents.body_bytes_from(start) + self.recent_cost as u64;
+        };
+        let later = self.recent.iter().skip(position as usize);
+        later.map(|recent| recent.cost() as u64).sum()
     }
 
     /// The id of the last entry of each term in `range`, ascending.
     pub fn last_of_terms(&self, range: Range<u64>) -> Vec<Id> {
-        let end = (self.first + self.slots.len() as u64).min(range.end);
+        let end = (self.first + self.len).min(range.end);
         let start = range.start.max(self.first);
         let mut out = Vec::new();
         for (i, run) in self.runs.iter().enumerate() {
@@ -277,7 +274,7 @@ mod tests {
         Entry {
             id: Id { term, index },
             kind: 1,
-            body: Bytes::from(vec![1; 20]),
+            body: vec![1; 20].into(),
         }
     }
 
@@ -299,15 +296,8 @@ mod tests {
     }
 
     fn ids(m: &LogIndex, range: Range<u64>) -> Vec<(u64, u64)> {
-        let id = |s| match s {
-            Source::Memory(e) => e.id,
-            Source::Disk(id, _) => id,
-        };
-        m.select(range, usize::MAX)
-            .into_iter()
-            .map(id)
-            .map(|i| (i.term, i.index))
-            .collect()
+        let entries = m.select(range, usize::MAX).in_memory;
+        entries.iter().map(|e| (e.id.term, e.id.index)).collect()
     }
 
     #[test]
@@ -344,7 +334,8 @@ mod tests {
             index: 989,
         });
         assert_eq!(ids(&m, 0..2000).len(), 10);
-        assert!(m.slots.capacity() < 100, "{} slots", m.slots.capacity());
+        m.evict(usize::MAX);
+        assert!(m.recent.capacity() < 100, "{}", m.recent.capacity());
     }
 
     #[test]
@@ -352,13 +343,7 @@ mod tests {
         let mut m = filled(&[1, 1, 1]);
         m.push(&entry(1, 3));
         m.evict(0);
-        let from = |m: &LogIndex| {
-            m.select(0..9, usize::MAX)
-                .iter()
-                .filter(|s| matches!(s, Source::Disk(..)))
-                .count()
-        };
-        assert_eq!(from(&m), 3);
+        assert_eq!(m.select(0..9, usize::MAX).on_disk[0].1, 0..3);
         assert_eq!(m.recent_cost(), 20 + ENTRY_COST);
     }
 
@@ -378,15 +363,15 @@ mod tests {
             },
         );
         m.evict(0);
-        assert!(matches!(m.select(1..2, 1)[..], [Source::Memory(_)]));
+        assert_eq!(m.select(1..2, 1).in_memory, [entry(2, 1)]);
     }
 
     #[test]
     fn a_selection_has_one_entry_and_then_a_bound() {
         let m = filled(&[1; 10]);
-        assert_eq!(m.select(0..10, 0).len(), 1);
-        assert_eq!(m.select(0..10, 59).len(), 2);
-        assert_eq!(m.select(4..10, 60).len(), 3);
-        assert_eq!(m.select(10..12, 60).len(), 0);
+        assert_eq!(m.select(0..10, 0).in_memory.len(), 1);
+        assert_eq!(m.select(0..10, 59).in_memory.len(), 2);
+        assert_eq!(m.select(4..10, 60).in_memory.len(), 3);
+        assert_eq!(m.select(10..12, 60).in_memory.len(), 0);
     }
 }

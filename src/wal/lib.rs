@@ -18,6 +18,7 @@
 
 pub mod disk;
 mod error;
+mod extents;
 mod fault_injection;
 mod index;
 pub mod limits;
@@ -27,6 +28,7 @@ mod recover;
 mod scrub;
 mod segment;
 mod segment_manager;
+mod space;
 mod state;
 mod stats;
 mod tasks;
@@ -37,6 +39,7 @@ mod writer;
 pub use error::Error;
 pub use pontoon_common::disk_space::{DiskSpace, Space};
 pub use pontoon_common::ids::LogId as Id;
+pub use space::SpaceFloors;
 pub use stats::Stats;
 
 use std::collections::VecDeque;
@@ -185,6 +188,7 @@ struct Shared {
     /// Those that wait for a shorter queue.
     room: tokio::sync::Notify,
     keeper: segment_manager::SegmentManager,
+    monitor: space::Monitor,
     counters: stats::Counters,
     /// Holds the lock on the directory.
     _lock: File,
@@ -281,10 +285,11 @@ impl Log {
             bell: tokio::sync::Notify::new(),
             room: tokio::sync::Notify::new(),
             keeper,
+            monitor: space::Monitor::default(),
             counters: stats::Counters::default(),
             _lock: lock,
         });
-        segment_manager::check_space(&shared);
+        space::measure(&shared);
         let writer =
             writer::Writer::new(shared.clone(), found.file, active, found.pos, found.state);
         let keeper = shared.clone();
@@ -539,7 +544,7 @@ impl Log {
 
     /// Free bytes of the disk that others may take for a while: with less left than the rest, deletes would be refused.
     pub fn spare(&self) -> u64 {
-        segment_manager::spare(&self.shared)
+        space::spare(&self.shared)
     }
 
     /// Free bytes of the disk above the mark below which data may not grow.
@@ -556,6 +561,11 @@ impl Log {
     pub fn close(&self) {
         self.threads.end();
     }
+}
+
+/// About how many bytes the entries of `log` after `index` have.
+pub fn bytes_after(log: &Log, index: u64) -> u64 {
+    log.shared.inner.lock().memory.bytes_after(index)
 }
 
 fn spawn(name: &str, f: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, Error> {

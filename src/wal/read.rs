@@ -1,164 +1,183 @@
 //! Reads log entries from memory, or from the segment files with checksum verification.
+//!
+//! Invariant: the entries of one read are selected under one hold of the lock, so a concurrent
+//! truncation never mixes two histories.
 
-use super::error::Error;
-use super::index::{Slot, Source};
-use super::record::{self, Found, HEAD};
-use super::{Entry, Id, Shared, segment};
-use crate::limits;
-use bytes::{Bytes, BytesMut};
-use std::collections::HashMap;
 use std::fs::File;
-use std::io;
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use bytes::{Bytes, BytesMut};
+
+use super::error::Error;
+use super::extents::Extent;
+use super::record::{self, Found, HEAD, Head, Kind};
+use super::{Entry, Id, Shared, segment};
+
+/// Collects at least one entry, and then more while their bodies fit a limit.
+pub(super) struct Collector {
+    pub entries: Vec<Entry>,
+    bytes_left: usize,
+}
+
+impl Collector {
+    pub fn new(max: usize) -> Collector {
+        Collector {
+            entries: Vec::new(),
+            bytes_left: max,
+        }
+    }
+
+    /// Returns whether all of `entries` fit.
+    pub fn extend(&mut self, entries: impl IntoIterator<Item = Entry>) -> bool {
+        for entry in entries {
+            if !self.entries.is_empty() && entry.body.len() > self.bytes_left {
+                return false;
+            }
+            self.bytes_left = self.bytes_left.saturating_sub(entry.body.len());
+            self.entries.push(entry);
+        }
+        true
+    }
+}
+
+/// The entries to read from one extent.
+struct DiskRead {
+    extent: Extent,
+    indexes: Range<u64>,
+    salt: u64,
+    /// The last of those entries in each term.
+    terms: Vec<Id>,
+}
 
 /// See [`super::Log::read_memory`].
 pub(super) fn read_memory(shared: &Shared, range: Range<u64>, max: usize) -> Option<Vec<Entry>> {
-    let sources = shared.inner.lock().memory.select(range, max);
-    let memory = |source| match source {
-        Source::Memory(entry) => Some(entry),
-        Source::Disk(..) => None,
-    };
-    sources.into_iter().map(memory).collect()
+    let selection = shared.inner.lock().memory.select(range, max);
+    selection.on_disk.is_empty().then_some(selection.in_memory)
 }
 
 /// See [`super::Log::read`].
 pub(super) fn read(shared: &Shared, range: Range<u64>, max: usize) -> Result<Vec<Entry>, Error> {
-    loop {
-        let (sources, salts) = {
-            let inner = shared.inner.lock();
-            let sources = inner.memory.select(range.clone(), max);
-            let mut salts = HashMap::new();
-            for source in &sources {
-                if let Source::Disk(_, slot) = source {
-                    salts.entry(slot.segment).or_insert_with(|| {
-                        let first = inner.segments[0].header.seq;
-                        inner.segments[(slot.segment - first) as usize].header.salt
-                    });
-                }
+    'select: loop {
+        let (on_disk, in_memory) = select(shared, range.clone(), max);
+        let mut collector = Collector::new(max);
+
+        for read in on_disk {
+            if !collector.entries.is_empty() && read.extent.is_entry_above(collector.bytes_left) {
+                return Ok(collector.entries);
             }
-            (sources, salts)
-        };
-        match fetch(shared, &sources, &salts) {
-            // A purge deleted the segment meanwhile, or cuts it shorter where it was open here already: its entries are then not
-            // selected again.
-            Err(Error::Io { source: e, .. })
-                if matches!(
-                    e.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
-                ) =>
-            {
+
+            let path = segment::path(&shared.dir, read.extent.segment);
+            let Some(bytes) = read.load(&path)? else {
                 let first = shared.inner.lock().memory.first();
-                if let Some(Source::Disk(id, _)) = sources.first()
-                    && first.is_some_and(|f| f <= id.index)
-                {
-                    let path = segment::path(&shared.dir, sources_segment(&sources));
-                    return Err(Error::damage(
-                        &path,
-                        0u64,
-                        "the segment was deleted or truncated",
-                    ));
+                if first.is_some_and(|first| first <= read.indexes.start) {
+                    let what = "the segment was deleted or truncated";
+                    return Err(Error::damage(&path, 0u64, what));
                 }
-            }
-            other => return other,
-        }
-    }
-}
-
-fn sources_segment(sources: &[Source]) -> u32 {
-    match sources.first() {
-        Some(Source::Disk(_, slot)) => slot.segment,
-        _ => 0,
-    }
-}
-
-fn fetch(
-    shared: &Shared,
-    sources: &[Source],
-    salts: &HashMap<u32, u64>,
-) -> Result<Vec<Entry>, Error> {
-    let mut out = Vec::with_capacity(sources.len());
-    let mut open: Option<(u32, File)> = None;
-    let mut rest = sources;
-    while let Some(source) = rest.first() {
-        let first = match source {
-            Source::Memory(entry) => {
-                out.push(entry.clone());
-                rest = &rest[1..];
-                continue;
-            }
-            Source::Disk(_, slot) => *slot,
-        };
-        // Entries that lie one after the other are read together.
-        let mut end = end_of(&first);
-        let mut count = 1;
-        while let Some(Source::Disk(_, next)) = rest.get(count)
-            && next.segment == first.segment
-            && next.offset >= end
-            && end_of(next) - first.offset <= limits::LOG_READ_LEN
-        {
-            end = end_of(next);
-            count += 1;
-        }
-        let path = segment::path(&shared.dir, first.segment);
-        if open.as_ref().is_none_or(|(seq, _)| *seq != first.segment) {
-            let file = File::open(&path).map_err(|e| Error::io("open", &path, e))?;
-            open = Some((first.segment, file));
-        }
-        let (_, file) = open.as_ref().expect("opened above");
-        let mut data = BytesMut::zeroed((end - first.offset) as usize);
-        file.read_exact_at(&mut data, u64::from(first.offset))
-            .map_err(|e| Error::io("read", &path, e))?;
-        let data = data.freeze();
-        for source in &rest[..count] {
-            let Source::Disk(id, slot) = source else {
-                unreachable!("only these were counted")
+                // A purge deleted the segment meanwhile.
+                continue 'select;
             };
-            let at = (slot.offset - first.offset) as usize;
-            let bytes = data.slice(at..at + record::total(slot.len) as usize);
-            let entry = check(*id, slot, bytes, salts[&slot.segment])
-                .map_err(|what| Error::damage(&path, slot.offset, what))?;
-            out.push(entry);
+            if !collector.extend(read.decode(&path, &bytes)?) {
+                return Ok(collector.entries);
+            }
         }
-        rest = &rest[count..];
+
+        collector.extend(in_memory);
+        return Ok(collector.entries);
     }
-    Ok(out)
 }
 
-fn end_of(slot: &Slot) -> u32 {
-    slot.offset + record::total(slot.len)
+fn select(shared: &Shared, range: Range<u64>, max: usize) -> (Vec<DiskRead>, Vec<Entry>) {
+    let inner = shared.inner.lock();
+    let selection = inner.memory.select(range, max);
+    let first_segment = inner.segments[0].header.seq;
+
+    let on_disk = selection.on_disk.into_iter().map(|(extent, indexes)| {
+        let segment = inner.segments[(extent.segment - first_segment) as usize];
+        DiskRead {
+            extent,
+            salt: segment.header.salt,
+            terms: inner.memory.last_of_terms(indexes.clone()),
+            indexes,
+        }
+    });
+    (on_disk.collect(), selection.in_memory)
 }
 
-/// The entry in `bytes`, if that is what they hold.
-fn check(id: Id, slot: &Slot, bytes: Bytes, salt: u64) -> Result<Entry, String> {
-    let Found::Head(head) = record::head(&bytes, salt, slot.offset) else {
-        return Err(format!(
-            "the header of entry {} is missing or invalid",
-            id.index
-        ));
-    };
-    if (head.kind, head.term, head.index, head.len)
-        != (record::Kind::Entry, id.term, id.index, slot.len)
-    {
-        return Err(format!(
-            "expected entry {} of term {}, but found another record",
-            id.index, id.term
-        ));
+impl DiskRead {
+    /// The bytes of the extent, or `None` if the file is missing or too short.
+    fn load(&self, path: &Path) -> Result<Option<Bytes>, Error> {
+        let Extent { start, end, .. } = self.extent;
+        let mut bytes = BytesMut::zeroed((end - start) as usize);
+
+        match File::open(path).and_then(|file| file.read_exact_at(&mut bytes, start.into())) {
+            Ok(()) => Ok(Some(bytes.freeze())),
+            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
+                Ok(None)
+            }
+            Err(e) => Err(Error::io("read", path, e)),
+        }
     }
-    let stored = bytes.slice(HEAD as usize..);
-    if !record::is_whole(&head, &stored) {
-        return Err(format!("entry {} has a wrong checksum", id.index));
+
+    /// The offset and header of each wanted entry.
+    fn locate(&self, path: &Path, bytes: &[u8]) -> Result<Vec<(u32, Head)>, Error> {
+        let mut found = Vec::new();
+        let mut offset = self.extent.start;
+
+        while offset + HEAD <= self.extent.end {
+            let rest = &bytes[(offset - self.extent.start) as usize..];
+            let head = match record::head(rest, self.salt, offset) {
+                Found::Head(head) if head.len as usize <= rest.len() - HEAD as usize => head,
+                _ => {
+                    let what = "a record header is missing or invalid";
+                    return Err(Error::damage(path, offset, what));
+                }
+            };
+
+            if head.kind == Kind::Entry && self.indexes.contains(&head.index) {
+                // An index that appears again was truncated, with everything after it.
+                found.truncate((head.index - self.indexes.start) as usize);
+                found.push((offset, head));
+            }
+            offset = record::place(offset + record::total(head.len));
+        }
+        Ok(found)
     }
-    let mut body = stored.slice(..slot.len as usize);
-    if head.mask != 0 {
-        let mut plain = stored.to_vec();
-        record::apply_mask(&mut plain, head.mask);
-        plain.truncate(slot.len as usize);
-        body = plain.into();
+
+    fn decode(&self, path: &Path, bytes: &Bytes) -> Result<Vec<Entry>, Error> {
+        let mut records = self.locate(path, bytes)?.into_iter();
+        let mut entries = Vec::with_capacity(records.len());
+
+        for index in self.indexes.clone() {
+            let term = self.terms[self.terms.partition_point(|last| last.index < index)].term;
+            let is_expected = |(_, head): &(u32, Head)| head.term == term && head.index == index;
+            let Some((offset, head)) = records.next().filter(is_expected) else {
+                let what = format!("entry {index} of term {term} is missing");
+                return Err(Error::damage(path, self.extent.start, what));
+            };
+
+            let at = offset - self.extent.start;
+            let mut body =
+                bytes.slice((at + HEAD) as usize..(at + record::total(head.len)) as usize);
+            if !record::is_whole(&head, &body) {
+                let what = format!("entry {index} has a wrong checksum");
+                return Err(Error::damage(path, offset, what));
+            }
+
+            if head.mask != 0 {
+                let mut unmasked = body.to_vec();
+                record::apply_mask(&mut unmasked, head.mask);
+                body = unmasked.into();
+            }
+            body.truncate(head.len as usize);
+            entries.push(Entry {
+                id: Id { term, index },
+                kind: head.sub,
+                body,
+            });
+        }
+        Ok(entries)
     }
-    Ok(Entry {
-        id,
-        kind: head.sub,
-        body,
-    })
 }

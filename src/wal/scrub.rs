@@ -5,13 +5,18 @@
 //! corrupt only if two reads, further apart than a write takes, fail at the same offset.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::Shared;
 use super::error::Error;
+use super::record::{self, Found, HEAD};
 use super::recover::{Replay, has_head_after};
-use super::{Shared, record, segment};
+use super::segment::{self, FIRST, Header};
+use crate::limits::LOG_READ_LEN;
 
 /// Between two segments: others use the disk too.
 const SEGMENT_DELAY: Duration = Duration::from_millis(100);
@@ -75,9 +80,14 @@ fn twice(shared: &Shared, seq: u32) -> Result<u64, Error> {
 fn look(dir: &Path, seq: u32, last: bool) -> Result<u64, Error> {
     let path = segment::path(dir, seq);
     // Not what memory has of it: that is right for as long as the machine runs.
-    if let Ok(file) = std::fs::File::open(&path) {
+    if let Ok(file) = File::open(&path) {
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+        if let Ok(Some(len)) = intact_len(file, &path, seq) {
+            return Ok(len);
+        }
     }
+
+    // Only a diagnosis needs the whole segment in memory, for which a full node has little room.
     let (_, header, data) = segment::load(dir, seq)?;
     let end = Replay::default().segment(&path, &header, &data)?;
     let wrong = if last {
@@ -90,4 +100,82 @@ fn look(dir: &Path, seq: u32, last: bool) -> Result<u64, Error> {
         return Err(Error::damage(&path, end.pos, what));
     }
     Ok(data.len() as u64)
+}
+
+/// The length of a segment that holds only valid records and then zeros, read one record at a time.
+fn intact_len(file: File, path: &Path, seq: u32) -> io::Result<Option<u64>> {
+    let len = file.metadata()?.len();
+    let mut reader = BufReader::with_capacity(LOG_READ_LEN as usize, file);
+    let mut bytes = vec![0; FIRST as usize];
+    reader.read_exact(&mut bytes)?;
+    let header = match Header::decode(&bytes, path) {
+        Ok(header) if header.seq == seq && u64::from(header.len) == len => header,
+        _ => return Ok(None),
+    };
+
+    let mut end = FIRST;
+    while record::place(end) + HEAD <= header.len {
+        let offset = record::place(end);
+        bytes.resize((offset + HEAD - end) as usize, 0);
+        reader.read_exact(&mut bytes)?;
+        let (padding, head) = bytes.split_at((offset - end) as usize);
+        let head = match record::head(head, header.salt, offset) {
+            _ if !record::is_zero(padding) => return Ok(None),
+            Found::Nothing => break,
+            Found::Head(head) if head.len < header.len => head,
+            _ => return Ok(None),
+        };
+
+        end = offset + record::total(head.len);
+        bytes.resize((end - offset - HEAD) as usize, 0);
+        reader.read_exact(&mut bytes)?;
+        if !record::is_whole(&head, &bytes) {
+            return Ok(None);
+        }
+    }
+
+    loop {
+        let zeros = match reader.fill_buf()? {
+            [] => return Ok(Some(len)),
+            rest if record::is_zero(rest) => rest.len(),
+            _ => return Ok(None),
+        };
+        reader.consume(zeros);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Entry, Id, Log, Options};
+
+    #[test]
+    fn streaming_accepts_an_intact_segment_and_no_changed_byte() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options {
+            segment_len: segment::LEN_MIN,
+            ballast_len: 0,
+            ..Options::default()
+        };
+        let entries = (0..200).map(|index| Entry {
+            id: Id { term: 1, index },
+            kind: 1,
+            body: vec![7; index as usize].into(),
+        });
+        let log = Log::open(dir.path(), options).unwrap();
+        log.append(entries.collect(), Box::new(drop)).unwrap();
+        log.close();
+
+        let path = segment::path(dir.path(), 1);
+        let check = || intact_len(File::open(&path).unwrap(), &path, 1).unwrap();
+        assert_eq!(check(), Some(segment::LEN_MIN.into()));
+
+        let intact = std::fs::read(&path).unwrap();
+        for offset in (0..intact.len()).step_by(511) {
+            let mut changed = intact.clone();
+            changed[offset] ^= 1;
+            std::fs::write(&path, changed).unwrap();
+            assert_eq!(check(), None, "byte {offset}");
+        }
+    }
 }

@@ -50,7 +50,7 @@ impl Header {
         page
     }
 
-    fn decode(page: &[u8], path: &Path) -> Result<Header, Error> {
+    pub fn decode(page: &[u8], path: &Path) -> Result<Header, Error> {
         let damage = |offset, what: &str| Err(Error::damage(path, offset, what));
         if page.len() < FIRST as usize {
             return damage(page.len() as u64, "the file ends within its header");

@@ -2,7 +2,7 @@
 //! disk space. It has its own thread, so no reply waits for it.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,7 +13,8 @@ use pontoon_common::disk_space::Space;
 use pontoon_common::fs::sync_dir;
 
 use super::segment::{self, Header};
-use super::{Options, Shared, recover};
+use super::space::{self, SpaceFloors};
+use super::{Shared, recover};
 
 /// How often what failed is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -119,6 +120,8 @@ impl SegmentManager {
                 desk.found = false;
             }
             if let Some(spare) = desk.spare.take() {
+                shared.counters.half_used.store(false, Ordering::Relaxed);
+                shared.counters.quarter_used.store(false, Ordering::Relaxed);
                 desk.awaited = false;
                 desk.lasted = desk.taken.elapsed();
                 desk.taken = Instant::now();
@@ -159,7 +162,7 @@ impl SegmentManager {
     }
 
     /// Whether no segment can be made for lack of space, whatever the disk says is free.
-    fn starved(&self) -> bool {
+    pub fn starved(&self) -> bool {
         self.desk.lock().starved()
     }
 
@@ -197,8 +200,8 @@ pub(super) fn once(shared: &Shared) -> io::Result<()> {
             Task::Make(seq, awaited) => make(shared, seq, awaited)?,
             Task::Delete(seq) => delete(shared, seq)?,
             Task::Look => {
-                check_space(shared);
-                take_ballast(shared);
+                space::measure(shared);
+                space::create_ballast(shared);
                 return Ok(());
             }
         }
@@ -233,8 +236,8 @@ pub(super) fn run(shared: &Shared) {
             Task::Delete(seq) => delete(shared, seq),
             Task::Look => {
                 looked = Instant::now();
-                check_space(shared);
-                take_ballast(shared);
+                space::measure(shared);
+                space::create_ballast(shared);
                 continue;
             }
         };
@@ -253,9 +256,14 @@ pub(super) fn run(shared: &Shared) {
 fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
     let (disk, len) = (&*shared.options.disk, shared.options.segment_len);
     let create = || {
-        // Deletes take room in the store as well: a segment that is not needed yet leaves it that.
-        let left = disk.free(&shared.dir)?.saturating_sub(len.into());
-        if !awaited && left < least(&shared.options) {
+        // Deletes need room in the store too, so the log takes theirs only when it will soon run out.
+        let floors = SpaceFloors::of(&shared.options);
+        let floor = if shared.counters.quarter_used.load(Ordering::Relaxed) {
+            floors.reclaim
+        } else {
+            floors.background
+        };
+        if !awaited && disk.free(&shared.dir)?.saturating_sub(len.into()) < floor {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut looked = Instant::now();
@@ -269,7 +277,7 @@ fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
             shared.keeper.pause(len / segment::STEP, hurry);
             if looked.elapsed() >= SPACE_POLL_INTERVAL {
                 looked = Instant::now();
-                check_space(shared);
+                space::measure(shared);
             }
         })
     };
@@ -278,14 +286,9 @@ fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
         .as_ref()
         .is_err_and(|e| e.kind() == io::ErrorKind::StorageFull)
     {
-        // The mark first: whoever sees the ballast go finds it set.
-        shared
-            .options
-            .space
-            .set(Space::Low.max(shared.options.space.get()));
-        if release_ballast(shared) {
-            made = create();
-        }
+        // Another thread may have released it since the attempt, so retry in any case.
+        space::release_ballast(shared);
+        made = create();
     }
     let mut desk = shared.keeper.desk.lock();
     let result = match made {
@@ -302,7 +305,7 @@ fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
     };
     drop(desk);
     shared.keeper.ready.notify_all();
-    check_space(shared);
+    space::measure(shared);
     result
 }
 
@@ -310,98 +313,6 @@ fn delete(shared: &Shared, seq: u32) -> io::Result<()> {
     recover::remove(&shared.dir, seq)?;
     shared.keeper.desk.lock().doomed.pop_front();
     Ok(())
-}
-
-/// Free space below which nothing that can be refused is written, bytes: what was under way needs it. Above it, the ballast is there
-/// for deletes.
-fn least(options: &Options) -> u64 {
-    match (options.space_low / 8, options.ballast_len) {
-        (part, 0) => part,
-        (part, ballast) => part.min(ballast / 4),
-    }
-}
-
-/// Free space at which what was refused is taken again, bytes: a quarter above the `mark` below which it is refused.
-fn lifted(mark: u64) -> u64 {
-    mark + mark / 4
-}
-
-/// As [`super::Log::spare`].
-pub(super) fn spare(shared: &Shared) -> u64 {
-    let free = shared.counters.free.load(Ordering::Relaxed);
-    free.saturating_sub(lifted(least(&shared.options)))
-}
-
-/// Looks at the free space, gives up the ballast where there is next to none, and says what it means.
-pub(super) fn check_space(shared: &Shared) {
-    let mark = shared.options.space_low;
-    let look = || shared.options.disk.free(&shared.dir);
-    let free = match look() {
-        Ok(free) if free < mark / 4 && release_ballast(shared) => look(),
-        other => other,
-    };
-    let free = match free {
-        Ok(free) => free,
-        Err(error) => {
-            tracing::warn!(%error, "cannot read the free space of the log's disk");
-            return;
-        }
-    };
-    shared.counters.free.store(free, Ordering::Relaxed);
-    shared.options.space.set_room(free.saturating_sub(mark));
-    let was = shared.options.space.get();
-    let below = |mark: u64, set: bool| free < if set { lifted(mark) } else { mark };
-    let starved = shared.keeper.starved();
-    // The rest of the last segment is for votes, and for what was under way.
-    let ends = starved && shared.counters.half_used.load(Ordering::Relaxed);
-    let now = if below(least(&shared.options), was == Space::Full) || ends {
-        Space::Full
-    } else if below(mark, was != Space::Ok) || starved {
-        Space::Low
-    } else {
-        Space::Ok
-    };
-    if now != was {
-        shared.options.space.set(now);
-        match now {
-            Space::Full => tracing::error!(free, mark, "disk full; rejecting all writes"),
-            Space::Low => tracing::error!(
-                free,
-                mark,
-                "disk nearly full; rejecting writes that add data"
-            ),
-            Space::Ok => tracing::info!(free, mark, "disk space recovered"),
-        }
-    }
-}
-
-/// Takes the ballast while there is room for it.
-fn take_ballast(shared: &Shared) {
-    let free = shared.counters.free.load(Ordering::Relaxed);
-    let (mark, len) = (shared.options.space_low, shared.options.ballast_len);
-    let path = shared.dir.join("ballast");
-    // One of another length was asked for by another setting, or is what a power cut left of it.
-    let there = || fs::metadata(&path).is_ok_and(|about| about.len() == len);
-    if len > 0 && free > mark + 2 * len && !there() {
-        let taken = File::create(&path).and_then(|file| {
-            shared.options.disk.allocate(&file, &path, len)?;
-            // Where nothing can be reserved it is not tried again and again.
-            file.set_len(len)
-        });
-        if let Err(error) = taken {
-            tracing::warn!(%error, "cannot create the ballast file");
-            let _ = fs::remove_file(&path);
-        }
-    }
-}
-
-/// True where there was one.
-fn release_ballast(shared: &Shared) -> bool {
-    let released = fs::remove_file(shared.dir.join("ballast")).is_ok();
-    if released {
-        tracing::error!("disk full; deleted the ballast file to free space");
-    }
-    released
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@ pub(super) struct Counters {
     pub free: AtomicU64,
     /// More than half of the segment that is written to is used.
     pub half_used: AtomicBool,
+    /// The same for a quarter.
+    pub quarter_used: AtomicBool,
     sync_us: Mutex<Histogram<u64>>,
     worst: Mutex<Worst>,
 }
@@ -28,6 +30,7 @@ impl Default for Counters {
             stalls: AtomicU64::new(0),
             free: AtomicU64::new(0),
             half_used: AtomicBool::new(false),
+            quarter_used: AtomicBool::new(false),
             sync_us: Mutex::new(sync_us),
             worst: Mutex::default(),
         }

@@ -6,7 +6,7 @@ use super::index::Slot;
 use super::record::{self, Head, Kind};
 use super::segment::{self, FIRST, Header};
 use super::state::State;
-use super::{Done, Id, Inner, Op, Segment, Shared, fault_injection, segment_manager};
+use super::{Done, Id, Inner, Op, Segment, Shared, fault_injection, space};
 use crate::limits;
 use bytes::Bytes;
 use std::fs::File;
@@ -15,10 +15,14 @@ use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The unit in which file systems read and write, in bytes.
 pub(super) const PAGE: u32 = 4096;
+/// The log is idle when no batch has exceeded a page for this long.
+const IDLE_DELAY: Duration = Duration::from_secs(2);
+/// The bytes that an idle log keeps of its cache, and of its write buffer.
+const IDLE_BUFFER_LEN: usize = 256 * 1024;
 
 /// The one that writes.
 pub(super) struct Writer {
@@ -38,6 +42,8 @@ pub(super) struct Writer {
     /// Written and not synced yet.
     dirty: bool,
     synced_at: Instant,
+    /// When a batch last exceeded a page.
+    busy_at: Instant,
     /// Written since the space was last looked at here, bytes.
     unlooked: u64,
     /// As of the last record.
@@ -71,6 +77,7 @@ impl Writer {
             buf_at: 0,
             dirty: false,
             synced_at: Instant::now(),
+            busy_at: Instant::now(),
             unlooked: 0,
             state,
             placed: Vec::new(),
@@ -101,9 +108,21 @@ impl Writer {
         let result = self.store(&ops, hint);
         if result.is_ok() {
             self.publish(len);
+            self.shrink_if_idle(len);
         }
         report(dones(&mut ops), &result);
         result
+    }
+
+    /// An idle primary still writes the cluster time, so this needs no timer.
+    fn shrink_if_idle(&mut self, batch_len: usize) {
+        // The simulation's checks read entries from the cache.
+        if batch_len > PAGE as usize || self.shared.options.pace.is_some() {
+            self.busy_at = self.synced_at;
+        } else if self.synced_at.saturating_duration_since(self.busy_at) >= IDLE_DELAY {
+            self.buf.shrink_to(IDLE_BUFFER_LEN);
+            self.shared.inner.lock().memory.evict(IDLE_BUFFER_LEN);
+        }
     }
 
     /// Writes and syncs.
@@ -225,19 +244,27 @@ impl Writer {
         disk.write_at(&self.file, &self.path, &self.buf, u64::from(self.buf_at))?;
         let written = &self.shared.counters.bytes_written;
         written.fetch_add(len, Ordering::Relaxed);
-        let half_used = self.pos > self.header.len / 2;
-        let counters = &self.shared.counters;
-        counters.half_used.store(half_used, Ordering::Relaxed);
+        self.publish_fill(self.pos);
         // What is written here is soon written to the store once more, however busy the keeper is.
         self.unlooked += len;
         if self.unlooked >= limits::LOG_LOOK_LEN {
             self.unlooked = 0;
-            segment_manager::check_space(&self.shared);
+            space::check(&self.shared);
         }
         self.buf.clear();
         self.buf.shrink_to(2 * limits::LOG_WRITE_LEN);
         self.dirty = true;
         Ok(())
+    }
+
+    /// Tells the segment manager how much of the segment is used.
+    fn publish_fill(&self, used: u32) {
+        let counters = &self.shared.counters;
+        let len = self.header.len;
+        counters.half_used.store(used > len / 2, Ordering::Relaxed);
+        counters
+            .quarter_used
+            .store(used > len / 4, Ordering::Relaxed);
     }
 
     fn sync(&mut self) -> io::Result<()> {

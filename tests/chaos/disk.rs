@@ -107,7 +107,12 @@ impl Disks {
             .append(true)
             .open(path)?;
         let (mut at, mut step) = (file.metadata()?.len(), 256 << 20);
-        while step >= BLOCK {
+        // Takes only what is free now, and not the ballast that the node may release meanwhile.
+        let disk = rustix::fs::fstatvfs(&file)?;
+        let end = at + disk.f_bfree * disk.f_frsize;
+
+        while step >= BLOCK && at < end {
+            step = step.min(end - at);
             match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), at, step) {
                 Ok(()) => at += step,
                 Err(rustix::io::Errno::NOSPC) => step /= 2,

@@ -109,3 +109,67 @@ fn no_merge_begins_that_may_take_the_last_of_the_disk() {
         runs = now;
     }
 }
+
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed().as_secs() < 60, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn sst_bytes(dir: &Path) -> u64 {
+    let paths = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
+    let tables = paths.filter(|path| path.extension().is_some_and(|e| e == "sst"));
+    tables.flat_map(fs::metadata).map(|file| file.len()).sum()
+}
+
+#[test]
+fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
+    const RESERVED: u64 = 4 << 20;
+    let temp = tempfile::tempdir().unwrap();
+    let room = Arc::new(AtomicU64::new(u64::MAX));
+    let mut options = options(&temp.path().join("store"));
+    let reported = room.clone();
+    options.disk_room = Arc::new(move || reported.load(Ordering::Relaxed));
+
+    // The disk fills up when the compaction has written some megabytes.
+    let checks = AtomicU64::new(0);
+    let shrinking = room.clone();
+    let free = move || {
+        if checks.fetch_add(1, Ordering::Relaxed) == 16 {
+            shrinking.store(0, Ordering::Relaxed);
+        }
+        shrinking.load(Ordering::Relaxed).max(RESERVED)
+    };
+    let reserve = Reserve {
+        free: Arc::new(free),
+        automatic: RESERVED,
+        requested: RESERVED / 4,
+    };
+    options.base = Rocks.with_reserve(reserve).unwrap();
+    let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
+    let db = || store.shared.db().unwrap();
+
+    let count = limits::STORE_RUNS_MAX - 4;
+    (1..=count).for_each(|index| write(&store, index, run(index)));
+    until("the cancellation", || db().lacked_room());
+    until("the cleanup", || {
+        sst_bytes(db().dir()) == store.disk_bytes()
+    });
+
+    // Everything but compaction still works.
+    let mut deletes = WriteBatch::new();
+    deletes.delete(&key(1, 0));
+    write(&store, count + 1, deletes);
+    let checkpoint = temp.path().join("checkpoint");
+    store.checkpoint_blocking(&checkpoint).unwrap();
+    assert_eq!(Db::verify(&checkpoint).unwrap(), at(count + 1));
+    let runs = db().runs();
+    assert!(runs > count / 2, "{runs} runs");
+
+    room.store(u64::MAX, Ordering::Relaxed);
+    write(&store, count + 2, WriteBatch::new());
+    until("a compaction", || db().runs() < runs);
+    assert_eq!(rows_of(&store).len() as u64, count * 64 - 1);
+}

@@ -31,21 +31,22 @@ impl Fixture {
         for batch in &batches {
             append(&log, batch.clone());
         }
-        let slots = |i| match &log.shared.inner.lock().memory.select(i..i + 1, 0)[..] {
-            [index::Source::Disk(_, slot)] => slot.offset,
-            _ => panic!("entry {i} is not on disk"),
-        };
         let entries: Vec<_> = batches.into_iter().flatten().collect();
-        log.shared.inner.lock().memory.evict(0);
-        let mut records: Vec<_> = (0..entries.len() as u64).map(slots).collect();
-        let last = entries.last().unwrap().body.len() as u32;
-        records.push(records.last().unwrap() + record::total(last));
         drop(log);
         // Only the segment with the records: one file to change and to restore.
         for seq in segments(dir.path()).into_iter().skip(1) {
             std::fs::remove_file(segment::path(dir.path(), seq)).unwrap();
         }
-        let (file, _, data) = segment::load(dir.path(), 1).unwrap();
+        let (file, header, data) = segment::load(dir.path(), 1).unwrap();
+
+        let is_entry = |at: &u32| {
+            let found = record::head(&data[*at as usize..], header.salt, *at);
+            matches!(found, record::Found::Head(head) if head.kind == record::Kind::Entry)
+        };
+        let offsets = (segment::FIRST..header.len - record::HEAD).step_by(record::ALIGN as usize);
+        let mut records: Vec<_> = offsets.filter(is_entry).collect();
+        let last = entries.last().unwrap().body.len() as u32;
+        records.push(records.last().unwrap() + record::total(last));
         Fixture {
             dir,
             file,

@@ -1,5 +1,7 @@
 //! Tests of the log at its limits: a failing disk, a full disk, the cache and the queue.
 
+use rand::prelude::*;
+
 use super::*;
 
 #[test]
@@ -121,7 +123,7 @@ fn low_space_is_told_and_lifted_with_a_margin() {
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     assert_eq!(log.space(), Space::Low);
     disk.free.store((1 << 20) + 1, Ordering::SeqCst);
-    segment_manager::check_space(&log.shared);
+    space::check(&log.shared);
     assert_eq!(
         log.space(),
         Space::Low,
@@ -149,6 +151,7 @@ fn what_is_written_is_followed_by_a_look_at_the_space() {
     disk.free.store(1 << 19, Ordering::SeqCst);
     append(&log, (18..30).map(|i| entry(1, i, 100_000)).collect());
     assert_eq!(log.space(), Space::Low, "once the write has returned");
+    assert_eq!(disk.writer_measurements.load(Ordering::SeqCst), 0);
 }
 
 #[test]
@@ -253,4 +256,80 @@ fn the_queue_has_a_bound_that_waits() {
     });
     last.unwrap().recv().unwrap().unwrap();
     assert_eq!(log.stats().queued, 0);
+}
+
+#[test]
+fn the_next_segment_takes_the_room_for_deletes_only_when_they_need_it() {
+    let (dir, disk) = fresh();
+    let mut options = options(&disk);
+    options.ballast_len = 128 * 1024;
+    disk.free.store(options.ballast_len, Ordering::SeqCst);
+    let log = Log::open(dir.path(), options).unwrap();
+    until("the refusal", || log.shared.keeper.starved());
+    assert_eq!(segments(dir.path()), [1]);
+
+    append(&log, (0..20).map(|i| entry(1, i, 1000)).collect());
+    until("the next segment", || segments(dir.path()) == [1, 2]);
+    assert_eq!(log.space(), Space::Low);
+}
+
+#[test]
+fn reads_match_a_model_across_truncations_purges_and_restarts() {
+    let (dir, disk) = fresh();
+    let open = || {
+        let mut options = options(&disk);
+        options.segment_len = 2 << 20;
+        Log::open(dir.path(), options).unwrap()
+    };
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut log = open();
+    let mut model: Vec<Entry> = Vec::new();
+    let mut first = 0;
+
+    for term in 1..400 {
+        let old_len = model.len();
+        for _ in 0..rng.random_range(1..30) {
+            let len_max = if rng.random_ratio(1, 100) {
+                400_000
+            } else {
+                3000
+            };
+            model.push(entry(
+                term,
+                model.len() as u64,
+                rng.random_range(0..len_max),
+            ));
+        }
+        append(&log, model[old_len..].to_vec());
+
+        match rng.random_range(0..20) {
+            0..6 => {
+                model.truncate(
+                    model
+                        .len()
+                        .saturating_sub(rng.random_range(0..40))
+                        .max(first),
+                );
+                log.truncate(model.len() as u64).unwrap();
+            }
+            6 => {
+                first = rng.random_range(first..model.len()) + 1;
+                log.purge(model[first - 1].id).unwrap();
+            }
+            7 => {
+                drop(log);
+                log = open();
+            }
+            _ => save_vote(&log, b"vote"),
+        }
+        assert!(all(&log) == model[first..], "term {term}");
+
+        let start = rng.random_range(first..=model.len());
+        let end = rng.random_range(start..=model.len());
+        let max = rng.random_range(0..500_000);
+        let read = log.read(start as u64..end as u64, max).unwrap();
+        assert!(model[start..end].starts_with(&read), "term {term}");
+        assert_eq!(read.is_empty(), start == end);
+        assert!(read.len() == 1 || read.iter().map(|e| e.body.len()).sum::<usize>() <= max);
+    }
 }

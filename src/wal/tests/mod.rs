@@ -24,6 +24,8 @@ struct Seen {
     full: AtomicBool,
     /// Free bytes reported; 0 stands for plenty.
     free: AtomicU64,
+    /// Exact measurements of the free space on the writer's thread.
+    writer_measurements: AtomicU64,
 }
 
 type Before = Box<dyn FnMut(u64, &HashMap<PathBuf, Image>) + Send>;
@@ -95,7 +97,14 @@ impl Disk for Seen {
         }
     }
 
-    fn free(&self, _: &Path) -> io::Result<u64> {
+    fn free(&self, dir: &Path) -> io::Result<u64> {
+        if std::thread::current().name() == Some("log-writer") {
+            self.writer_measurements.fetch_add(1, Ordering::SeqCst);
+        }
+        self.free_estimate(dir)
+    }
+
+    fn free_estimate(&self, _: &Path) -> io::Result<u64> {
         match self.free.load(Ordering::SeqCst) {
             0 => Ok(1 << 40),
             free => Ok(free),

@@ -1,0 +1,105 @@
+//! Stops compactions before they take the disk space that is reserved for deletes.
+//!
+//! RocksDB's bindings can cancel only all background work, and only until the database is reopened.
+//! Reads, ingestion and checkpoints need no background work, so they continue meanwhile.
+//!
+//! Invariant: compactions write about [`CHECK_BYTES`] of values at most between two checks.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+
+use rocksdb::DB;
+
+const CHECK_BYTES: usize = 256 * 1024;
+
+/// The disk space that compactions must leave free.
+#[derive(Clone)]
+pub struct Reserve {
+    /// Returns the free bytes of the disk, quickly.
+    pub free: Arc<dyn Fn() -> u64 + Send + Sync>,
+    /// The bytes that RocksDB's automatic compactions leave.
+    pub automatic: u64,
+    /// The bytes that a requested compaction leaves. It frees the space of deleted rows, so it may
+    /// use more.
+    pub requested: u64,
+}
+
+/// Enforces a [`Reserve`] on one open database.
+#[derive(Default)]
+pub(super) struct CompactionGuard {
+    target: OnceLock<(Weak<DB>, Reserve)>,
+    requested: AtomicUsize,
+    cancelled: AtomicBool,
+    cleaned_up: AtomicBool,
+}
+
+impl CompactionGuard {
+    /// The owner of `db` must wait for its background work before it drops it. Otherwise a
+    /// compaction could hold the last reference, and would wait for itself.
+    pub fn enforce(&self, db: &Arc<DB>, reserve: Reserve) {
+        let _ = self.target.set((Arc::downgrade(db), reserve));
+    }
+
+    pub fn has_cancelled(&self) -> bool {
+        self.cancelled.load(Relaxed)
+    }
+
+    /// Runs a requested compaction.
+    pub fn run_requested(&self, compact: impl FnOnce()) {
+        self.requested.fetch_add(1, Relaxed);
+        compact();
+        self.requested.fetch_sub(1, Relaxed);
+    }
+
+    /// Called by a compaction for each row that it is about to write.
+    pub fn before_row(&self, bytes: usize) {
+        thread_local!(static UNCHECKED: Cell<usize> = const { Cell::new(0) });
+        let unchecked = UNCHECKED.get() + bytes;
+        if unchecked < CHECK_BYTES {
+            UNCHECKED.set(unchecked);
+        } else {
+            UNCHECKED.set(0);
+            self.check(unchecked as u64);
+        }
+    }
+
+    /// Covers compactions of tombstones, for which RocksDB calls nobody, and deletes the output of
+    /// cancelled compactions.
+    pub fn poll(&self, db: &DB) {
+        if db.property_int_value("rocksdb.num-running-compactions") != Ok(Some(0)) {
+            self.check(0);
+        } else if self.has_cancelled() && !self.cleaned_up.swap(true, Relaxed) {
+            // Enabling deletions makes RocksDB search its directory for obsolete files.
+            let searched = db
+                .disable_file_deletions()
+                .and_then(|()| db.enable_file_deletions());
+            if let Err(error) = searched {
+                tracing::warn!(%error, "cannot delete the output of a cancelled compaction");
+            }
+        }
+    }
+
+    fn check(&self, needed: u64) {
+        let Some((db, reserve)) = self.target.get() else {
+            return;
+        };
+        let reserved = match self.requested.load(Relaxed) {
+            0 => reserve.automatic,
+            _ => reserve.requested,
+        };
+
+        let free = (reserve.free)();
+        if free < reserved + needed
+            && !self.cancelled.swap(true, Relaxed)
+            && let Some(db) = db.upgrade()
+        {
+            tracing::warn!(
+                free,
+                reserved,
+                "compaction cancelled to leave room for deletes"
+            );
+            db.cancel_all_background_work(false);
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Monitors free disk space, and keeps the ballast file that reserves room for deletes.
+//!
+//! Invariant: the log writer reads only [`Disk::free_estimate`](crate::disk::Disk), whose cost does
+//! not depend on the number of files, except once after it has released the ballast.
+
+use std::fs::{self, File};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use pontoon_common::disk_space::Space;
+
+use super::{Options, Shared};
+
+/// The pause after a measurement, as a multiple of its duration: with ample space, and with less
+/// than twice the low mark.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_FACTOR_NEAR_MARK: u32 = 10;
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The free bytes that each kind of writer must leave, in descending order.
+#[derive(Debug, Clone, Copy)]
+pub struct SpaceFloors {
+    /// Background work that can wait. It leaves all the room that the ballast frees.
+    pub background: u64,
+    /// The compaction that frees the space of deleted keys.
+    pub reclaim: u64,
+    /// Deletes. The rest is for votes and for writes that are already accepted.
+    pub deletes: u64,
+}
+
+impl SpaceFloors {
+    pub fn of(options: &Options) -> SpaceFloors {
+        let deletes = match options.ballast_len {
+            0 => options.space_low / 8,
+            ballast => (options.space_low / 8).min(ballast / 4),
+        };
+        SpaceFloors {
+            background: options.ballast_len.clamp(2 * deletes, options.space_low),
+            reclaim: with_margin(deletes),
+            deletes,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Monitor {
+    next_measurement: Mutex<Option<Instant>>,
+    /// Keeps a reading from before the ballast's release from being published after it.
+    checking: Mutex<()>,
+}
+
+/// The free bytes at which writes resume after they were refused below `mark`.
+fn with_margin(mark: u64) -> u64 {
+    mark + mark / 4
+}
+
+/// See [`super::Log::spare`].
+pub(super) fn spare(shared: &Shared) -> u64 {
+    let free = shared.counters.free.load(Ordering::Relaxed);
+    free.saturating_sub(SpaceFloors::of(&shared.options).reclaim)
+}
+
+/// Like [`check`], but first renews the estimate if that is due. Not for the log writer.
+pub(super) fn measure(shared: &Shared) {
+    let started = Instant::now();
+    let mut next = shared.monitor.next_measurement.lock();
+
+    if next.is_none_or(|next| next <= started) {
+        let factor = match shared.options.disk.free(&shared.dir) {
+            Ok(free) if free / 2 < shared.options.space_low => PAUSE_FACTOR_NEAR_MARK,
+            Ok(_) => PAUSE_FACTOR,
+            Err(error) => {
+                tracing::warn!(%error, "cannot measure the free space of the log's disk");
+                return;
+            }
+        };
+        *next = Some(started + (started.elapsed() * factor).min(PAUSE_MAX));
+    }
+    check(shared);
+}
+
+/// Publishes the state of the disk, and releases the ballast if the disk is almost full.
+pub(super) fn check(shared: &Shared) {
+    let _checking = shared.monitor.checking.lock();
+    let disk = &shared.options.disk;
+    let mark = shared.options.space_low;
+
+    let free = match disk.free_estimate(&shared.dir) {
+        Ok(free) if free < mark / 4 && delete_ballast(shared) => disk.free(&shared.dir),
+        other => other,
+    };
+    match free {
+        Ok(free) => publish(shared, free),
+        Err(error) => tracing::warn!(%error, "cannot read the free space of the log's disk"),
+    }
+}
+
+fn publish(shared: &Shared, free: u64) {
+    let space = &shared.options.space;
+    let mark = shared.options.space_low;
+    shared.counters.free.store(free, Ordering::Relaxed);
+    space.set_room(free.saturating_sub(mark));
+
+    let before = space.get();
+    let is_below = |mark, was_below| free < if was_below { with_margin(mark) } else { mark };
+    let lacks_segment = shared.keeper.starved();
+    // The second half of the last segment is for votes and for writes that are already accepted.
+    let log_is_full = lacks_segment && shared.counters.half_used.load(Ordering::Relaxed);
+    let floor = SpaceFloors::of(&shared.options).deletes;
+    let now = if is_below(floor, before == Space::Full) || log_is_full {
+        Space::Full
+    } else if is_below(mark, before != Space::Ok) || lacks_segment {
+        Space::Low
+    } else {
+        Space::Ok
+    };
+
+    if now != before {
+        space.set(now);
+        match now {
+            Space::Full => tracing::error!(free, mark, "disk full; rejecting all writes"),
+            Space::Low => tracing::error!(
+                free,
+                mark,
+                "disk nearly full; rejecting writes that add data"
+            ),
+            Space::Ok => tracing::info!(free, mark, "disk space recovered"),
+        }
+    }
+}
+
+/// Creates the ballast file if it is missing and there is room for it.
+pub(super) fn create_ballast(shared: &Shared) {
+    let len = shared.options.ballast_len;
+    let path = shared.dir.join("ballast");
+    // Another length comes from another setting or from a power failure.
+    let exists = || fs::metadata(&path).is_ok_and(|metadata| metadata.len() == len);
+    // The ballast itself must not make the disk low, or keep it so.
+    if len == 0 || shared.options.space.room() <= len + len / 8 || exists() {
+        return;
+    }
+
+    let created = File::create(&path).and_then(|file| {
+        shared.options.disk.allocate(&file, &path, len)?;
+        // A file system without fallocate would otherwise be asked again and again.
+        file.set_len(len)
+    });
+    if let Err(error) = created {
+        tracing::warn!(%error, "cannot create the ballast file");
+        let _ = fs::remove_file(&path);
+    }
+}
+
+/// Refuses writes that add data, and deletes the ballast file if it exists.
+pub(super) fn release_ballast(shared: &Shared) {
+    let _checking = shared.monitor.checking.lock();
+    let space = &shared.options.space;
+    space.set(Space::Low.max(space.get()));
+    delete_ballast(shared);
+}
+
+/// Returns whether the file existed.
+fn delete_ballast(shared: &Shared) -> bool {
+    let deleted = fs::remove_file(shared.dir.join("ballast")).is_ok();
+    if deleted {
+        tracing::error!("disk full; deleted the ballast file to free space");
+    }
+    deleted
+}
