@@ -23,6 +23,7 @@ use pontoon_proto::{
 };
 
 use super::backup_source;
+use super::catch_up_deadline::CatchUpDeadline;
 use super::group::{EngineStatus, Group};
 use super::state_machine::role_name;
 use super::types::{Config, Member, NodeId};
@@ -32,8 +33,6 @@ use super::witness;
 const LAG_MAX: u64 = 1000;
 /// How long a voter may take to lead after it was told to.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a replacement may take to catch up, unless the operator says otherwise.
-const REPLACE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The admin service of one member.
 #[derive(Clone)]
@@ -511,19 +510,21 @@ impl Admin for Service {
         if self.member(new.id).filter(learns).is_none() {
             self.add(&new).await?;
         }
-        let limit = if r.timeout_ms == 0 {
-            REPLACE_TIMEOUT
-        } else {
-            Duration::from_millis(r.timeout_ms)
+
+        let started = Instant::now();
+        let mut deadline = match r.timeout_ms {
+            0 => CatchUpDeadline::following_progress(self.0.snapshot_cost().await, started),
+            ms => CatchUpDeadline::fixed(Duration::from_millis(ms), started),
         };
-        let deadline = Instant::now() + limit;
         while self.lag(new.id).is_none_or(|lag| lag > LAG_MAX) || !self.answers(new.id).await {
-            if Instant::now() >= deadline {
+            let sent = self.0.factory.snapshots().get(&new.id).map(|p| p.bytes());
+            deadline.observe(sent.unwrap_or(0), self.lag(new.id), Instant::now());
+            if deadline.has_passed(Instant::now()) {
                 return Err(Status::deadline_exceeded(format!(
                     "node {} was added as a learner but did not catch up within {} s; the old \
                      node is unchanged",
                     new.id,
-                    limit.as_secs()
+                    started.elapsed().as_secs()
                 )));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -531,7 +532,7 @@ impl Admin for Service {
             self.leading()?;
         }
         while voter && let Err(why) = self.0.covered(r.old_id, new.id).await {
-            if Instant::now() >= deadline {
+            if deadline.has_passed(Instant::now()) {
                 return Err(Status::deadline_exceeded(format!(
                     "{why}; the old node is unchanged"
                 )));

@@ -25,6 +25,7 @@ use pontoon_wal::Log;
 
 use super::cluster_version::{Poll, can_rise};
 use super::lease::Lease;
+use super::log_claims::LogClaims;
 use super::log_retention::{Archive, RetentionBounds};
 use super::log_storage::LogStorage;
 use super::network::Factory;
@@ -155,22 +156,6 @@ fn left_joint(membership: &StoredMembership, term: u64) -> bool {
         .log_id()
         .is_some_and(|id| id.leader_id.term < term);
     earlier && membership.membership().get_joint_config().len() > 1
-}
-
-/// The last entry that all others have, of those members that are there; `u64::MAX` where this node does not lead, or nobody is.
-/// Learners count: one that is given a snapshot goes on from there by the log, and would be given another for ever.
-fn matched(metrics: &RaftMetrics<Config>, is_there: impl Fn(NodeId) -> bool) -> u64 {
-    let Some(replication) = &metrics.replication else {
-        return u64::MAX;
-    };
-    let members = metrics.membership_config.membership().nodes();
-    members
-        .map(|(id, _)| *id)
-        .filter(|id| *id != metrics.id && is_there(*id))
-        .map(|id| replication.get(&id).and_then(Option::as_ref))
-        .map(|last| last.map_or(0, |id| id.index))
-        .min()
-        .unwrap_or(u64::MAX)
 }
 
 impl Group {
@@ -668,9 +653,14 @@ impl Group {
         let mut every = tokio::time::interval(PURGE_EVERY);
         every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut merging: Option<tokio::task::JoinHandle<bool>> = None;
-        let mut there = BTreeSet::new();
+        let mut claims = LogClaims::default();
         loop {
             every.tick().await;
+            let written = self.log.stats().bytes_written;
+            self.peers
+                .load()
+                .note_written(written, tokio::time::Instant::now());
+
             // How much a merge frees, and needs, follows from the data.
             if self.store.lacks_room()
                 && !self.engine.loading()
@@ -709,27 +699,21 @@ impl Group {
             {
                 continue;
             }
-            if let Err(e) = self.purge_once(&mut there).await {
+            if let Err(e) = self.purge_once(&mut claims).await {
                 tracing::warn!("cannot purge the log: {e:#}");
             }
         }
     }
 
-    /// One snapshot, and one purge of what it covers and every live member and the archive have. `there`: who was live at the last
-    /// look.
-    async fn purge_once(&self, there: &mut BTreeSet<NodeId>) -> anyhow::Result<()> {
+    /// Takes a snapshot, and purges the entries in it that no member and no archive has a claim on.
+    async fn purge_once(&self, claims: &mut LogClaims) -> anyhow::Result<()> {
         // A copy: with the watch held, a second look at it waits behind a waiting writer, for ever.
         let metrics = self.raft.metrics().borrow_watched().clone();
         let mut snapshot = metrics.snapshot.as_ref().map_or(0, |id| id.index);
-        let members = metrics.membership_config.membership().nodes();
-        let live = members.map(|(id, _)| *id).filter(|id| self.follows(*id));
-        // One that has just loaded a snapshot answers in a moment.
-        let before = std::mem::replace(there, live.collect());
-        let is_there = |member| there.contains(&member) || before.contains(&member);
         let purged = self.log.purged().map_or(0, |id| id.index);
         let holds = RetentionBounds {
             durable: self.store.durable().map_or(0, |p| p.index),
-            matched: matched(&metrics, is_there),
+            matched: self.unclaimed_upto(&metrics, claims).await,
             archived: self.archive.upto(purged),
             purged,
             bytes: self.log.stats().bytes,
@@ -737,7 +721,11 @@ impl Group {
             cap: self.options.log_cap_bytes,
             is_disk_low: self.log.space() != Space::Ok,
         };
-        if holds.wants_snapshot(snapshot) {
+
+        // An old snapshot pins compacted files, and leaves its receiver a long log to replay.
+        let is_old =
+            holds.durable > snapshot && pontoon_wal::bytes_after(&self.log, snapshot) >= holds.keep;
+        if is_old || holds.wants_snapshot(snapshot) {
             self.raft.trigger().snapshot().await?;
             let newer =
                 |m: &RaftMetrics<Config>| m.snapshot.as_ref().is_some_and(|id| id.index > snapshot);
@@ -809,7 +797,7 @@ impl Group {
     }
 
     /// Whether a member is there to need the log.
-    fn follows(&self, member: NodeId) -> bool {
+    pub(super) fn follows(&self, member: NodeId) -> bool {
         self.answers(member) || self.factory.takes_snapshot(member)
     }
 

@@ -14,6 +14,7 @@
 pub mod admin;
 pub mod background_runtime;
 mod backup_source;
+mod catch_up_deadline;
 mod clock_sync;
 mod cluster_version;
 mod codec;
@@ -26,6 +27,7 @@ pub mod leader_transfer;
 pub mod lease;
 pub mod limits;
 pub mod listener;
+mod log_claims;
 pub mod log_retention;
 pub mod log_storage;
 pub mod network;

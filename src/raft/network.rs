@@ -358,6 +358,14 @@ impl RaftNetworkV2<Config> for Client {
             );
             return Err(Unreachable::from_string(error).into());
         }
+
+        // Raft retries for as long as the target is down, and each attempt would verify all files.
+        let probe = self.grpc.extent(pontoon_proto::ExtentRequest::default());
+        if let Err(status) = within(APPEND_TIMEOUT, probe).await {
+            let failure = self.failure(RPCTypes::InstallSnapshot, &status, APPEND_TIMEOUT);
+            return Err(failure.into());
+        }
+
         let progress = Arc::new(Progress::default());
         self.shared
             .snapshots

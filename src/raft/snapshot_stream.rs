@@ -367,7 +367,11 @@ pub async fn send(
             _ => 0,
         };
         out.send(part).await.map_err(|_| Error::Ended)?;
-        tokio::time::sleep(pace.pause(len, Instant::now())).await;
+        // Even an empty sleep lasts until the timer's next millisecond, which would cap the rate.
+        let pause = pace.pause(len, Instant::now());
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
         sender = back;
     }
 }

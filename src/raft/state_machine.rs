@@ -130,6 +130,8 @@ impl StateMachine {
         // A small plan's memory does not hold the old data and the new.
         for unloading in self.unloading.drain(..) {
             let _ = unloading.join();
+            // The loading threads use other arenas, and would not reuse the freed pages.
+            let _ = pontoon_common::memory::purge();
         }
         let Some(at) = position else {
             let mut core = self.engine.lock();

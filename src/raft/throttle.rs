@@ -28,6 +28,9 @@ const PROBE_FACTOR: f64 = 1.05;
 const BUSY_ENTRIES: u64 = 2;
 /// A follower that lacks fewer committed entries is merely the slower of two.
 const CATCH_UP_LAG_MIN: u64 = 64;
+/// A transfer to a member may always be this many times as fast as the log grows. The log that
+/// accumulates meanwhile then stays smaller than the transfer, and within its cap.
+const LOG_RATE_FACTOR: f64 = 2.0;
 
 /// Whether clients write, and how long followers take to answer their entries.
 #[derive(Default)]
@@ -44,6 +47,9 @@ struct Seen {
     /// Where the log ended at the last look, and whether clients had written since the one before.
     last_index: u64,
     is_busy: bool,
+    /// The bytes written to the log at the last report, and the bytes per second before it.
+    written: Option<(u64, Instant)>,
+    log_rate: f64,
 }
 
 impl Load {
@@ -57,6 +63,15 @@ impl Load {
         seen.now += (took - seen.now) / 16.0;
         if seen.sending == 0 {
             seen.usual += (took - seen.usual) / 4096.0;
+        }
+    }
+
+    /// Records the total bytes that this node has written to its log by `now`.
+    pub(crate) fn note_written(&self, bytes: u64, now: Instant) {
+        let mut seen = self.0.lock();
+        if let Some((before, at)) = seen.written.replace((bytes, now)) {
+            let elapsed = now.duration_since(at).max(RATE_UPDATE_INTERVAL);
+            seen.log_rate = bytes.saturating_sub(before) as f64 / elapsed.as_secs_f64();
         }
     }
 
@@ -153,7 +168,13 @@ impl Throttle {
             most = most.max(achieved * PROBE_FACTOR);
         }
         let factor = if are_slow { 0.5 } else { RECOVERY_FACTOR };
-        (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, most)
+        let rate = (self.rate * factor).clamp(limits::SNAPSHOT_RATE_MIN, most);
+
+        if self.is_urgent {
+            rate.max(seen.log_rate * LOG_RATE_FACTOR)
+        } else {
+            rate
+        }
     }
 }
 
@@ -235,6 +256,17 @@ mod tests {
         assert!(after < 4.5, "what was slow is not usual: {after} s");
         let idle = sent(pace(), 640, (0, 0));
         assert!((1.0..2.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
+    }
+
+    #[test]
+    fn a_snapshot_outruns_the_log_even_if_replication_slows_down() {
+        let load = usual();
+        let now = Instant::now();
+        load.note_written(0, now);
+        load.note_written(50 << 20, now + 1000 * MS);
+
+        let seconds = sent(Throttle::of_snapshot(load), 1000, (20, 9));
+        assert!((9.5..10.5).contains(&seconds), "{seconds} s at 100 MiB/s");
     }
 
     #[test]

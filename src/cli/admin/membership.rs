@@ -103,8 +103,8 @@ pub struct Replace {
     old: u64,
     #[command(flatten)]
     new: NewNode,
-    /// Time limit for the new node to catch up, in seconds
-    #[arg(long, value_name = "S", default_value_t = 600)]
+    /// Time limit for the new node to catch up, in seconds (0 = wait while it makes progress)
+    #[arg(long, value_name = "S", default_value_t = 0)]
     #[arg(value_parser = pontoon_common::input::seconds)]
     timeout_s: u64,
 }
@@ -256,7 +256,12 @@ pub async fn replace(
         timeout_ms: u64::try_from(limit.as_millis())?,
     };
     let mut looked = leader.client.clone();
-    let asked = cluster.call_within(limit + CHANGE_TIMEOUT, leader.client.replace(request));
+    let reply_timeout = match args.timeout_s {
+        // The primary reports a stall, and keepalives detect a dead primary.
+        0 => Duration::MAX,
+        _ => limit + CHANGE_TIMEOUT,
+    };
+    let asked = cluster.call_within(reply_timeout, leader.client.replace(request));
     tokio::pin!(asked);
     let mut said = None;
     let reply = loop {

@@ -31,6 +31,7 @@ use super::*;
 use crate::admin;
 use crate::codec;
 use crate::force_recover::Survivor;
+use crate::log_claims::matched;
 use crate::peer_service::{RaftHandle as _, Snapshot};
 use crate::snapshot_stream::SnapshotDir;
 use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
