@@ -20,6 +20,7 @@ use pontoon_wal::{Entry, Id};
 
 use super::manifest::{Hasher, Kind, LogPosition, Manifest, Part};
 use super::repository::PendingUpload;
+use super::stall::STALL_TIMEOUT;
 use super::{Error, Repository, format, object, time_of};
 
 /// The client of a node's Admin service.
@@ -34,6 +35,19 @@ const CATCH_UP_POLLS: u32 = 20;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages of a node: an entry and what stands around it.
 const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
+/// How much larger than the data in memory a compressed checkpoint may be. Between compactions,
+/// the store holds each row up to 2.5 times.
+const CHECKPOINT_GROWTH_MAX: u64 = 4;
+
+/// Waits for a node's next message. A transfer may take any time as long as messages arrive.
+async fn receive<T>(message: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
+    let received = tokio::time::timeout(STALL_TIMEOUT, message).await;
+    received.unwrap_or_else(|_| {
+        let minutes = STALL_TIMEOUT.as_secs() / 60;
+        let text = format!("the node sent nothing for {minutes} minutes; check its disk");
+        Err(tonic::Status::deadline_exceeded(text))
+    })
+}
 
 fn node(status: tonic::Status) -> Error {
     Error::Node(status.message().to_string())
@@ -106,10 +120,10 @@ impl<W: Write> Write for Counted<W> {
 
 impl Sealing {
     /// Of a part that begins at a log index.
-    fn begin(vault: &Repository, index: u64, kind: &str) -> Result<Sealing, Error> {
+    fn begin(vault: &Repository, index: u64, kind: &str, len_max: u64) -> Result<Sealing, Error> {
         let name = vault.part_name(index, kind);
         let failed = |e| Error::Io(name.clone(), e);
-        let draft = vault.draft(&name).map_err(failed)?;
+        let draft = vault.draft(&name, len_max).map_err(failed)?;
         let to = draft.writer().map_err(failed)?;
         let (out, pieces) = sync_channel(QUEUE);
         let (key, sealed_as) = (vault.key.clone(), name.clone());
@@ -192,7 +206,11 @@ impl Sealing {
 /// # Errors
 /// When the node or the store fails, or the node is of another service.
 pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Error> {
-    let mut chunks = client.base(Empty {}).await.map_err(node)?.into_inner();
+    let status = receive(client.status(Empty {})).await.map_err(node)?;
+    let len_max = status.get_ref().used_memory * CHECKPOINT_GROWTH_MAX;
+
+    let response = receive(client.base(Empty {})).await.map_err(node)?;
+    let mut chunks = response.into_inner();
     let Some(Chunk::Header(header)) = next_chunk(&mut chunks).await? else {
         return Err(wrong("the header is missing"));
     };
@@ -200,7 +218,7 @@ pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Er
     if header.cluster_id != vault.service() {
         return Err(wrong("it belongs to another service"));
     }
-    let mut sealing = Sealing::begin(vault, header.index, "base")?;
+    let mut sealing = Sealing::begin(vault, header.index, "base", len_max)?;
     if let Err(error) = copy_files(vault, &mut chunks, &mut sealing).await {
         sealing.discard().await;
         return Err(error);
@@ -229,7 +247,7 @@ fn wrong(what: &str) -> Error {
 }
 
 async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Chunk>, Error> {
-    let chunk = chunks.message().await.map_err(node)?;
+    let chunk = receive(chunks.message()).await.map_err(node)?;
     Ok(chunk.and_then(|c| c.part))
 }
 
@@ -384,14 +402,18 @@ async fn part_from(
     last: LogPosition,
     newest: LogPosition,
 ) -> Result<Option<Manifest>, Error> {
+    // The margin is for encryption, and for entries that are appended meanwhile.
+    let status = receive(client.status(Empty {})).await.map_err(node)?;
+    let len_max = status.get_ref().log_bytes / 8 * 9;
+
     let request = EntriesRequest {
         from: last.index + 1,
     };
-    let answer = client.entries(request).await;
+    let answer = receive(client.entries(request)).await;
     let mut parts = answer.map_err(entries_refused)?.into_inner();
     let mut sealing: Option<Sealing> = None;
     let (mut first, mut end, mut time) = (None, last, 0);
-    while let Some(entries) = parts.message().await.map_err(node)? {
+    while let Some(entries) = receive(parts.message()).await.map_err(node)? {
         let mut piece = Vec::new();
         for e in entries.entries {
             if e.index != end.index + 1 || e.term < end.term {
@@ -419,7 +441,7 @@ async fn part_from(
         }
         let sealing = match &mut sealing {
             Some(sealing) => sealing,
-            none => none.insert(Sealing::begin(vault, last.index + 1, "log")?),
+            none => none.insert(Sealing::begin(vault, last.index + 1, "log", len_max)?),
         };
         sealing.send(piece).await?;
     }

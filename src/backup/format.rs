@@ -8,8 +8,12 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
 
+use pontoon_common::incremental_sync::IncrementalSyncWriter;
 use pontoon_common::limits;
 use pontoon_wal::{Entry, Id};
+
+/// Unsynced bytes of an unpacked file, which count toward a container's memory.
+const SYNC_LEN: u64 = 8 << 20;
 
 /// Begins a file of a base; its bytes follow.
 pub fn file_head(name: &str, len: u64, out: &mut impl Write) -> io::Result<()> {
@@ -70,6 +74,21 @@ pub fn read_entry(from: &mut (impl Read + ?Sized)) -> io::Result<Option<Entry>> 
 /// Writes the files of a base into the new directory `dir`, and syncs them.
 pub fn unpack(from: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
     std::fs::create_dir(dir)?;
+    each_file(from, |name, len, content| {
+        super::scratch::check_room(dir, len)?;
+        let file = File::create_new(dir.join(name))?;
+        let mut file = IncrementalSyncWriter::new(file, SYNC_LEN);
+        io::copy(content, &mut file)?;
+        file.sync_all()
+    })?;
+    File::open(dir)?.sync_all()
+}
+
+/// Passes the name, length and content of each file of a full backup to `read`.
+pub fn each_file(
+    from: &mut (impl Read + ?Sized),
+    mut read: impl FnMut(String, u64, &mut dyn Read) -> io::Result<()>,
+) -> io::Result<()> {
     let mut count = [0; 2];
     let mut files = 0;
     while fill(from, &mut count)? {
@@ -86,17 +105,17 @@ pub fn unpack(from: &mut (impl Read + ?Sized), dir: &Path) -> io::Result<()> {
         if files > limits::SNAPSHOT_FILES_MAX {
             return Err(io::Error::other("too many files in a full backup"));
         }
+
         let mut len = [0; 8];
         from.read_exact(&mut len)?;
         let len = u64::from_be_bytes(len);
-        super::scratch::check_room(dir, len)?;
-        let mut file = File::create_new(dir.join(name))?;
-        if io::copy(&mut from.take(len), &mut file)? != len {
+        let mut content = from.take(len);
+        read(name, len, &mut content)?;
+        if content.limit() > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        file.sync_all()?;
     }
-    File::open(dir)?.sync_all()
+    Ok(())
 }
 
 #[cfg(test)]

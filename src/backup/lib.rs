@@ -2,14 +2,15 @@
 //! decrypt.
 //!
 //! `key` and `object` encrypt, `manifest` chains the backup files, `format` defines their content,
-//! `repository` keeps them in an object store, and `create` fills an archive from a node. `scratch`
-//! provides the space in which a backup is verified, and `schedule` decides when one is due.
+//! `repository` keeps them in an object store, and `create` fills an archive from a node. `spool`
+//! holds a backup while it is verified, and `schedule` decides when one is due.
 //!
 //! Nothing in an archive is readable without the master key. Nothing is trusted until it has been
 //! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
 mod create;
 mod credentials;
+pub mod download;
 mod error;
 pub mod format;
 pub mod key;
@@ -19,6 +20,8 @@ mod repository;
 pub mod rules;
 pub mod schedule;
 pub mod scratch;
+pub mod spool;
+pub mod stall;
 mod stores;
 mod upload;
 

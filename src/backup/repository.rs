@@ -16,6 +16,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use tempfile::NamedTempFile;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use pontoon_common::fs::sync_dir;
 use pontoon_common::incremental_sync::IncrementalSyncWriter;
@@ -30,8 +31,8 @@ use super::{Error, StoreCredentials};
 
 /// How often a reader starts over because the archive was pruned under it. Beyond: it fails.
 const READ_ATTEMPTS_MAX: u32 = 5;
-/// How much of a part is asked for at once, bytes: a store's answer is given up after minutes, and a part may take longer.
-const FETCH_LEN: u64 = 32 << 20;
+/// Bytes of a backup file that one request fetches. The timeout applies to each request.
+const FETCH_LEN: u64 = 8 << 20;
 /// A draft in a directory is synced after this many bytes.
 const SYNC_LEN: u64 = 512 * 1024;
 /// Manifests that are asked for at once.
@@ -471,11 +472,12 @@ impl Repository {
 
     /// A file for a part that is being sealed. An archive that is a folder has it there from the start: a copy would leave all of it to one
     /// sync, which everybody who syncs on that disk would wait for.
-    pub(super) fn draft(&self, name: &str) -> io::Result<PendingUpload> {
+    pub(super) fn draft(&self, name: &str, len_max: u64) -> io::Result<PendingUpload> {
         let Some(folder) = &self.folder else {
             return Ok(PendingUpload::Remote(Upload::new(
                 self.store.clone(),
                 self.at(name),
+                len_max,
             )));
         };
         let parts = folder.join(self.at("part").as_ref());
@@ -645,14 +647,27 @@ impl Repository {
     /// # Errors
     /// When it is missing or not what was written.
     pub async fn fetch(&self, part: &Part, all: &[Manifest], file: &File) -> Result<(), Error> {
+        let out = tokio::fs::File::create(file).await;
+        let out = out.map_err(|e| Error::Io(file.display().to_string(), e))?;
+        check_room(file.parent().unwrap_or(file), part.len)
+            .map_err(|e| Error::Io(part.name.clone(), e))?;
+        self.download(part, all, out).await
+    }
+
+    /// Writes a backup file to `out` as it is stored, and then checks it against its manifest.
+    pub(super) async fn download(
+        &self,
+        part: &Part,
+        all: &[Manifest],
+        mut out: impl AsyncWrite + Unpin,
+    ) -> Result<(), Error> {
         let at = self.at(&part.name);
         let missing = || Error::Missing(part.name.clone());
         let size = self.find(&at).await?.ok_or_else(missing)?.size;
-        let failed = |e| Error::Io(file.display().to_string(), e);
-        let mut out = tokio::fs::File::create(file).await.map_err(failed)?;
-        check_room(file.parent().unwrap_or(file), size)
-            .map_err(|e| Error::Io(part.name.clone(), e))?;
-        let (mut hash, mut len) = (manifest::Hasher::new(), 0u64);
+        let failed = |e| Error::Io(part.name.clone(), e);
+
+        let mut hash = manifest::Hasher::new();
+        let mut len = 0;
         while len < size {
             let end = size.min(len + FETCH_LEN);
             let piece = match self.store.get_range(&at, len..end).await {
@@ -662,13 +677,10 @@ impl Repository {
             hash.update(&piece);
             len += piece.len() as u64;
             self.read.fetch_add(piece.len() as u64, Relaxed);
-            tokio::io::AsyncWriteExt::write_all(&mut out, &piece)
-                .await
-                .map_err(failed)?;
+            out.write_all(&piece).await.map_err(failed)?;
         }
-        tokio::io::AsyncWriteExt::flush(&mut out)
-            .await
-            .map_err(failed)?;
+
+        out.flush().await.map_err(failed)?;
         manifest::check_stored(part, &hash.finish(), len, all.iter().map(|m| &m.part))
     }
 }

@@ -10,7 +10,7 @@ const HOUR_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 24 * HOUR_MS;
 /// The longest interval at which the log is archived.
 pub const LOG_INTERVAL_MS: u64 = 5 * 60 * 1000;
-/// How long a verification may take.
+/// How long a verification or restore may take if its progress cannot be measured.
 pub const VERIFY_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// A standby that lags by more log entries is the last choice as a source.
 pub const SOURCE_LAG_MAX: u64 = 10_000;

@@ -1,5 +1,5 @@
-//! Scratch space in which a full backup is unpacked for verification. It is in memory by default,
-//! so that unencrypted data never reaches a disk.
+//! Scratch directories for unencrypted data, such as a copy of the console's database. They are in
+//! memory by default, so that the data never reaches a disk.
 //!
 //! The directory is private to the current user and is removed when its owner drops it. If the
 //! owner is killed, the next one removes what it left.

@@ -14,15 +14,15 @@ use tokio::task::JoinHandle;
 
 use super::Error;
 
-/// The size of the first chunks, bytes.
+/// The smallest size of a chunk, in bytes.
 const CHUNK_LEN: usize = 8 << 20;
-/// Stores accept 10,000 chunks per object, and the total size is unknown in advance. After this
-/// many chunks (31 GiB) their size doubles every 1,000 chunks, which reaches about 1 TiB.
-const EQUAL_CHUNKS: usize = 4_000;
+/// The most chunks that S3 and Google Cloud Storage accept for one object.
+const CHUNKS_MAX: usize = 10_000;
 
-fn chunk_len(number: usize) -> usize {
-    let doublings = (number + 1).saturating_sub(EQUAL_CHUNKS).div_ceil(1_000);
-    CHUNK_LEN << doublings.min(6)
+/// The size of all chunks but the last. Some stores, such as Cloudflare R2, refuse unequal chunks.
+fn chunk_len(len_max: u64) -> usize {
+    let len = (len_max as usize).div_ceil(CHUNKS_MAX);
+    len.next_multiple_of(1 << 20).max(CHUNK_LEN)
 }
 
 /// An object that is being written. Clones write to the same object. Writing blocks, and must not
@@ -35,6 +35,7 @@ struct State {
     location: Path,
     runtime: Handle,
     chunk: Vec<u8>,
+    chunk_len: usize,
     chunks_sent: usize,
     /// Started with the first full chunk. A smaller object takes a single request.
     multipart: Option<Box<dyn MultipartUpload>>,
@@ -42,13 +43,15 @@ struct State {
 }
 
 impl Upload {
-    /// Must be called within a runtime, which then sends the requests.
-    pub fn new(store: Arc<dyn ObjectStore>, location: Path) -> Upload {
+    /// Must be called within a runtime, which then sends the requests. The object may grow to at
+    /// least `len_max` bytes.
+    pub fn new(store: Arc<dyn ObjectStore>, location: Path, len_max: u64) -> Upload {
         Upload(Arc::new(Mutex::new(State {
             store,
             location,
             runtime: Handle::current(),
             chunk: Vec::new(),
+            chunk_len: chunk_len(len_max),
             chunks_sent: 0,
             multipart: None,
             in_flight: None,
@@ -90,6 +93,14 @@ impl State {
     }
 
     fn send_chunk(&mut self) -> io::Result<()> {
+        if self.chunks_sent == CHUNKS_MAX {
+            return Err(io::Error::other(format!(
+                "the backup exceeds {CHUNKS_MAX} parts of {} MiB, far more than the node's data; \
+                 retry after the store has been compacted",
+                self.chunk_len >> 20
+            )));
+        }
+
         self.wait_for_chunk()?;
         let mut multipart = match self.multipart.take() {
             Some(multipart) => multipart,
@@ -149,10 +160,10 @@ impl Write for Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.0.lock();
         // A full chunk waits for more bytes, so that the last chunk is never empty.
-        if !bytes.is_empty() && state.chunk.len() == chunk_len(state.chunks_sent) {
+        if !bytes.is_empty() && state.chunk.len() == state.chunk_len {
             state.send_chunk()?;
         }
-        let room = chunk_len(state.chunks_sent) - state.chunk.len();
+        let room = state.chunk_len - state.chunk.len();
         let taken = bytes.len().min(room);
         state.chunk.reserve_exact(room);
         state.chunk.extend_from_slice(&bytes[..taken]);
@@ -171,16 +182,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ten_thousand_chunks_hold_a_terabyte() {
-        assert_eq!(chunk_len(EQUAL_CHUNKS - 1), CHUNK_LEN);
-        assert!((0..10_000).map(chunk_len).sum::<usize>() > 1_000_000_000_000);
+    fn the_chunk_size_grows_only_when_the_count_requires_it() {
+        assert_eq!(chunk_len(0), CHUNK_LEN);
+        assert_eq!(chunk_len(64 << 30), CHUNK_LEN);
+        for len in [256 << 30, 384 << 30, 1 << 40] {
+            assert!(len as usize <= chunk_len(len) * CHUNKS_MAX);
+        }
     }
 
     #[tokio::test]
     async fn an_object_appears_whole_and_only_when_finished() {
         for len in [0, 1, CHUNK_LEN, CHUNK_LEN + 1, 2 * CHUNK_LEN] {
             let (store, location) = (Arc::new(InMemory::new()), Path::from("object"));
-            let upload = Upload::new(store.clone(), location.clone());
+            let upload = Upload::new(store.clone(), location.clone(), 0);
             let mut content = b"0123456".repeat(len / 7 + 1);
             content.truncate(len);
             let (mut writer, bytes) = (upload.clone(), content.clone());

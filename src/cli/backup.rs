@@ -15,7 +15,6 @@ use pontoon_admin_client::grpc::{self, Client};
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
-use pontoon_backup::scratch::MEMORY;
 use pontoon_backup::{self as backup, Repository};
 use pontoon_common::clock::Clock;
 use pontoon_common::input::{self, Moment, Zone};
@@ -207,9 +206,10 @@ struct VerifyArgs {
     /// Manifest number of the backup [default: the newest full backup]
     #[arg(long, value_name = "N")]
     number: Option<u64>,
-    /// Directory for the temporary, unencrypted copy; use memory or an encrypted disk
-    #[arg(long, value_name = "DIR", default_value = MEMORY)]
-    scratch: PathBuf,
+    /// Directory for encrypted temporary files, about as large as the backup [default: $TMPDIR or
+    /// /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -373,7 +373,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 scratch,
             } = args;
             let vault = place.vault(of.service, false).await?;
-            eprintln!("backup: restoring the full backup to verify it");
+            let scratch = scratch.unwrap_or_else(backup::spool::default_dir);
+            eprintln!("backup: reading the full backup to verify it");
             let (base, keys) =
                 pontoon_node::verify::verify(&vault, of.seen, number, &scratch).await?;
             let (number, index) = (base.number, base.part.last.index);

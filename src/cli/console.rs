@@ -81,10 +81,10 @@ pub struct Args {
     /// first start]
     #[arg(long, value_name = "FILE", env = "PONTOON_MASTER_KEY")]
     master_key: Option<PathBuf>,
-    /// Directory where backups are unpacked, unencrypted, for verification; keep it in memory or on
-    /// an encrypted disk
-    #[arg(long, value_name = "DIR", default_value = MEMORY, env = "PONTOON_SCRATCH")]
-    scratch: PathBuf,
+    /// Directory for temporary files; keep it in memory or on an encrypted disk [default: /dev/shm,
+    /// and DIR for the encrypted files that verify a backup]
+    #[arg(long, value_name = "DIR", env = "PONTOON_SCRATCH")]
+    scratch: Option<PathBuf>,
     /// URL that receives events such as failovers, replacements and problems as JSON POST requests
     /// (repeatable)
     #[arg(
@@ -321,18 +321,21 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let archive = args
         .backup_store
         .unwrap_or_else(|| dir.join("archive").display().to_string());
-    let shared = std::path::absolute(args.scratch)?;
+    let shared = std::path::absolute(args.scratch.as_deref().unwrap_or(MEMORY.as_ref()))?;
     let name = xxhash_rust::xxh3::xxh3_64(dir.as_os_str().as_bytes());
     let scratch = scratch::home(&shared, &format!("{name:016x}")).with_context(|| {
         format!(
-            "cannot use {} to verify backups; set --scratch to a directory in memory or on an \
+            "cannot use {} for temporary files; set --scratch to a directory in memory or on an \
              encrypted disk",
             shared.display()
         )
     })?;
     // Where bases were unpacked before, on this disk: a console that was killed may have left some.
     let _ = std::fs::remove_dir_all(dir.join("scratch"));
-    let archives = Archives::open(archive, key, scratch.clone())?;
+    let mut archives = Archives::open(archive, key, scratch.clone())?;
+    if args.scratch.is_none() {
+        pontoon_console::backups::verify_in(&mut archives, dir.clone());
+    }
     let ended = pontoon_term::runtime(2)?.block_on(async {
         let _renewal = files::watch(&certificate, RELOAD_INTERVAL);
         let own = dir.clone();

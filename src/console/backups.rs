@@ -12,7 +12,7 @@ mod target;
 mod window;
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,11 +23,12 @@ use utoipa::ToSchema;
 
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Coverage, Kind, Manifest};
-use pontoon_backup::schedule::{VERIFY_TIMEOUT, ranked_sources};
+use pontoon_backup::schedule::ranked_sources;
+use pontoon_backup::stall::stalled;
 use pontoon_backup::{self as backup, ManifestCache, Repository};
 use pontoon_common::time::stamp;
 use pontoon_control::model::{DesiredState, Node, RecoveryOption, Service};
-use pontoon_supervisor::self_exec::ours;
+use pontoon_supervisor::self_exec::watched;
 
 use super::db::ARCHIVED;
 use super::provider::{Deployment, DiscoveredService, RestoreRequest, RestoreTo};
@@ -86,8 +87,10 @@ pub struct Archives {
     url: String,
     key_file: PathBuf,
     key: MasterKey,
-    /// Where proofs are made.
+    /// Holds the unencrypted copy of the console's database while it is archived.
     scratch: PathBuf,
+    /// Holds the encrypted temporary files of verifications.
+    verify_dir: PathBuf,
     /// Tells the parts that this process writes from those of consoles before it.
     run: u32,
 }
@@ -113,10 +116,16 @@ impl Archives {
             url,
             key_file,
             key,
+            verify_dir: scratch.clone(),
             scratch,
             run: rand::random(),
         })
     }
+}
+
+/// Makes verifications use `dir` instead of the scratch directory, which may be in memory.
+pub fn verify_in(archives: &mut Archives, dir: PathBuf) {
+    archives.verify_dir = dir;
 }
 
 /// One file in a service's archive: a full backup or a range of the log.
@@ -597,7 +606,8 @@ impl Console {
             index: u64,
             keys: u64,
         }
-        let said = proven(args, &self.archives.scratch).await?;
+        args.push(format!("--scratch={}", self.archives.verify_dir.display()));
+        let said = watched(&args, stalled).await?;
         let proof: Proof =
             serde_json::from_slice(&said).context("invalid output from the backup verification")?;
         let text = format!(
@@ -657,16 +667,6 @@ fn ensure_on(service: &Service) -> Result<(), Error> {
 fn ranked(nodes: &[Node]) -> Vec<u64> {
     let reachable = nodes.iter().filter(|n| n.answers);
     ranked_sources(reachable.map(|n| (n.id, n.role.as_str(), n.lag)))
-}
-
-/// What a proof says that works in a folder of its own below `scratch`. Nothing stays there: one that was killed, for want of memory say,
-/// leaves what it had unpacked, and that is in memory.
-async fn proven(mut args: Vec<String>, scratch: &Path) -> anyhow::Result<Vec<u8>> {
-    let own = scratch.join("proof");
-    args.push(format!("--scratch={}", own.display()));
-    let said = ours(&args, VERIFY_TIMEOUT).await;
-    let _ = tokio::fs::remove_dir_all(&own).await;
-    said
 }
 
 fn failed(error: backup::Error) -> Error {
@@ -785,16 +785,5 @@ mod tests {
         assert_eq!(ranked(&nodes), [3, 1, 2]);
         nodes.truncate(1);
         assert_eq!(ranked(&nodes), [1]);
-    }
-
-    #[tokio::test]
-    async fn what_a_proof_left_that_was_killed_is_gone() {
-        let dir = tempfile::tempdir().unwrap();
-        let left = dir.path().join("proof/.tmp1/base");
-        std::fs::create_dir_all(&left).unwrap();
-        // This program is not the one that proves, and ends at once.
-        let said = proven(vec!["--no-such-flag".into()], dir.path()).await;
-        assert!(said.is_err());
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

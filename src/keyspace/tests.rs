@@ -372,6 +372,11 @@ fn digests_undos_followers_and_loads_agree() {
                 continue;
             }
             rows.write(fx.rows);
+            assert_eq!(
+                crate::row_digest::of_rows(&rows.0),
+                Some((leader.digest(), leader.len() as u64)),
+                "seed {seed}: the digest of the rows"
+            );
             let mut fx = Effects::default();
             for m in Reader::new(log.bytes()) {
                 follower

@@ -1,18 +1,17 @@
 //! Builds a node's data directory from an archive: the newest full backup before the target, then
 //! the log up to the target.
 //!
-//! Every backup file is checked against its manifest before it is decrypted. The directory is
-//! marked as a node's only as the last step.
+//! Backup files are authenticated and applied as they arrive. The directory is marked as a node's
+//! only as the last step, after each file has been checked against its manifest.
 
-use std::fs::File;
-use std::io::{BufReader, Read};
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use pontoon_backup::key::DataKey;
+use pontoon_backup::download::read_part;
 use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement};
-use pontoon_backup::{Error, Repository, format, object, time_of};
+use pontoon_backup::{Error, Repository, format, time_of};
 use pontoon_common::time::stamp;
 use pontoon_raft::force_recover::{bootstrap_with_rules, shift_after};
 use pontoon_raft::types::{Member, NodeId};
@@ -47,11 +46,15 @@ impl Target {
 
 /// Bytes of parts, as stored, for which one entry shifts the keys' expiry: what one changes is in memory at once.
 const SHIFT_LEN: u64 = 4 * 1024 * 1024;
-/// Such entries, at most.
+/// The least and the most such entries. A small backup may hold much data that compresses well.
+const SHIFTS_MIN: u64 = 16;
 const SHIFTS_MAX: u64 = 256;
 
-/// Decrypted entries that wait to be applied. Beyond: decryption waits.
-const ENTRIES_QUEUED_MAX: usize = 64;
+/// Bytes of entries that are passed on together. One batch waits while another is applied.
+const BATCH_LEN: usize = 256 * 1024;
+
+/// Log entries on their way to the state machine. An error ends the restore.
+type Batch = Vec<anyhow::Result<Entry>>;
 
 /// What was restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,23 +127,24 @@ async fn attempt(
     std::fs::create_dir_all(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
     let scratch =
         tempfile::tempdir_in(data_dir).map_err(|e| Error::Io(data_dir.display().to_string(), e))?;
-    let sealed = scratch.path().join("sealed");
     let unpacked = scratch.path().join("base");
 
-    unpack(vault, base, chain, &sealed, &unpacked).await?;
+    let to = unpacked.clone();
+    let unpack = move |backup: &mut dyn Read| format::unpack(backup, &to);
+    read_part(vault, &base.part, chain, unpack).await?;
 
     // Entries are applied on another thread as they are decrypted.
     let at = Id {
         term: base.part.last.term,
         index: base.part.last.index,
     };
-    let (out, entries) = sync_channel::<anyhow::Result<Entry>>(ENTRIES_QUEUED_MAX);
+    let (out, entries) = sync_channel::<Batch>(1);
     let (dir, cluster, rules) = (data_dir.to_path_buf(), cluster.to_string(), rules.clone());
     let making = tokio::task::spawn_blocking(move || {
         bootstrap_with_rules(
             &dir,
             (&unpacked, at),
-            entries.into_iter(),
+            entries.into_iter().flatten(),
             node,
             &cluster,
             &rules,
@@ -153,13 +157,13 @@ async fn attempt(
         base: at.index,
         shifted_ms: None,
     };
-    let replayed = replay(vault, chain, target, &sealed, begun, &out).await;
+    let replayed = replay(vault, chain, target, begun, &out).await;
     let (mut last, read) = match replayed {
         Ok(replayed) => replayed,
         Err(error) => {
             // Whoever writes the log hears of it, and marks nothing as a node.
             let why = anyhow::anyhow!("{error}");
-            let told = tokio::task::spawn_blocking(move || out.send(Err(why)).is_ok()).await;
+            let told = tokio::task::spawn_blocking(move || out.send(vec![Err(why)]).is_ok()).await;
             return Err(match (told, making.await) {
                 // It had failed before, on a full disk say: all else came of that.
                 (Ok(false), Ok(Err(cause))) => Error::Content(format!("{cause:#}")),
@@ -211,15 +215,14 @@ fn newest_base(chain: &[Manifest], target: Target) -> Result<&Manifest, Error> {
     }
 }
 
-/// Gives the log behind `last` to `out`, up to the target, by way of the file `sealed`. Says what is restored then, and how long the parts
+/// Gives the log behind `last` to `out`, up to the target. Says what is restored then, and how long the parts
 /// were, bytes.
 async fn replay(
     vault: &Repository,
     chain: &[Manifest],
     target: Target,
-    sealed: &Path,
     mut last: Restored,
-    out: &SyncSender<anyhow::Result<Entry>>,
+    out: &SyncSender<Batch>,
 ) -> Result<(Restored, u64), Error> {
     let (mut read, mut stopped) = (0, false);
     for log in logs_after(chain, last.index) {
@@ -233,13 +236,9 @@ async fn replay(
             break;
         }
         read += log.part.len;
-        vault.fetch(&log.part, chain, sealed).await?;
-        let (key, name, from) = (vault.key.clone(), log.part.name.clone(), sealed.to_owned());
-        let (out, so_far) = (out.clone(), last);
-        let reading = tokio::task::spawn_blocking(move || {
-            replay_part((&key, &name, &from), target, so_far, &out)
-        });
-        (last, stopped) = reading.await.map_err(|e| Error::Content(e.to_string()))??;
+        let out = out.clone();
+        let apply = move |part: &mut dyn Read| replay_part(part, target, last, &out);
+        (last, stopped) = read_part(vault, &log.part, chain, apply).await?;
         if stopped {
             break;
         }
@@ -265,109 +264,64 @@ async fn replay(
 
 /// The same for one part. Says what is restored then, and whether it has more than the target.
 fn replay_part(
-    (key, name, sealed): (&DataKey, &str, &Path),
+    part: &mut dyn Read,
     target: Target,
     mut last: Restored,
-    out: &SyncSender<anyhow::Result<Entry>>,
-) -> Result<(Restored, bool), Error> {
+    out: &SyncSender<Batch>,
+) -> io::Result<(Restored, bool)> {
+    let send = |batch| {
+        out.send(batch)
+            .map_err(|_| io::Error::other("the log cannot be applied"))
+    };
+    let mut batch = Batch::new();
+    let mut batch_len = 0;
     let mut stopped = false;
-    let io = |e| Error::Io(name.to_string(), e);
-    opened(key, name, sealed, |part| {
-        while let Some(entry) = format::read_entry(part).map_err(io)? {
-            let time = time_of(&entry).map_err(|e| Error::Content(e.to_string()))?;
-            let time = time.unwrap_or(last.time_ms);
-            if target.is_before(entry.id.index, time) {
-                // The rest is read, so that all of the part is authenticated.
-                std::io::copy(part, &mut std::io::sink()).map_err(io)?;
-                stopped = true;
-                break;
-            }
-            // A standby's base may end within a part.
-            if entry.id.index <= last.index {
-                continue;
-            }
-            (last.index, last.term, last.time_ms) = (entry.id.index, entry.id.term, time);
-            if out.send(Ok(entry)).is_err() {
-                break;
-            }
+
+    while let Some(entry) = format::read_entry(part)? {
+        let time = time_of(&entry).map_err(io::Error::other)?;
+        let time = time.unwrap_or(last.time_ms);
+        if target.is_before(entry.id.index, time) {
+            // The rest is read, so that all of the part is authenticated.
+            io::copy(part, &mut io::sink())?;
+            stopped = true;
+            break;
         }
-        Ok(())
-    })?;
+        // A standby's base may end within a part.
+        if entry.id.index <= last.index {
+            continue;
+        }
+
+        last.index = entry.id.index;
+        last.term = entry.id.term;
+        last.time_ms = time;
+        batch_len += size_of::<Entry>() + entry.body.len();
+        batch.push(Ok(entry));
+        if batch_len >= BATCH_LEN {
+            send(std::mem::take(&mut batch))?;
+            batch_len = 0;
+        }
+    }
+
+    send(batch)?;
     Ok((last, stopped))
 }
 
 /// Ends the log with entries by which keys expire later, by as much as its last one is ago: so many milliseconds. `stored`: the bytes of
 /// the parts that were restored.
-async fn shift(
-    last: &Restored,
-    stored: u64,
-    out: SyncSender<anyhow::Result<Entry>>,
-) -> Result<u64, Error> {
+async fn shift(last: &Restored, stored: u64, out: SyncSender<Batch>) -> Result<u64, Error> {
     let by_ms = pontoon_backup::now_ms().saturating_sub(last.time_ms);
     let mut end = Id {
         term: last.term,
         index: last.index,
     };
-    let of = (stored / SHIFT_LEN).clamp(1, SHIFTS_MAX);
+    let of = (stored / SHIFT_LEN).clamp(SHIFTS_MIN, SHIFTS_MAX);
     let shifts = (0..of).map(move |slice| {
         let entry = shift_after(end, by_ms, (slice, of));
         end = entry.id;
         entry
     });
     // Where nobody takes them the log failed, and its writer says so.
-    let sent = tokio::task::spawn_blocking(move || {
-        for entry in shifts {
-            if out.send(Ok(entry)).is_err() {
-                break;
-            }
-        }
-    });
+    let sent = tokio::task::spawn_blocking(move || out.send(shifts.map(Ok).collect()).is_ok());
     sent.await.map_err(|e| Error::Content(e.to_string()))?;
     Ok(by_ms)
-}
-
-/// Brings the checkpoint of a base into the folder `to`, by way of the file `sealed`.
-pub(super) async fn unpack(
-    vault: &Repository,
-    base: &Manifest,
-    chain: &[Manifest],
-    sealed: &Path,
-    to: &Path,
-) -> Result<(), Error> {
-    vault.fetch(&base.part, chain, sealed).await?;
-    let (key, name) = (vault.key.clone(), base.part.name.clone());
-    let (from, to) = (sealed.to_path_buf(), to.to_path_buf());
-    let done = tokio::task::spawn_blocking(move || {
-        opened(&key, &name, &from, |plain| {
-            format::unpack(&mut *plain, &to).map_err(|e| Error::Io(name.clone(), e))
-        })?;
-        std::fs::remove_file(&from).map_err(|e| Error::Io(from.display().to_string(), e))
-    });
-    done.await.map_err(|e| Error::Content(e.to_string()))?
-}
-
-/// Opens a sealed part and gives its plain content to `take`, which reads all of it.
-fn opened(
-    key: &DataKey,
-    name: &str,
-    sealed: &Path,
-    take: impl FnOnce(&mut dyn Read) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let io = |e| Error::Io(name.to_string(), e);
-    let (mut plain, out) = std::io::pipe().map_err(io)?;
-    let from = BufReader::new(File::open(sealed).map_err(io)?);
-    std::thread::scope(|scope| {
-        let opening = scope.spawn(move || object::open(key, name, from, out));
-        let taken = take(&mut plain);
-        // Where nothing is read any more the other side fails to write, which is not the cause.
-        drop(plain);
-        let opened = opening
-            .join()
-            .unwrap_or_else(|_| Err(Error::Content(format!("cannot decrypt {name}"))));
-        match (opened, taken) {
-            (Err(error @ (Error::Tampered(_) | Error::Truncated(_))), _) => Err(error),
-            (_, Err(error)) => Err(error),
-            (opened, Ok(())) => opened,
-        }
-    })
 }

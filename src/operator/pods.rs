@@ -24,6 +24,8 @@ pub const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
 pub const MEMORY: &str = "pontoon.dev/memory-mib";
 /// A witness holds no data.
 const WITNESS_MEMORY_MIB: u64 = 256;
+/// What a verification requests. It may use up to a node's memory, which only huge elements need.
+const VERIFY_MEMORY_MIB: u64 = 512;
 /// The user and group of the image.
 const USER: u32 = 10001;
 
@@ -124,9 +126,25 @@ fn set_launch(pod: &mut Value, launch: Value) {
     push(&mut pod["containers"][0]["env"], variable);
 }
 
-/// The pod that verifies the newest full backup in `source`.
-pub fn verification(options: &Options, cache: &Cache, name: &str, source: &ArchiveSource) -> Pod {
+/// The pod that verifies the newest full backup in `source`, which has `backup_len` bytes.
+pub fn verification(
+    options: &Options,
+    cache: &Cache,
+    name: &str,
+    source: &ArchiveSource,
+    backup_len: u64,
+) -> Pod {
     let mut spec = base(options, cache, "verify", size(cache).memory_mib);
+
+    let requests = &mut spec["containers"][0]["resources"]["requests"];
+    // The temporary files hold the backup, and the names of its collections a second time.
+    requests["ephemeral-storage"] = json!(format!("{}Mi", (backup_len >> 20) * 2 + 64));
+    // Another release may load the whole backup into memory.
+    if cache.spec.version.iter().all(|tag| *tag == options.tag) {
+        let memory_mib = VERIFY_MEMORY_MIB.min(size(cache).memory_mib);
+        requests["memory"] = json!(format!("{memory_mib}Mi"));
+    }
+
     mount_archive(&mut spec, source);
     set_launch(&mut spec, json!(source));
     spec["restartPolicy"] = json!("Never");

@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Context as _, anyhow, bail};
 
 use pontoon_backup::key::MasterKey;
+use pontoon_backup::stall::stalled;
 use pontoon_backup::{Error, MASTER_KEY, Repository, StoreCredentials};
 use pontoon_kube::launch::{ArchiveSource, Verified, path};
 
@@ -33,6 +34,7 @@ pub fn verify() -> anyhow::Result<()> {
     let verified = runtime.block_on(async {
         tokio::select! {
             verified = verification => verified.map_err(|error| anyhow!(error.redacted())),
+            why = stalled(std::process::id()) => bail!("the verification {why}"),
             _ = pontoon_term::shutdown_signal() => bail!("the verification was interrupted"),
         }
     });

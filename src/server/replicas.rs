@@ -11,8 +11,8 @@
 
 mod dump;
 mod full_sync;
+mod key_file;
 mod link;
-mod owners;
 mod pace;
 mod replica;
 mod scratch;

@@ -22,6 +22,7 @@ mod position;
 mod reader;
 mod reserve;
 mod rocks;
+pub mod sst;
 mod tasks;
 mod write_buffer;
 mod writer;

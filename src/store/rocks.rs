@@ -41,9 +41,9 @@ pub const FORMAT: u8 = 1;
 /// release cannot read, and SST files travel between releases in snapshots and backups.
 const SST_FORMAT_VERSION: i32 = 7;
 /// The row that holds [`FORMAT`].
-const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
+pub const FORMAT_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'f'];
 /// The row that holds the position.
-const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
+pub const POSITION_ROW: [u8; 2] = [pontoon_common::write_batch::RESERVED, b'p'];
 /// The first key that can be a caller's.
 pub const FIRST_ROW: [u8; 1] = [pontoon_common::write_batch::RESERVED + 1];
 

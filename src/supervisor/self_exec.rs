@@ -85,7 +85,7 @@ pub fn is_replaced(exe: &Path) -> bool {
 /// # Errors
 /// An [`Error`] when the command fails, has a negative result or times out.
 pub async fn ours(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
-    run(args, timeout, &[0]).await
+    run(args, &[0], |operation, _| time_out(operation, timeout)).await
 }
 
 /// Like [`ours`], but a negative result (exit code 3) is not an error.
@@ -93,7 +93,29 @@ pub async fn ours(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>>
 /// # Errors
 /// An [`Error`] when the command fails or times out.
 pub async fn asked(args: &[String], timeout: Duration) -> anyhow::Result<Vec<u8>> {
-    run(args, timeout, &[0, NEGATIVE]).await
+    run(args, &[0, NEGATIVE], |operation, _| {
+        time_out(operation, timeout)
+    })
+    .await
+}
+
+/// Like [`ours`], without a fixed timeout. `watchdog` gets the child's process ID, and returns the
+/// reason to kill it.
+pub async fn watched<F: Future<Output = String>>(
+    args: &[String],
+    watchdog: fn(u32) -> F,
+) -> anyhow::Result<Vec<u8>> {
+    let abort = |operation, pid| async move {
+        let why = watchdog(pid).await;
+        anyhow::anyhow!("{operation} {why}")
+    };
+    run(args, &[0], abort).await
+}
+
+async fn time_out(operation: String, timeout: Duration) -> anyhow::Error {
+    tokio::time::sleep(timeout).await;
+    let seconds = timeout.as_secs();
+    Error::TimedOut { operation, seconds }.into()
 }
 
 /// A command for this binary that sends reports to its piped standard output.
@@ -104,17 +126,26 @@ pub(crate) fn command() -> anyhow::Result<Command> {
     Ok(command)
 }
 
-async fn run(args: &[String], timeout: Duration, accepted: &[i32]) -> anyhow::Result<Vec<u8>> {
+async fn run<F: Future<Output = anyhow::Error>>(
+    args: &[String],
+    accepted: &[i32],
+    abort: impl FnOnce(String, u32) -> F,
+) -> anyhow::Result<Vec<u8>> {
     // Only the subcommand is named: flags may contain credentials.
     let words = args.iter().take(2).take_while(|arg| !arg.starts_with('-'));
     let words: Vec<&str> = words.map(String::as_str).collect();
     let operation = format!("`pontoon {}`", words.join(" "));
-    let output = command()?.args(args).kill_on_drop(true).output();
-    let Ok(output) = tokio::time::timeout(timeout, output).await else {
-        let seconds = timeout.as_secs();
-        return Err(Error::TimedOut { operation, seconds }.into());
+    let context = || format!("cannot run {operation}");
+
+    let mut command = command()?;
+    command.args(args).stderr(Stdio::piped()).kill_on_drop(true);
+    let child = command.spawn().with_context(context)?;
+    let aborted = abort(operation.clone(), child.id().unwrap_or_default());
+    let output = tokio::select! {
+        output = child.wait_with_output() => output.with_context(context)?,
+        error = aborted => return Err(error),
     };
-    let output = output.with_context(|| format!("cannot run {operation}"))?;
+
     if output.status.code().is_some_and(|c| accepted.contains(&c)) {
         return Ok(output.stdout);
     }

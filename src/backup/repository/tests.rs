@@ -18,7 +18,7 @@ async fn add_base(vault: &Repository) -> String {
         len: 0,
         sha256: String::new(),
     };
-    let added = vault.add(vault.draft(&base.name).unwrap(), base).await;
+    let added = vault.add(vault.draft(&base.name, 0).unwrap(), base).await;
     added.unwrap().part.name
 }
 
@@ -35,7 +35,7 @@ async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
     let unfinished = |vault: &Repository| {
         let part = archive.join(vault.part_name(8, "log"));
         std::fs::write(&part, b"without a manifest").unwrap();
-        let PendingUpload::Local(draft) = vault.draft("unused").unwrap() else {
+        let PendingUpload::Local(draft) = vault.draft("unused", 0).unwrap() else {
             panic!("the archive is a directory");
         };
         [part, draft.keep().unwrap().1]

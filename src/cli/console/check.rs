@@ -40,12 +40,13 @@ pub fn required(args: &Args) -> anyhow::Result<()> {
     if let Some(path) = &args.log_file {
         of_flag("--log-file", preflight::log_file(path))?;
     }
+    let scratch = args.scratch.as_deref().unwrap_or(super::MEMORY.as_ref());
     ensure!(
-        args.scratch.is_dir() || args.scratch == args.dir,
+        scratch.is_dir() || scratch == args.dir,
         "--scratch {} is not a directory; choose one in memory or on an encrypted disk",
-        args.scratch.display()
+        scratch.display()
     );
-    of_flag("--scratch", preflight::directory(&args.scratch))?;
+    of_flag("--scratch", preflight::directory(scratch))?;
     for (flag, addr) in listeners(args) {
         of_flag(flag, preflight::listen_address(addr))?;
     }

@@ -30,7 +30,7 @@ const REQUESTED: &str = "console.pontoon.dev/restore-after";
 const CONFIRMED: &str = "restore-cluster";
 /// How long a restore in place may wait to be started.
 const START_TIMEOUT_MS: i64 = 10 * 60 * 1000;
-/// How long a fork may take.
+/// How long a fork may report no progress. It reports none while it waits for a volume or loads.
 const FORK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const FORK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -255,8 +255,9 @@ impl Remote {
 
 /// Waits for the outcome of a new cache's `spec.restore`.
 async fn restored(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
-    let started = Instant::now();
-    while started.elapsed() < FORK_TIMEOUT {
+    let mut progress = String::new();
+    let mut progressed = Instant::now();
+    while progressed.elapsed() < FORK_TIMEOUT {
         tokio::time::sleep(FORK_POLL_INTERVAL).await;
         let cache = match cluster.read(id, 0).await {
             Ok(Some(cache)) => cache,
@@ -264,6 +265,11 @@ async fn restored(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
             // The restore continues while the API server is unreachable.
             Err(_) => continue,
         };
+        if cache.status.message.ends_with("MiB read") && cache.status.message != progress {
+            progress.clone_from(&cache.status.message);
+            progressed = Instant::now();
+        }
+
         let Some(report) = &cache.status.restore else {
             continue;
         };
@@ -277,7 +283,7 @@ async fn restored(cluster: &Cluster, id: &str) -> Result<RestorePoint, Error> {
         }
     }
     Err(Error::Conflict(format!(
-        "the restore did not finish within {} hours",
+        "the restore made no progress for {} hours",
         FORK_TIMEOUT.as_secs() / 3600
     )))
 }

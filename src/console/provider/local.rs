@@ -16,12 +16,13 @@ use serde::Deserialize;
 
 use pontoon_admin_client::Address;
 use pontoon_backup::rules::{self, SavedRules};
+use pontoon_backup::stall::stalled;
 use pontoon_common::fs;
 use pontoon_control::model::{Connection, Service};
 use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
-use pontoon_supervisor::self_exec::{asked, ours};
+use pontoon_supervisor::self_exec::{asked, watched};
 use pontoon_supervisor::status_file::{self, StatusFile};
 use pontoon_supervisor::{
     Cluster, Endpoint, Error, Plan, PlanChange, SERVICE_PORTS, SpecOverrides, credentials,
@@ -37,8 +38,8 @@ use crate::{ProviderConfig, catalog};
 const HALF: &str = ".half-";
 /// The file in a service's folder that has what people call it.
 const NAME: &str = "service-name";
-/// How long a restore or a forced recovery may take.
-const RESTORE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// How long reading a survivor's log may take before a forced recovery.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// How long any other operation on a cluster may take.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -277,7 +278,7 @@ impl Provider for Local {
                     .map(|host| format!("--service-host={host}")),
             );
             all.extend_from_slice(args);
-            let said = match ours(&all, RESTORE_TIMEOUT).await {
+            let said = match watched(&all, stalled).await {
                 Ok(said) => said,
                 Err(error) => {
                     // It removes what it made, but not where it was killed.
@@ -305,7 +306,7 @@ impl Provider for Local {
                 format!("--in-place={}", dir.display()),
             ];
             all.extend_from_slice(args);
-            Ok(serde_json::from_slice(&ours(&all, RESTORE_TIMEOUT).await?)?)
+            Ok(serde_json::from_slice(&watched(&all, stalled).await?)?)
         })
     }
 
@@ -335,7 +336,7 @@ impl Provider for Local {
                 format!("--dir={}", self.folder(id).display()),
                 format!("--id={node}"),
             ];
-            let disk: Disk = serde_json::from_slice(&asked(&args, RESTORE_TIMEOUT).await?)?;
+            let disk: Disk = serde_json::from_slice(&asked(&args, INSPECT_TIMEOUT).await?)?;
             let index = disk.last_log.index;
             // A console that was killed in the middle left it alone already.
             let is_alone = disk.voters == [node] && index > last;
@@ -345,7 +346,7 @@ impl Provider for Local {
                  nothing was changed"
             );
             args.push(format!("--confirm={}", disk.confirm));
-            ours(&args, RESTORE_TIMEOUT).await?;
+            watched(&args, stalled).await?;
             Ok(RestorePoint {
                 index,
                 time_ms: disk.time_ms,

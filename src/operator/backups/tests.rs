@@ -385,7 +385,7 @@ fn a_verification_ends_with_its_pod() {
             status: serde_json::from_value(status).unwrap(),
             ..Pod::default()
         };
-        verify::outcome(Some(&pod), Duration::from_secs(minutes * 60))
+        verify::outcome(Some(&pod), Duration::from_secs(minutes * 60), 64 << 30)
     };
     let exited = |exit: Value| {
         let status = json!({ "containerStatuses": [{ "state": { "terminated": exit } }] });
@@ -402,6 +402,7 @@ fn a_verification_ends_with_its_pod() {
     assert_eq!(outcome(pending.clone(), 9), None);
     let stuck = outcome(pending, 10).unwrap().unwrap_err();
     assert!(stuck.ends_with("no memory"), "{stuck}");
-    assert_eq!(outcome(json!({ "phase": "Running" }), 60), None);
+    assert_eq!(outcome(json!({ "phase": "Running" }), 20 * 60), None);
+    assert!(outcome(json!({ "phase": "Running" }), 30 * 60).is_some());
     assert!(outcome(Value::Null, 1).unwrap().is_err());
 }

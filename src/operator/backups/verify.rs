@@ -1,5 +1,5 @@
-//! Verifies a cache's newest full backup in a pod, because loading it takes as much memory as a
-//! node has.
+//! Verifies a cache's newest full backup in a pod, because that takes more CPU and disk than the
+//! operator has.
 //!
 //! Always: a pod's name identifies its backup, so a restarted operator adopts the pod; and a pod is
 //! deleted only after its success has been recorded.
@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const APPEAR_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a pod may stay Pending.
 const START_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The slowest verification that is waited for, in bytes per second.
+const RATE_MIN: u64 = 1 << 20;
 /// The most characters of a pod's message that are reported.
 const MESSAGE_LEN_MAX: usize = 600;
 
@@ -40,6 +42,8 @@ static TURNS: Semaphore = Semaphore::const_new(2);
 /// A full backup that awaits its verification.
 pub struct Unverified {
     source: ArchiveSource,
+    /// Its stored size in bytes.
+    len: u64,
     /// When it started, which identifies it.
     pub started_ms: u64,
 }
@@ -47,7 +51,10 @@ pub struct Unverified {
 impl Unverified {
     pub fn of(record: &Record) -> Option<Unverified> {
         let timeline = record.timelines.last()?;
+        let mut files = timeline.files.iter();
+        let file = files.find(|file| file.number == timeline.base_number);
         Some(Unverified {
+            len: file.map_or(0, |file| file.bytes),
             source: timeline.source.clone(),
             started_ms: timeline.unverified?,
         })
@@ -82,7 +89,7 @@ pub async fn delete_pod(work: &Work, name: &str) -> Result<(), Error> {
 pub async fn verify(work: Work, backup: Unverified) -> Result<(), Error> {
     let _turn = TURNS.acquire().await;
     let name = backup.pod_name(&work.cache);
-    let outcome = run_pod(&work, &name, &backup.source).await;
+    let outcome = run_pod(&work, &name, &backup).await;
     let now = now_ms();
     let finished = |stored: &mut Stored| {
         let record = &mut stored.record;
@@ -106,9 +113,15 @@ pub async fn verify(work: Work, backup: Unverified) -> Result<(), Error> {
     outcome.and(delete_pod(&work, &name).await)
 }
 
-async fn run_pod(work: &Work, name: &str, source: &ArchiveSource) -> Result<Verified, Error> {
+async fn run_pod(work: &Work, name: &str, backup: &Unverified) -> Result<Verified, Error> {
     let api: Api<Pod> = work.ctx.api(&work.cache);
-    let pod = pods::verification(&work.ctx.options, &work.cache, name, source);
+    let pod = pods::verification(
+        &work.ctx.options,
+        &work.cache,
+        name,
+        &backup.source,
+        backup.len,
+    );
     match api.create(&PostParams::default(), &pod).await {
         Err(kube::Error::Api(status)) if status.is_already_exists() => {}
         Err(error) => return Err(Error::api(&format!("create the pod {name}"), &error)),
@@ -119,7 +132,7 @@ async fn run_pod(work: &Work, name: &str, source: &ArchiveSource) -> Result<Veri
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let pod = work.ctx.stores.pods.get(&key);
-        if let Some(outcome) = outcome(pod.as_deref(), started.elapsed()) {
+        if let Some(outcome) = outcome(pod.as_deref(), started.elapsed(), backup.len) {
             let shortened = |text: String| text.chars().take(MESSAGE_LEN_MAX).collect();
             return outcome.map_err(|text| Error::Other(shortened(text)));
         }
@@ -127,7 +140,11 @@ async fn run_pod(work: &Work, name: &str, source: &ArchiveSource) -> Result<Veri
 }
 
 /// The result of a pod that was created `age` ago; `None` while it is at work.
-pub fn outcome(pod: Option<&Pod>, age: Duration) -> Option<Result<Verified, String>> {
+pub fn outcome(
+    pod: Option<&Pod>,
+    age: Duration,
+    backup_len: u64,
+) -> Option<Result<Verified, String>> {
     let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else {
         return (age >= APPEAR_TIMEOUT).then(|| Err("the pod was deleted".into()));
     };
@@ -149,11 +166,14 @@ pub fn outcome(pod: Option<&Pod>, age: Duration) -> Option<Result<Verified, Stri
     let why = status.message.clone().or(waiting);
     let why = why.or_else(|| conditions.find_map(|condition| condition.message.clone()));
     let why = why.unwrap_or_else(|| "no reason was given".into());
+
+    // A pod exits when it stops making progress. This limit is for one whose machine is lost.
+    let age_max = VERIFY_TIMEOUT + Duration::from_secs(backup_len / RATE_MIN);
     match status.phase.as_deref() {
         Some("Failed") => Some(Err(format!("the pod failed: {why}"))),
         Some("Pending") if age >= START_TIMEOUT => {
             Some(Err(format!("the pod did not start: {why}")))
         }
-        _ => (age >= VERIFY_TIMEOUT).then(|| Err("the pod timed out".into())),
+        _ => (age >= age_max).then(|| Err("the pod timed out".into())),
     }
 }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use pontoon_keyspace::deltas::{self, DELTA, Overlay};
+use pontoon_keyspace::owners::{Owner, Owners, generation_of};
 use pontoon_keyspace::rdb::hash::ExpiringForm;
 use pontoon_keyspace::rdb::output::{put_len, put_plain, put_string};
 use pontoon_keyspace::rdb::{Dialect, Writer, kind, stream};
@@ -22,7 +23,7 @@ use pontoon_keyspace::system::Table;
 use pontoon_keyspace::types::stream::Id;
 use pontoon_keyspace::types::{Limits, Stream};
 
-use super::owners::{Owner, Owners};
+use super::key_file::KeyFile;
 use super::replica::Additions;
 use super::scratch::Scratch;
 use super::source::{Checkpoint, Cursor};
@@ -67,7 +68,7 @@ pub(super) struct Dump<'a> {
     databases: BTreeMap<u32, u32>,
     /// The keys of each database, and those among them that expire.
     sizes: BTreeMap<u32, (u64, u64)>,
-    owners: Owners,
+    owners: Owners<KeyFile<'a>>,
     pub additions: Additions,
 }
 
@@ -75,7 +76,7 @@ impl<'a> Dump<'a> {
     /// Reads the keys. At most `sort_limit` bytes of them are sorted in memory.
     pub fn survey(
         checkpoint: &'a dyn Checkpoint,
-        scratch: &Scratch,
+        scratch: &'a Scratch,
         sort_limit: usize,
         out: &mut dyn Output,
     ) -> io::Result<Dump<'a>> {
@@ -83,7 +84,7 @@ impl<'a> Dump<'a> {
             checkpoint,
             databases: BTreeMap::new(),
             sizes: BTreeMap::new(),
-            owners: Owners::new(sort_limit),
+            owners: Owners::new(sort_limit, KeyFile::new(scratch)),
             additions: Additions::default(),
         };
         let mut slots = Scan::of(checkpoint, &[rows::SLOT])?;
@@ -103,7 +104,7 @@ impl<'a> Dump<'a> {
                     row_key: name.to_vec(),
                     row_value: value.to_vec(),
                 };
-                dump.owners.push(owner, scratch)?;
+                dump.owners.push(owner)?;
             }
             out.step()
         })?;
@@ -239,18 +240,6 @@ struct Key<'a> {
     name: &'a [u8],
     expire_at: u64,
     kind: Kind<'a>,
-}
-
-fn generation_of(kind: &Kind<'_>) -> Option<u64> {
-    match *kind {
-        Kind::Str(_) => None,
-        Kind::Long { generation, .. }
-        | Kind::List(generation)
-        | Kind::Set(generation)
-        | Kind::Hash(generation)
-        | Kind::ZSet(generation)
-        | Kind::Stream(generation) => Some(generation),
-    }
 }
 
 fn corrupt() -> io::Error {

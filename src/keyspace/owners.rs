@@ -9,14 +9,12 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
 use pontoon_common::background;
 
-use super::scratch::Scratch;
+use crate::rows::Kind;
 
 /// The memory that a key takes besides its row, in bytes.
 const OWNER_COST: usize = 96;
@@ -24,9 +22,30 @@ const OWNER_COST: usize = 96;
 const READ_LEN_MIN: usize = 512;
 const READ_LEN_MAX: usize = 64 * 1024;
 
+/// The generation of a key's element rows, if it has any.
+pub fn generation_of(kind: &Kind<'_>) -> Option<u64> {
+    match *kind {
+        Kind::Str(_) => None,
+        Kind::Long { generation, .. }
+        | Kind::List(generation)
+        | Kind::Set(generation)
+        | Kind::Hash(generation)
+        | Kind::ZSet(generation)
+        | Kind::Stream(generation) => Some(generation),
+    }
+}
+
+/// A temporary file for the sorted runs. It starts empty.
+pub trait Spill {
+    fn append(&mut self, run: &[u8]) -> io::Result<()>;
+
+    /// Reads one run, with a buffer of about `buffer_len` bytes.
+    fn read(&self, range: Range<u64>, buffer_len: usize) -> Box<dyn BufRead + '_>;
+}
+
 /// A key's row.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Owner {
+pub struct Owner {
     pub generation: u64,
     pub row_key: Vec<u8>,
     pub row_value: Vec<u8>,
@@ -64,41 +83,38 @@ impl Owner {
 }
 
 /// The keys, as they are collected and then read.
-pub(super) struct Owners {
+pub struct Owners<S> {
     /// Bytes that are sorted in memory.
     limit: usize,
     newest: BTreeMap<u64, Owner>,
     newest_bytes: usize,
     /// The runs on disk.
-    file: Option<File>,
+    file: S,
     runs: Vec<Range<u64>>,
     /// The run that stays in memory.
     last_run: Vec<u8>,
 }
 
-impl Owners {
-    pub fn new(limit: usize) -> Owners {
+impl<S: Spill> Owners<S> {
+    pub fn new(limit: usize, file: S) -> Owners<S> {
         Owners {
             limit,
             newest: BTreeMap::new(),
             newest_bytes: 0,
-            file: None,
+            file,
             runs: Vec::new(),
             last_run: Vec::new(),
         }
     }
 
-    pub fn push(&mut self, owner: Owner, scratch: &Scratch) -> io::Result<()> {
+    pub fn push(&mut self, owner: Owner) -> io::Result<()> {
         self.newest_bytes += OWNER_COST + owner.row_key.len() + owner.row_value.len();
         self.newest.insert(owner.generation, owner);
         if self.newest_bytes < self.limit {
             return Ok(());
         }
         let run = self.take_run();
-        let path = scratch.append("keys", &run)?;
-        if self.file.is_none() {
-            self.file = Some(File::open(path)?);
-        }
+        self.file.append(&run)?;
         let start = self.runs.last().map_or(0, |run| run.end);
         self.runs.push(start..start + run.len() as u64);
         Ok(())
@@ -122,12 +138,9 @@ impl Owners {
     /// Calls `visit` for each key, in the order of the generations.
     pub fn each(&self, mut visit: impl FnMut(&Owner) -> io::Result<()>) -> io::Result<()> {
         let mut runs: Vec<Box<dyn BufRead + '_>> = vec![Box::new(&self.last_run[..])];
-        if let Some(file) = &self.file {
-            let len = (self.limit / self.runs.len().max(1)).clamp(READ_LEN_MIN, READ_LEN_MAX);
-            for range in self.runs.iter().cloned() {
-                runs.push(Box::new(BufReader::with_capacity(len, Run { file, range })));
-            }
-        }
+        let len = (self.limit / self.runs.len().max(1)).clamp(READ_LEN_MIN, READ_LEN_MAX);
+        runs.extend(self.runs.iter().map(|run| self.file.read(run.clone(), len)));
+
         let mut heads = BinaryHeap::new();
         for (number, run) in runs.iter_mut().enumerate() {
             heads.extend(Owner::read(run)?.map(|owner| Reverse((owner, number))));
@@ -137,21 +150,5 @@ impl Owners {
             heads.extend(Owner::read(&mut runs[number])?.map(|owner| Reverse((owner, number))));
         }
         Ok(())
-    }
-}
-
-/// The unread part of a run on disk.
-struct Run<'a> {
-    file: &'a File,
-    range: Range<u64>,
-}
-
-impl Read for Run<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let len = (self.range.end - self.range.start).min(buffer.len() as u64) as usize;
-        self.file
-            .read_exact_at(&mut buffer[..len], self.range.start)?;
-        self.range.start += len as u64;
-        Ok(len)
     }
 }

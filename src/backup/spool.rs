@@ -1,0 +1,209 @@
+//! A temporary file for decrypted data, which can be read at any offset.
+//!
+//! Data is appended in pages. Each is compressed, and encrypted with a key that only this value has.
+//!
+//! Invariants: no plain data reaches the file. It has no name, so nothing outlives the process.
+//! Memory holds 16 bytes for each page, and one page for each reader.
+
+use std::cell::RefCell;
+use std::fs::File;
+use std::io::{self, BufRead, Read, Write};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use aes_gcm::aead::Aead;
+use aes_gcm::{Aes256Gcm, KeyInit};
+use zstd::bulk::{Compressor, Decompressor};
+
+use pontoon_common::incremental_sync::IncrementalSyncWriter;
+use pontoon_keyspace::owners::Spill;
+
+use super::scratch::{MEMORY, check_room};
+
+const PAGE_LEN: usize = 64 << 10;
+/// Dirty pages count toward a container's memory, and delay the syncs of nodes on the same disk.
+const SYNC_LEN: u64 = 4 << 20;
+
+/// Where a page starts in the data and in the file.
+#[derive(Clone, Copy, Default)]
+struct Offsets {
+    plain: u64,
+    stored: u64,
+}
+
+pub struct Spool {
+    dir: PathBuf,
+    file: File,
+    writer: IncrementalSyncWriter,
+    cipher: Aes256Gcm,
+    compressor: Compressor<'static>,
+    decompressor: RefCell<Decompressor<'static>>,
+    /// The start of each page, followed by the end of the last.
+    pages: Vec<Offsets>,
+}
+
+/// The first writable directory for temporary files. `/tmp` is often in memory, and a container
+/// with a read-only root may have nothing but shared memory.
+pub fn default_dir() -> PathBuf {
+    let chosen = std::env::var_os("TMPDIR").map(PathBuf::from);
+    let mut dirs = chosen.into_iter().chain(["/var/tmp".into(), "/tmp".into()]);
+    let writable = dirs.find(|dir| tempfile::tempfile_in(dir).is_ok());
+    writable.unwrap_or_else(|| MEMORY.into())
+}
+
+/// The key is used for one file, in which no page is written twice.
+fn nonce(page: usize) -> [u8; 12] {
+    let mut nonce = [0; 12];
+    nonce[..8].copy_from_slice(&(page as u64).to_le_bytes());
+    nonce
+}
+
+impl Spool {
+    /// Creates a spool in `dir`, if that has room for `expected_len` bytes.
+    pub fn create(dir: &Path, expected_len: u64) -> io::Result<Spool> {
+        std::fs::create_dir_all(dir)?;
+        check_room(dir, expected_len)?;
+
+        let file = tempfile::tempfile_in(dir)?;
+        Ok(Spool {
+            dir: dir.to_path_buf(),
+            writer: IncrementalSyncWriter::new(file.try_clone()?, SYNC_LEN),
+            file,
+            cipher: Aes256Gcm::new(&rand::random::<[u8; 32]>().into()),
+            compressor: Compressor::new(1)?,
+            decompressor: RefCell::new(Decompressor::new()?),
+            pages: vec![Offsets::default()],
+        })
+    }
+
+    fn end(&self) -> Offsets {
+        self.pages[self.pages.len() - 1]
+    }
+
+    /// Appends all of `input`, and returns its place.
+    pub fn copy_from(&mut self, mut input: impl Read) -> io::Result<Range<u64>> {
+        let start = self.end().plain;
+        let mut page = Vec::with_capacity(PAGE_LEN);
+        while (&mut input).take(PAGE_LEN as u64).read_to_end(&mut page)? > 0 {
+            self.write_page(&page).map_err(|error| {
+                let text = format!("cannot write to {}: {error}", self.dir.display());
+                io::Error::new(error.kind(), text)
+            })?;
+            page.clear();
+        }
+        Ok(start..self.end().plain)
+    }
+
+    fn write_page(&mut self, plain: &[u8]) -> io::Result<()> {
+        let packed = self.compressor.compress(plain)?;
+        let nonce = nonce(self.pages.len() - 1);
+        let sealed = self.cipher.encrypt(&nonce.into(), &packed[..]);
+        let sealed = sealed.map_err(|_| io::Error::other("encryption failed"))?;
+
+        let start = self.end();
+        self.pages.push(Offsets {
+            plain: start.plain + plain.len() as u64,
+            stored: start.stored + sealed.len() as u64,
+        });
+        self.writer.write_all(&sealed)
+    }
+
+    /// The page that holds the byte at `offset`, positioned there.
+    fn read_page(&self, offset: u64) -> io::Result<io::Cursor<Vec<u8>>> {
+        let number = self.pages.partition_point(|page| page.plain <= offset) - 1;
+        let Some(&[start, end]) = self.pages.get(number..number + 2) else {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        };
+        let mut sealed = vec![0; (end.stored - start.stored) as usize];
+        self.file.read_exact_at(&mut sealed, start.stored)?;
+
+        let Ok(packed) = self.cipher.decrypt(&nonce(number).into(), &sealed[..]) else {
+            return Err(io::Error::other(format!(
+                "a temporary file in {} is corrupt; check that disk",
+                self.dir.display()
+            )));
+        };
+        let mut decompressor = self.decompressor.borrow_mut();
+        let mut page = io::Cursor::new(decompressor.decompress(&packed, PAGE_LEN)?);
+        page.set_position(offset - start.plain);
+        Ok(page)
+    }
+
+    pub fn reader(&self, range: Range<u64>) -> impl BufRead + '_ {
+        let reader = Reader {
+            spool: self,
+            offset: range.start,
+            page: io::Cursor::default(),
+        };
+        reader.take(range.end - range.start)
+    }
+}
+
+impl Spill for Spool {
+    fn append(&mut self, run: &[u8]) -> io::Result<()> {
+        self.copy_from(run).map(drop)
+    }
+
+    fn read(&self, range: Range<u64>, _buffer_len: usize) -> Box<dyn BufRead + '_> {
+        Box::new(self.reader(range))
+    }
+}
+
+struct Reader<'a> {
+    spool: &'a Spool,
+    offset: u64,
+    page: io::Cursor<Vec<u8>>,
+}
+
+impl BufRead for Reader<'_> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.page.fill_buf()?.is_empty() {
+            self.page = self.spool.read_page(self.offset)?;
+        }
+        self.page.fill_buf()
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.page.consume(len);
+        self.offset += len as u64;
+    }
+}
+
+impl Read for Reader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.fill_buf()?.read(buffer)?;
+        self.consume(len);
+        Ok(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_range_is_read_back_and_the_file_is_encrypted() {
+        let dir = tempfile::tempdir().unwrap();
+        // Compression alone would leave random bytes as they are.
+        let plain: Vec<u8> = (0..3 * PAGE_LEN).map(|_| rand::random()).collect();
+        let mut spool = Spool::create(dir.path(), 0).unwrap();
+        assert_eq!(spool.copy_from(&plain[..100]).unwrap(), 0..100);
+        spool.copy_from(&plain[100..]).unwrap();
+
+        for range in [0..0, 0..plain.len(), 99..101, 70_000..140_000] {
+            let mut read = Vec::new();
+            let mut reader = spool.reader(range.start as u64..range.end as u64);
+            reader.read_to_end(&mut read).unwrap();
+            assert!(read == plain[range]);
+        }
+
+        let mut stored = vec![0; spool.end().stored as usize];
+        spool.file.read_exact_at(&mut stored, 0).unwrap();
+        assert!(!stored.windows(16).any(|part| part == &plain[500..516]));
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+
+        spool.file.write_all_at(&[!stored[0]], 0).unwrap();
+        assert!(spool.reader(0..1).fill_buf().is_err());
+    }
+}

@@ -1,0 +1,294 @@
+//! Computes the digest of a data set from the store's rows, without building the data set.
+//!
+//! A key that has element rows is added in a second step, with those rows in order.
+//!
+//! Invariants: the result equals [`Keyspace::digest`] of the loaded rows. Memory grows only with the
+//! number of databases and with the system tables.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::mutation::codec::{get_bytes, get_id, get_u64};
+use crate::rows::{self, Kind};
+use crate::types::Seed;
+use crate::types::stream::{Header, Id};
+use crate::value::STR_ROW_MAX;
+use crate::{Keyspace, digest, streams};
+
+/// The first bytes of the names of a stream's rows, beside those that `streams` exports.
+const STREAM_HEADER: u8 = 0;
+const STREAM_CONSUMER: u8 = 3;
+const STREAM_PENDING: u8 = 4;
+
+/// What became of a row.
+pub enum Added {
+    Done,
+    /// It is a key's row, which needs the elements of this generation; see [`KeyDigest`].
+    NeedsElements(u64),
+}
+
+/// The digest of the rows so far. Its methods return `None` for a malformed row.
+pub struct RowDigest {
+    /// Holds the system tables, and no keys.
+    keyspace: Keyspace,
+    /// The database of each slot that was swapped.
+    databases: BTreeMap<u32, u32>,
+    /// The sum of the keys' digests in each slot.
+    sums: BTreeMap<u32, u128>,
+    keys: u64,
+}
+
+impl Default for RowDigest {
+    fn default() -> RowDigest {
+        RowDigest {
+            keyspace: Keyspace::new(1, Seed::default()),
+            databases: BTreeMap::new(),
+            sums: BTreeMap::new(),
+            keys: 0,
+        }
+    }
+}
+
+impl RowDigest {
+    /// Adds any row but an element's.
+    pub fn add_row(&mut self, row: &[u8], value: &[u8]) -> Option<Added> {
+        match row {
+            [rows::KEY, ..] => {
+                let key = KeyDigest::new(row, value)?;
+                match key.generation() {
+                    Some(generation) => return Some(Added::NeedsElements(generation)),
+                    None => self.add_key(key),
+                }
+            }
+            [rows::SLOT, db @ ..] => {
+                self.databases.insert(number(value)?, number(db)?);
+            }
+            [rows::SYSTEM, table, name @ ..] => {
+                let value = Bytes::copy_from_slice(value);
+                self.keyspace.system.set(*table, name, Some(value));
+            }
+            _ => return None,
+        }
+        Some(Added::Done)
+    }
+
+    /// Adds a key that has received all its elements.
+    pub fn add_key(&mut self, key: KeyDigest<'_>) {
+        let sum = self.sums.entry(key.slot).or_default();
+        *sum = sum.wrapping_add(key.finish());
+        self.keys += 1;
+    }
+
+    /// The digest and the number of keys.
+    pub fn finish(mut self) -> Option<(u128, u64)> {
+        for (slot, sum) in self.sums {
+            let db = self.databases.get(&slot).copied().unwrap_or(slot);
+            self.keyspace.room_for(db).then_some(())?;
+            let total = &mut self.keyspace.dbs[db as usize].digest;
+            *total = total.wrapping_add(sum);
+        }
+        Some((self.keyspace.digest(), self.keys))
+    }
+}
+
+fn number(bytes: &[u8]) -> Option<u32> {
+    bytes.try_into().ok().map(u32::from_be_bytes)
+}
+
+/// The digest of one key. Its methods return `None` for a malformed row.
+pub struct KeyDigest<'a> {
+    slot: u32,
+    name: &'a [u8],
+    expire_at: u64,
+    kind: Kind<'a>,
+    /// The sum of the elements' digests.
+    sum: u64,
+    /// The elements so far, or the bytes of a long string.
+    len: u64,
+    stream: Header,
+}
+
+impl<'a> KeyDigest<'a> {
+    /// Starts with the key's own row.
+    pub fn new(row: &'a [u8], value: &'a [u8]) -> Option<KeyDigest<'a>> {
+        let (slot, name) = row.strip_prefix(&[rows::KEY])?.split_at_checked(4)?;
+        let (expire_at, kind) = rows::read_key(value)?;
+        if let Kind::Long { len, .. } = kind {
+            u32::try_from(len).ok()?;
+        }
+
+        Some(KeyDigest {
+            slot: number(slot)?,
+            name,
+            expire_at,
+            kind,
+            sum: 0,
+            len: 0,
+            stream: Header::default(),
+        })
+    }
+
+    fn generation(&self) -> Option<u64> {
+        crate::owners::generation_of(&self.kind)
+    }
+
+    fn add_term(&mut self, term: u64) {
+        self.sum = self.sum.wrapping_add(term);
+    }
+
+    /// Adds the next row of the key's generation. `name` follows the generation in the row's key.
+    pub fn add_element(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        let term = match self.kind {
+            Kind::Str(_) => return None,
+            Kind::Long { len, .. } => return self.add_string_row(len, name, value),
+            Kind::Stream(_) => return self.add_stream_row(name, value),
+            Kind::List(_) => {
+                digest::list_element(rows::list_position(name.try_into().ok()?), value)
+            }
+            Kind::Set(_) => digest::element(&[name]),
+            Kind::Hash(_) => digest::element(&[name, value]),
+            Kind::ZSet(_) => digest::zset_element(name, f64::from_be_bytes(value.try_into().ok()?)),
+        };
+
+        self.add_term(term);
+        self.len += 1;
+        Some(())
+    }
+
+    /// Adds a row of the key's [`rows::expiry_generation`].
+    pub fn add_field_expiry(&mut self, field: &[u8], value: &[u8]) -> Option<()> {
+        let at = rows::read_field_expiry(value)?;
+        matches!(self.kind, Kind::Hash(_)).then(|| self.add_term(digest::field_expiry(field, at)))
+    }
+
+    /// A chunk's row lacks its trailing zeros, and a chunk of zeros may have no row.
+    fn add_string_row(&mut self, string_len: u64, name: &[u8], value: &[u8]) -> Option<()> {
+        let start = u64::from(number(name)?) * STR_ROW_MAX as u64;
+        if value.len() > STR_ROW_MAX || start + value.len() as u64 > string_len {
+            return None;
+        }
+
+        while self.len < start {
+            self.add_chunk(string_len, &[]);
+        }
+        if start < string_len {
+            self.add_chunk(string_len, value);
+        }
+        Some(())
+    }
+
+    fn add_chunk(&mut self, string_len: u64, stored: &[u8]) {
+        let index = self.len / STR_ROW_MAX as u64;
+        let mut chunk = stored.to_vec();
+        chunk.resize(STR_ROW_MAX.min((string_len - self.len) as usize), 0);
+
+        self.add_term(digest::element(&[&index.to_le_bytes(), &chunk]));
+        self.len += chunk.len() as u64;
+    }
+
+    fn add_stream_row(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
+        let rest = &mut &value[..];
+        match name {
+            [STREAM_HEADER] => {
+                self.stream = Header {
+                    last: get_id(rest).ok()?,
+                    max_deleted: get_id(rest).ok()?,
+                    added: get_u64(rest).ok()?,
+                };
+            }
+            [streams::ENTRY, id_bytes @ ..] => {
+                let id = Id::from_be_bytes(id_bytes.try_into().ok()?);
+                let added = get_u64(rest).ok()?;
+                if id > self.stream.last {
+                    self.stream.last = id;
+                    self.stream.added = added;
+                }
+
+                self.add_term(digest::element(&[&[streams::ENTRY], id_bytes, rest]));
+                self.len += 1;
+            }
+            [streams::GROUP | STREAM_CONSUMER, ..] => {
+                self.add_term(digest::element(&[name, value]));
+            }
+            [STREAM_PENDING, ..] => {
+                let _time = get_u64(rest).ok()?;
+                let _count = get_u64(rest).ok()?;
+                let _consumer = get_bytes(rest).ok()?;
+
+                // A released entry ends with its rank, which counts as 0.
+                let mut counted = value[..value.len() - rest.len()].to_vec();
+                if !rest.is_empty() {
+                    get_u64(rest).ok()?;
+                    counted.push(0);
+                }
+                self.add_term(digest::element(&[name, &counted]));
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Hashes the same bytes as [`digest::key`].
+    fn finish(mut self) -> u128 {
+        let mut bytes = smallvec::SmallVec::<[u8; 512]>::new();
+        bytes.extend_from_slice(&(self.name.len() as u32).to_le_bytes());
+        bytes.extend_from_slice(self.name);
+        bytes.extend_from_slice(&self.expire_at.to_le_bytes());
+
+        let tag = match self.kind {
+            Kind::Str(string) => {
+                bytes.push(0);
+                bytes.extend_from_slice(string);
+                return xxh3_128(&bytes);
+            }
+            Kind::Long { len, .. } => {
+                while self.len < len {
+                    self.add_chunk(len, &[]);
+                }
+                1
+            }
+            Kind::List(_) => 2,
+            Kind::Set(_) => 3,
+            Kind::Hash(_) => 4,
+            Kind::ZSet(_) => 5,
+            Kind::Stream(_) => {
+                let header = self.stream;
+                for number in [header.last, header.max_deleted, header.added.into()] {
+                    bytes.extend_from_slice(&number.to_le_bytes());
+                }
+                6
+            }
+        };
+
+        bytes.push(tag);
+        bytes.extend_from_slice(&self.sum.to_le_bytes());
+        bytes.extend_from_slice(&self.len.to_le_bytes());
+        xxh3_128(&bytes)
+    }
+}
+
+/// The digest and the number of keys of rows in memory.
+#[cfg(test)]
+pub(crate) fn of_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128, u64)> {
+    let elements = |generation| {
+        let [from, to] = [generation, generation + 1].map(|g| rows::element_row(g, &[]));
+        all.range(from..to).map(|(row, value)| (&row[9..], value))
+    };
+
+    let mut digest = RowDigest::default();
+    for (row, value) in all.iter().filter(|(row, _)| row[0] != rows::ELEMENT) {
+        if let Added::NeedsElements(generation) = digest.add_row(row, value)? {
+            let mut key = KeyDigest::new(row, value)?;
+            for (name, value) in elements(generation) {
+                key.add_element(name, value)?;
+            }
+            for (field, value) in elements(rows::expiry_generation(generation)) {
+                key.add_field_expiry(field, value)?;
+            }
+            digest.add_key(key);
+        }
+    }
+    digest.finish()
+}

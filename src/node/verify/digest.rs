@@ -1,0 +1,133 @@
+//! Recomputes the digest of a checkpoint from its rows.
+//!
+//! One pass reads the keys and sorts those with elements by generation. A second pass reads the
+//! elements, which are stored in that order.
+//!
+//! Invariant: every row is read, including those that a load would ignore.
+
+use std::io;
+
+use anyhow::ensure;
+
+use pontoon_backup::spool::Spool;
+use pontoon_keyspace::mutation::version;
+use pontoon_keyspace::owners::{Owner, Owners};
+use pontoon_keyspace::row_digest::{Added, KeyDigest, RowDigest};
+use pontoon_keyspace::rows;
+use pontoon_keyspace::system::Table;
+use pontoon_store::sst::{Checkpoint, Rows};
+
+/// Bytes of keys that are sorted in memory. Beyond: sorted runs go to the spool.
+const SORT_LEN_MAX: usize = 48 << 20;
+const AFTER_ELEMENTS: &[u8] = &[rows::ELEMENT + 1];
+
+fn malformed() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "the store has a malformed row")
+}
+
+/// Returns the digest and the number of keys. Blocks.
+pub fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Result<(u128, u64)> {
+    let position = checkpoint.position()?;
+    ensure!(
+        !position.extra.is_empty(),
+        "the checkpoint is from a witness and has no data"
+    );
+    // The rows of a newer cluster version would look malformed.
+    let version_row = rows::system_row(Table::Vocabulary as u8, version::NAME);
+    if let Some(entry) = checkpoint.get(&version_row)? {
+        version::check(&entry)?;
+    }
+
+    let mut digest = RowDigest::default();
+    let mut owners = Owners::new(SORT_LEN_MAX, spool);
+    add_keys(checkpoint, &mut digest, &mut owners)?;
+    add_elements(checkpoint, &mut digest, &owners)?;
+
+    let (found, keys) = digest.finish().ok_or_else(malformed)?;
+    ensure!(
+        found == position.digest,
+        "the rows have digest {found:032x}, but the store records {:032x}",
+        position.digest
+    );
+    Ok((found, keys))
+}
+
+/// Adds all rows but the elements, and collects the keys that have elements.
+fn add_keys(
+    checkpoint: &Checkpoint<'_>,
+    digest: &mut RowDigest,
+    owners: &mut Owners<Spool>,
+) -> io::Result<()> {
+    if checkpoint
+        .rows(&[], Some(&[rows::ELEMENT]))?
+        .row()
+        .is_some()
+    {
+        return Err(malformed());
+    }
+
+    let mut cursor = checkpoint.rows(AFTER_ELEMENTS, None)?;
+    while let Some((row, value)) = cursor.row() {
+        let added = digest.add_row(row, value).ok_or_else(malformed)?;
+        if let Added::NeedsElements(generation) = added {
+            owners.push(Owner {
+                generation,
+                row_key: row.to_vec(),
+                row_value: value.to_vec(),
+            })?;
+        }
+        cursor.advance()?;
+    }
+
+    owners.finish();
+    Ok(())
+}
+
+fn add_elements(
+    checkpoint: &Checkpoint<'_>,
+    digest: &mut RowDigest,
+    owners: &Owners<Spool>,
+) -> io::Result<()> {
+    let first_time = rows::element_row(rows::expiry_generation(0), &[]);
+    let mut elements = checkpoint.rows(&[rows::ELEMENT], Some(&first_time))?;
+    let mut times = checkpoint.rows(&first_time, Some(AFTER_ELEMENTS))?;
+
+    owners.each(|owner| {
+        let mut key = KeyDigest::new(&owner.row_key, &owner.row_value).ok_or_else(malformed)?;
+        read_generation(&mut elements, owner.generation, |name, value| {
+            key.add_element(name, value)
+        })?;
+        let generation = rows::expiry_generation(owner.generation);
+        read_generation(&mut times, generation, |field, value| {
+            key.add_field_expiry(field, value)
+        })?;
+        digest.add_key(key);
+        Ok(())
+    })?;
+
+    for mut cursor in [elements, times] {
+        read_generation(&mut cursor, u64::MAX, |_, _| Some(()))?;
+    }
+    Ok(())
+}
+
+/// Passes a generation's rows to `add`. Like a load, it ignores earlier rows that no key owns.
+fn read_generation(
+    cursor: &mut Rows<'_>,
+    wanted: u64,
+    mut add: impl FnMut(&[u8], &[u8]) -> Option<()>,
+) -> io::Result<()> {
+    while let Some((row, value)) = cursor.row() {
+        let (generation, name) = row[1..].split_first_chunk().ok_or_else(malformed)?;
+        let generation = u64::from_be_bytes(*generation);
+        if generation > wanted {
+            break;
+        }
+
+        if generation == wanted {
+            add(name, value).ok_or_else(malformed)?;
+        }
+        cursor.advance()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! The temporary file for the keys that a full copy cannot sort in memory.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use pontoon_keyspace::owners::Spill;
+
+use super::scratch::Scratch;
+
+pub(super) struct KeyFile<'a> {
+    scratch: &'a Scratch,
+    /// Created with the first run.
+    file: Option<File>,
+}
+
+impl KeyFile<'_> {
+    pub fn new(scratch: &Scratch) -> KeyFile<'_> {
+        KeyFile {
+            scratch,
+            file: None,
+        }
+    }
+}
+
+impl Spill for KeyFile<'_> {
+    fn append(&mut self, run: &[u8]) -> io::Result<()> {
+        let path = self.scratch.append("keys", run)?;
+        if self.file.is_none() {
+            self.file = Some(File::open(path)?);
+        }
+        Ok(())
+    }
+
+    fn read(&self, range: Range<u64>, buffer_len: usize) -> Box<dyn BufRead + '_> {
+        match &self.file {
+            Some(file) => Box::new(BufReader::with_capacity(buffer_len, Run { file, range })),
+            None => Box::new(io::empty()),
+        }
+    }
+}
+
+/// The unread part of a run on disk.
+struct Run<'a> {
+    file: &'a File,
+    range: Range<u64>,
+}
+
+impl Read for Run<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = (self.range.end - self.range.start).min(buffer.len() as u64) as usize;
+        self.file
+            .read_exact_at(&mut buffer[..len], self.range.start)?;
+        self.range.start += len as u64;
+        Ok(len)
+    }
+}

@@ -1,0 +1,76 @@
+//! Reads the rows of a checkpoint without RocksDB, from files that need not be in a file system.
+//!
+//! Verification keeps a backup's files encrypted, and RocksDB's C API cannot read such files. Only
+//! what `rocks.rs` makes RocksDB write is understood; anything else is an error.
+//!
+//! Invariants: the rows are those that RocksDB returns for the same files. Every block is checked
+//! before it is used. A cursor holds one index block and one data block for each sorted run.
+
+mod encoding;
+mod manifest;
+mod merge;
+mod table;
+
+use std::io::{self, Read};
+use std::ops::Range;
+
+use self::encoding::corrupt;
+use self::manifest::TableFile;
+pub use self::merge::Rows;
+use crate::Position;
+use crate::rocks::{FIRST_ROW, FORMAT, FORMAT_ROW, POSITION_ROW};
+
+/// The files of a checkpoint.
+pub trait Files {
+    /// The length of a file, if it exists.
+    fn size(&self, name: &str) -> Option<u64>;
+
+    /// Reads a range that lies within an existing file.
+    fn read(&self, name: &str, range: Range<u64>) -> Box<dyn Read + '_>;
+}
+
+/// An open checkpoint.
+pub struct Checkpoint<'a> {
+    files: &'a dyn Files,
+    /// The files of a run are in key order, and do not overlap.
+    runs: Vec<Vec<TableFile>>,
+}
+
+impl<'a> Checkpoint<'a> {
+    /// Reads the manifest, and checks that all of its files are present.
+    pub fn open(files: &'a dyn Files) -> io::Result<Checkpoint<'a>> {
+        let runs = manifest::sorted_runs(files)?;
+        for file in runs.iter().flatten() {
+            if files.size(&file.name) != Some(file.size) {
+                return Err(corrupt(format!("{} is missing or truncated", file.name)));
+            }
+        }
+        Ok(Checkpoint { files, runs })
+    }
+
+    /// Checks the store's format, and returns its position.
+    pub fn position(&self) -> io::Result<Position> {
+        if self.get(&FORMAT_ROW)?.as_deref() != Some(&[FORMAT]) {
+            return Err(corrupt(format!("the store does not have format {FORMAT}")));
+        }
+
+        let position = self.get(&POSITION_ROW)?;
+        let position = position.ok_or_else(|| corrupt("the position record is missing"))?;
+        Position::decode(&position).map_err(corrupt)
+    }
+
+    /// The value of one row.
+    pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let next = [key, &[0]].concat();
+        let rows = Rows::open(self.files, &self.runs, key, Some(&next))?;
+        Ok(rows.row().map(|(_, value)| value.to_vec()))
+    }
+
+    /// A cursor over the rows from `from` up to but excluding `to`, without the store's own.
+    pub fn rows(&self, from: &[u8], to: Option<&[u8]>) -> io::Result<Rows<'_>> {
+        Rows::open(self.files, &self.runs, from.max(&FIRST_ROW), to)
+    }
+}
+
+#[cfg(test)]
+mod tests;

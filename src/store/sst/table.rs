@@ -1,0 +1,333 @@
+//! Reads one block-based table file from front to back: its entries, and its deleted ranges.
+//!
+//! RocksDB defines the format in `table/format.cc` and `table/block_based/block_builder.cc`.
+
+use std::io::{self, Read};
+use std::ops::Range;
+
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
+
+use super::Files;
+use super::encoding::{DELETE, InternalKey, PUT, array, bytes, corrupt, fixed32, slice, varint};
+use super::manifest::TableFile;
+
+const FOOTER_LEN: usize = 53;
+/// The checksum type XXH3, and the marker of format versions from 6 on.
+const FOOTER_START: [u8; 5] = [4, 0x3e, 0, 0x7a, 0];
+/// Format version 7, and the magic number of block-based tables.
+const FOOTER_END: &[u8] = b"\x07\0\0\0\xf7\xcf\xf4\x85\xb7\x41\xe2\x88";
+/// A block is followed by its compression type and its checksum.
+const TRAILER_LEN: u64 = 5;
+const UNCOMPRESSED: u8 = 0;
+const LZ4: u8 = 4;
+/// LZ4 cannot expand data by more than this factor.
+const LZ4_RATIO_MAX: u64 = 255;
+
+/// The place of a block, without its trailer.
+#[derive(Clone, Copy, Default)]
+struct Handle {
+    offset: u64,
+    len: u64,
+}
+
+impl Handle {
+    fn parse(input: &mut &[u8]) -> io::Result<Handle> {
+        Ok(Handle {
+            offset: varint(input)?,
+            len: varint(input)?,
+        })
+    }
+
+    /// The offset of the next block.
+    fn end(self) -> u64 {
+        let end = self.offset.saturating_add(self.len);
+        end.saturating_add(TRAILER_LEN)
+    }
+}
+
+/// A block in memory, and a position among its entries.
+#[derive(Default)]
+struct Block {
+    /// The entries, without the restart offsets that follow them.
+    bytes: Vec<u8>,
+    key: Vec<u8>,
+    value: Range<usize>,
+}
+
+impl Block {
+    fn new(mut bytes: Vec<u8>) -> io::Result<Block> {
+        let restarts = fixed32(&mut &bytes[bytes.len().saturating_sub(4)..])?;
+        bytes.truncate(entries_len(bytes.len() as u64, restarts)? as usize);
+        Ok(Block {
+            bytes,
+            ..Block::default()
+        })
+    }
+
+    /// Moves to the next entry. An index's values are handles, whose length is not stored.
+    fn advance(&mut self, is_index: bool) -> io::Result<bool> {
+        let rest = &mut &self.bytes[self.value.end..];
+        if rest.is_empty() {
+            return Ok(false);
+        }
+
+        let shared = varint(rest)?;
+        let unshared = varint(rest)?;
+        let value_len = (!is_index).then(|| varint(rest)).transpose()?;
+        self.key.truncate(shared as usize);
+        self.key.extend_from_slice(slice(rest, unshared)?);
+
+        let start = self.bytes.len() - rest.len();
+        match value_len {
+            Some(len) => _ = slice(rest, len)?,
+            None => _ = Handle::parse(rest)?,
+        }
+        self.value = start..self.bytes.len() - rest.len();
+        Ok(true)
+    }
+
+    fn value(&self) -> &[u8] {
+        &self.bytes[self.value.clone()]
+    }
+}
+
+/// A block ends with the offsets of its restart points and their count.
+fn entries_len(block_len: u64, restarts: u32) -> io::Result<u64> {
+    let len = block_len.checked_sub(4 * (u64::from(restarts) + 1));
+    len.ok_or_else(|| corrupt("unsupported block layout"))
+}
+
+/// An open table file.
+pub struct Table<'a> {
+    files: &'a dyn Files,
+    file: &'a TableFile,
+    /// Makes each checksum depend on the file and on the block's offset.
+    salt: u32,
+    index: Handle,
+    deleted_ranges: Option<Handle>,
+    /// Consecutive blocks share a reader, which is at `offset`.
+    reader: Box<dyn Read + 'a>,
+    offset: u64,
+}
+
+impl<'a> Table<'a> {
+    pub fn open(files: &'a dyn Files, file: &'a TableFile) -> io::Result<Table<'a>> {
+        let footer_at = file.size.saturating_sub(FOOTER_LEN as u64);
+        let mut reader = files.read(&file.name, footer_at..file.size);
+        let mut footer: [u8; FOOTER_LEN] = array(&mut reader)?;
+        if !footer.starts_with(&FOOTER_START) || !footer.ends_with(FOOTER_END) {
+            return Err(corrupt(format!("{}: unsupported format", file.name)));
+        }
+
+        let fields = &mut &footer[FOOTER_START.len()..];
+        let checksum = fixed32(fields)?;
+        let salt = fixed32(fields)?;
+        let directory_len = u64::from(fixed32(fields)?);
+        let mut table = Table {
+            files,
+            file,
+            salt,
+            index: Handle::default(),
+            deleted_ranges: None,
+            reader,
+            offset: file.size,
+        };
+
+        footer[FOOTER_START.len()..][..4].fill(0);
+        let [summed @ .., last] = footer;
+        table.check(footer_at, xxh3_64(&summed), last, checksum)?;
+
+        let mut directory = table.block(Handle {
+            offset: footer_at.saturating_sub(directory_len + TRAILER_LEN),
+            len: directory_len,
+        })?;
+        while directory.advance(false)? {
+            let handle = Handle::parse(&mut directory.value())?;
+            match &directory.key[..] {
+                b"rocksdb.index" => table.index = handle,
+                b"rocksdb.range_del" => table.deleted_ranges = Some(handle),
+                // RocksDB needs the properties to open the file, so they must be intact.
+                _ => _ = table.block(handle)?,
+            }
+        }
+        Ok(table)
+    }
+
+    fn corrupt(&self, what: &str) -> io::Error {
+        corrupt(format!("{}: {what}", self.file.name))
+    }
+
+    /// `hash` covers all bytes but the `last`.
+    fn check(&self, offset: u64, hash: u64, last: u8, stored: u32) -> io::Result<()> {
+        let sum = hash as u32 ^ u32::from(last).wrapping_mul(0x6b90_83d9);
+        let place = self.salt ^ (offset as u32).wrapping_add((offset >> 32) as u32);
+        if sum.wrapping_add(place) != stored {
+            return Err(self.corrupt(&format!("checksum mismatch at offset {offset}")));
+        }
+        Ok(())
+    }
+
+    /// Moves the reader to a block, which the caller then reads with its trailer.
+    fn seek(&mut self, handle: Handle) -> io::Result<()> {
+        let TableFile { name, size, .. } = self.file;
+        if handle.end() > *size {
+            return Err(self.corrupt("a block lies beyond the end"));
+        }
+
+        if self.offset != handle.offset {
+            self.reader = self.files.read(name, handle.offset..*size);
+        }
+        self.offset = handle.end();
+        Ok(())
+    }
+
+    /// Reads and checks a block's trailer, and returns the compression type.
+    fn trailer(&mut self, handle: Handle, hash: u64) -> io::Result<u8> {
+        let [compression] = array(&mut self.reader)?;
+        let stored = fixed32(&mut self.reader)?;
+        self.check(handle.offset, hash, compression, stored)?;
+        Ok(compression)
+    }
+
+    fn block(&mut self, handle: Handle) -> io::Result<Block> {
+        self.seek(handle)?;
+        let mut stored = vec![0; handle.len as usize];
+        self.reader.read_exact(&mut stored)?;
+
+        match self.trailer(handle, xxh3_64(&stored))? {
+            UNCOMPRESSED => Block::new(stored),
+            LZ4 => {
+                let mut packed = &stored[..];
+                let len = varint(&mut packed)?.min(handle.len * LZ4_RATIO_MAX);
+                let mut plain = vec![0; len as usize];
+                match lz4_flex::block::decompress_into(packed, &mut plain) {
+                    Ok(len) if len == plain.len() => Block::new(plain),
+                    _ => Err(self.corrupt("a block cannot be decompressed")),
+                }
+            }
+            other => Err(self.corrupt(&format!("unsupported compression type {other}"))),
+        }
+    }
+
+    pub fn into_entries(mut self) -> io::Result<Entries<'a>> {
+        Ok(Entries {
+            index: self.block(self.index)?,
+            data: Block::default(),
+            table: self,
+            sequence: 0,
+            is_put: false,
+        })
+    }
+
+    /// All ranges of a file are in one block. There may be millions, so it is not loaded: it is
+    /// read once for its checksum, and again for the ranges.
+    pub fn into_deleted_ranges(mut self) -> io::Result<DeletedRanges<'a>> {
+        let mut len = 0;
+        if let Some(handle) = self.deleted_ranges {
+            self.seek(handle)?;
+            let mut hash = Xxh3Default::new();
+            let mut body = (&mut self.reader).take(handle.len.saturating_sub(4));
+            let mut buffer = [0; 4096];
+            while let count @ 1.. = body.read(&mut buffer)? {
+                hash.update(&buffer[..count]);
+            }
+            let restarts = fixed32(&mut self.reader)?;
+            hash.update(&restarts.to_le_bytes());
+            if self.trailer(handle, hash.digest())? != UNCOMPRESSED {
+                return Err(self.corrupt("the deleted ranges are compressed"));
+            }
+
+            len = entries_len(handle.len, restarts)?;
+            self.seek(handle)?;
+        }
+
+        Ok(DeletedRanges {
+            file: self.file,
+            input: self.reader.take(len),
+        })
+    }
+}
+
+/// A cursor over a file's puts and deletes. It starts before the first.
+pub struct Entries<'a> {
+    table: Table<'a>,
+    index: Block,
+    data: Block,
+    pub sequence: u64,
+    pub is_put: bool,
+}
+
+impl Entries<'_> {
+    /// Moves to the next entry whose key is not below `from`. Returns whether there is one.
+    pub fn advance(&mut self, from: &[u8]) -> io::Result<bool> {
+        loop {
+            while self.data.advance(false)? {
+                let entry = InternalKey::parse(&self.data.key)?;
+                if !matches!(entry.kind, PUT | DELETE) {
+                    return Err(self.table.corrupt("unsupported type of entry"));
+                }
+                if entry.key >= from {
+                    self.sequence = entry.sequence.max(self.table.file.first_sequence);
+                    self.is_put = entry.kind == PUT;
+                    return Ok(true);
+                }
+            }
+
+            // A block is as large as its largest row, so it is freed before the next is read.
+            self.data = Block::default();
+            if !self.index.advance(true)? {
+                return Ok(false);
+            }
+            // No key of a block is above the block's key in the index.
+            if &self.index.key[..] >= from {
+                self.data = self.table.block(Handle::parse(&mut self.index.value())?)?;
+            }
+        }
+    }
+
+    pub fn key(&self) -> &[u8] {
+        &self.data.key[..self.data.key.len() - InternalKey::SUFFIX_LEN]
+    }
+
+    pub fn value(&self) -> &[u8] {
+        self.data.value()
+    }
+}
+
+/// Hides the entries from `from` up to but excluding `to` that have a lower sequence number.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeletedRange {
+    pub from: Vec<u8>,
+    pub to: Vec<u8>,
+    pub sequence: u64,
+}
+
+/// The deleted ranges of a file that have not been read.
+pub struct DeletedRanges<'a> {
+    file: &'a TableFile,
+    input: io::Take<Box<dyn Read + 'a>>,
+}
+
+impl DeletedRanges<'_> {
+    pub fn read(&mut self) -> io::Result<Option<DeletedRange>> {
+        let input = &mut self.input;
+        if input.limit() == 0 {
+            return Ok(None);
+        }
+
+        // Every entry of this block is a restart point, and shares no prefix.
+        let _shared = varint(input)?;
+        let key_len = varint(input)?;
+        let value_len = varint(input)?;
+        let start = bytes(input, key_len)?;
+        let start = InternalKey::parse(&start)?;
+        let end = bytes(input, value_len)?;
+
+        // A compaction may have split the range among several files.
+        Ok(Some(DeletedRange {
+            from: start.key.max(&self.file.from).to_vec(),
+            to: end.as_slice().min(&self.file.to).to_vec(),
+            sequence: start.sequence.max(self.file.first_sequence),
+        }))
+    }
+}
