@@ -17,6 +17,6 @@ pub use checkpoint::{Checkpoint, ImportCheckpoint};
 #[doc(hidden)]
 pub use conn::IO_TIMEOUT as PATIENCE;
 pub use conn::{Conn, IO_TIMEOUT};
-pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply};
+pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply, unparsed_len};
 pub use tls::{TlsOptions, Verify};
 pub use uri::Uri;

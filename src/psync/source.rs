@@ -351,6 +351,11 @@ impl Source {
     }
 }
 
+/// The bytes that have arrived and were not returned yet, such as the start of a large change.
+pub fn unparsed_len(source: &Source) -> usize {
+    source.conn.buffered().len()
+}
+
 /// A trim that was approximate is told as an exact one, but with its LIMIT, which only a replica takes then: it goes.
 fn drop_limit(words: &mut Vec<Vec<u8>>) {
     let mut at = 2;

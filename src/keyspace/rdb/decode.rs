@@ -6,6 +6,7 @@
 
 use std::io::Read;
 
+use super::budget::{self, Growth};
 use super::dialect::Family;
 use super::input::Input;
 use super::payload::Decoded;
@@ -58,6 +59,8 @@ pub(super) fn read<R: Read>(
         _ => return Err(Error::Unknown(kind)),
     };
     Ok(match input.take_fault() {
+        // The value must not be skipped as if it were invalid.
+        Some(fault) if budget::is_refusal(&fault) => return Err(fault),
         Some(fault) => Err(fault),
         None if value.is_empty() => Err(Error::Empty),
         None => Ok(Decoded { value, dropped }),
@@ -126,7 +129,9 @@ pub(super) fn pairs<'a>(
 
 fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List, Error> {
     let mut list = List::new();
+    let mut growth = Growth::default();
     let mut push = |bytes: &[u8]| -> Result<(), Error> {
+        growth.add(bytes.len())?;
         list.push_back(bytes, limits);
         Ok(())
     };
@@ -153,7 +158,11 @@ fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List
 
 fn set<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Set, Error> {
     let mut set = Set::new();
-    let mut add = |bytes: &[u8]| set.insert(bytes, limits).then_some(()).ok_or(TWICE);
+    let mut growth = Growth::default();
+    let mut add = |bytes: &[u8]| {
+        growth.add(bytes.len())?;
+        set.insert(bytes, limits).then_some(()).ok_or(TWICE)
+    };
     match kind {
         kind::SET => each(input, Input::element, |member| add(&member))?,
         kind::SET_INTSET => compact(input, |blob| singles(legacy::intset(blob)?, add))?,
@@ -170,10 +179,12 @@ fn score(text: &[u8]) -> Result<f64, Error> {
 
 fn zset<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<ZSet, Error> {
     let mut zset = ZSet::new();
+    let mut growth = Growth::default();
     let mut add = |member: &[u8], score: f64| {
         if score.is_nan() {
             return Err(SCORE);
         }
+        growth.add(member.len())?;
         match zset.insert(member, score, limits) {
             None => Ok(()),
             Some(_) => Err(TWICE),

@@ -124,7 +124,7 @@ impl<R: Read> Reader<R> {
     /// # Errors
     /// When these are not the bytes of an RDB file.
     pub fn new(inner: R, limits: Limits) -> Result<Self, Error> {
-        let mut input = Input::new(inner);
+        let mut input = Input::of_any_size(inner);
         let head: [u8; 9] = input.array()?;
         let family = family_of(&head).ok_or(Error::NotRdb)?;
         let version = std::str::from_utf8(&head[family.magic().len()..])

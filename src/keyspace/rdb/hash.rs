@@ -11,6 +11,7 @@
 
 use std::io::Read;
 
+use super::budget::Growth;
 use super::decode::{ODD, TWICE, compact, each, pairs};
 use super::dialect::Family;
 use super::input::Input;
@@ -36,7 +37,9 @@ pub(super) fn decode<R: Read>(
     limits: &Limits,
 ) -> Result<Hash, Error> {
     let mut hash = Hash::new();
+    let mut growth = Growth::default();
     let mut set = |field: &[u8], value: &[u8], at: u64| {
+        growth.add(field.len() + value.len())?;
         if hash.set(field, value, limits).is_some() {
             return Err(TWICE);
         }

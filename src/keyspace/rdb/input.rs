@@ -7,12 +7,15 @@
 use std::io::Read;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
+use pontoon_common::memory::STEP;
 
-use super::{Error, crc64, lzf};
+use super::{Error, budget, crc64, lzf};
 use crate::types::View;
 
 /// Bytes that are allocated, or skipped, at once for a declared length.
 const CHUNK_LEN: usize = 64 * 1024;
+/// More than the factor by which LZF can expand data.
+const EXPANSION_MAX: usize = 100;
 
 /// What a length says: one, or that an integer or compressed string follows.
 enum Length {
@@ -27,6 +30,8 @@ pub struct Input<R> {
     taken: u64,
     /// Bytes that strings of the current value may still become by decompression.
     room: usize,
+    /// What each byte of a value adds to `room`.
+    expansion: usize,
     /// Why the current value cannot be kept, although its end can still be found.
     fault: Option<Error>,
 }
@@ -39,8 +44,22 @@ impl<R: Read> Input<R> {
             checksum: 0,
             taken: 0,
             room: BATCH_LEN_MAX,
+            expansion: 0,
             fault: None,
         }
+    }
+
+    /// For values that are written in many batches, and are limited only relative to their input.
+    pub(super) fn of_any_size(inner: R) -> Self {
+        Input {
+            expansion: EXPANSION_MAX,
+            ..Input::new(inner)
+        }
+    }
+
+    /// The bytes beyond [`BATCH_LEN_MAX`] that `len` bytes of input may become.
+    pub(super) fn allowance(&self, len: usize) -> usize {
+        len * self.expansion
     }
 
     /// The checksum of all that was taken.
@@ -104,13 +123,16 @@ impl<R: Read> Input<R> {
         }
         let mut bytes = vec![0; CHUNK_LEN.min(len as usize)];
         self.inner.read_exact(&mut bytes)?;
-        let rest = len - bytes.len() as u64;
-        if rest > 0 {
-            (&mut self.inner).take(rest).read_to_end(&mut bytes)?;
+
+        while let rest @ 1.. = len - bytes.len() as u64 {
+            // The buffer may move as it grows, and the caller copies it into a value.
+            budget::require(bytes.len())?;
+            let mut step = (&mut self.inner).take(rest.min(STEP as u64));
+            if step.read_to_end(&mut bytes)? == 0 {
+                return Err(Error::Short);
+            }
         }
-        if (bytes.len() as u64) < len {
-            return Err(Error::Short);
-        }
+
         self.took(&bytes);
         Ok(bytes)
     }
@@ -191,10 +213,15 @@ impl<R: Read> Input<R> {
         let (packed_len, len) = (self.count()?, self.count()?);
         let packed = self.bytes(packed_len)?;
         let len = usize::try_from(len).unwrap_or(usize::MAX);
-        if len > self.room {
+
+        self.room += self.allowance(packed.len());
+        if len > self.room.min(BATCH_LEN_MAX) {
             return Err(Error::TooLarge);
         }
         self.room -= len;
+
+        // The string, and its copy in the value.
+        budget::require(2 * len.min(packed.len() * EXPANSION_MAX))?;
         lzf::decompress(&packed, len)
     }
 

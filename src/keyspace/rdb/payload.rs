@@ -72,12 +72,16 @@ pub fn decode(body: &[u8], limits: &Limits) -> Result<Value, Error> {
 /// The value in a whole payload of any server.
 pub fn read(payload: &[u8], limits: &Limits) -> Result<Decoded, Error> {
     let (version, body) = open_any(payload).ok_or(Error::Checksum)?;
-    read_opened(version, body, limits)
+    read_from(Input::of_any_size(body), version, limits)
 }
 
 /// The value in what [`open_any`] returned. Bytes after the value are ignored, as in Redis.
 pub fn read_opened(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
-    let (mut input, family) = (Input::new(body), Family::of_version(version));
+    read_from(Input::new(body), version, limits)
+}
+
+fn read_from(mut input: Input<&[u8]>, version: u16, limits: &Limits) -> Result<Decoded, Error> {
+    let family = Family::of_version(version);
     let (mut kind, mut metadata) = (input.byte()?, None);
     if family == Family::Redis && kind == kind::KEY_METADATA {
         metadata = decode::skip_key_metadata(&mut input)?.then_some(KEY_METADATA);

@@ -9,6 +9,7 @@ use std::io::Read;
 
 use pontoon_common::limits::BATCH_LEN_MAX;
 
+use super::budget::Growth;
 use super::input::Input;
 use super::listpack::{self, Builder, Entries};
 use super::output::{put_len, put_plain, put_string};
@@ -63,10 +64,12 @@ pub(super) fn read<R: Read>(
     limits: &Limits,
 ) -> Result<(Stream, bool), Error> {
     let mut stream = Stream::new();
+    let mut growth = Growth::default();
     // The names of a node's fields are there once and become a part of each of its entries.
     let (mut top, mut room) = (0, BATCH_LEN_MAX);
     for _ in 0..input.count()? {
         let (name, pack) = (input.element()?, input.element()?);
+        room += input.allowance(pack.len());
         input.interpret(|| {
             let name = Id::from_be_bytes(name.try_into().map_err(|_| WRONG)?);
             node(name, &pack, |id, fields| {
@@ -75,6 +78,7 @@ pub(super) fn read<R: Read>(
                     return Err(WRONG);
                 }
                 room = room.checked_sub(fields.len()).ok_or(Error::TooLarge)?;
+                growth.add(fields.len())?;
                 stream.insert(id, fields, limits);
                 Ok(())
             })
@@ -94,7 +98,7 @@ pub(super) fn read<R: Read>(
         stream.header.added = input.count()?;
     }
     for _ in 0..input.count()? {
-        group(input, kind, &mut stream)?;
+        group(input, kind, &mut stream, &mut growth)?;
     }
     let has_producers = kind >= kind::STREAM_4 && skip_producers(input)?;
     Ok((stream, has_producers))
@@ -128,8 +132,11 @@ fn node(
     int(&mut pack)?;
     int(&mut pack)?;
     let mut names = Vec::new();
+    let mut growth = Growth::default();
     for _ in 0..int(&mut pack)? {
-        names.push(pack.next().ok_or(WRONG)??.to_vec());
+        let name = pack.next().ok_or(WRONG)??;
+        growth.add(name.len())?;
+        names.push(name.to_vec());
     }
     // A zero ends the master entry.
     if int(&mut pack)? != 0 {
@@ -169,7 +176,12 @@ fn int(pack: &mut Entries<'_>) -> Result<i64, Error> {
     parse_int(&pack.next().ok_or(WRONG)??).ok_or(WRONG)
 }
 
-fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result<(), Error> {
+fn group<R: Read>(
+    input: &mut Input<R>,
+    kind: u8,
+    stream: &mut Stream,
+    growth: &mut Growth,
+) -> Result<(), Error> {
     let valid = |is_valid: bool| is_valid.then_some(()).ok_or(WRONG);
     let name = input.element()?;
     let last = read_id(input)?;
@@ -179,11 +191,13 @@ fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result
         Some(input.count()?).filter(|&read| read != UNKNOWN_READ)
     };
     input.interpret(|| valid(stream.group(&name).is_none()));
+    growth.add(name.len())?;
     stream.set_group(&name, last, read);
     // All that is pending, by id; then each consumer says which of it is its own.
     let mut pending = BTreeMap::new();
     for _ in 0..input.count()? {
         let (id, time, count) = (raw_id(input)?, input.u64()?, input.count()?);
+        growth.add(0)?;
         input.interpret(|| valid(pending.insert(id, (time, count)).is_none()));
     }
     for _ in 0..input.count()? {
@@ -193,6 +207,7 @@ fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result
             _ => Some(seen),
         };
         input.interpret(|| {
+            growth.add(consumer.len())?;
             let before = stream.set_consumer(&name, &consumer, seen, active);
             valid(matches!(before, Some(None)))
         });
@@ -200,6 +215,7 @@ fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result
             let id = raw_id(input)?;
             input.interpret(|| {
                 let (time, count) = pending.remove(&id).ok_or(WRONG)?;
+                growth.add(0)?;
                 stream.set_pending(&name, id, &consumer, time, count);
                 Ok(())
             });
@@ -211,6 +227,7 @@ fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result
             let id = raw_id(input)?;
             input.interpret(|| {
                 let (_, count) = pending.remove(&id).ok_or(WRONG)?;
+                growth.add(0)?;
                 stream.release(&name, id, count);
                 Ok(())
             });
@@ -218,6 +235,7 @@ fn group<R: Read>(input: &mut Input<R>, kind: u8, stream: &mut Stream) -> Result
     }
     // Redis loads entries that nothing claims, and shows them without a consumer.
     for (id, (_, count)) in pending {
+        growth.add(0)?;
         stream.release(&name, id, count);
     }
     Ok(())

@@ -11,17 +11,17 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use smallvec::SmallVec;
 
-use pontoon_common::backoff;
 use pontoon_common::limits::{BATCH_LEN_MAX, FOLLOW_BATCH_LEN, QUEUED_BYTES_MAX};
+use pontoon_common::{backoff, memory};
 use pontoon_engine::EngineState;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::{self, Flags, Spec};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::system::Table;
-use pontoon_psync::{Change, Conn, ReplEvent, ReplOffset, Source, SyncReply, Uri};
+use pontoon_psync::{Change, Conn, ReplEvent, ReplOffset, Source, SyncReply, Uri, unparsed_len};
 use pontoon_resp::{Proto, ReplyBuffer};
 
-use super::guard::{Hold, TICK, failed};
+use super::guard::{Hold, NO_MEMORY, TICK, failed};
 use super::{COPYING, PLACE, State, UNAPPLIED, Unapplied, dropped, has_no_effect, rewrite};
 use crate::limits::{FOLLOW_BATCH_CHANGES, FOLLOW_PAUSE, FOLLOW_PAUSE_MAX, SCRIPT_RUN_MAX};
 use crate::{Session, dispatch};
@@ -30,6 +30,9 @@ use crate::{Session, dispatch};
 const KEEP_EVERY: u64 = 4096;
 /// Characters of an unapplied change's name, key and error that are recorded, each.
 const SHOWN_LEN_MAX: usize = 120;
+/// Bytes of changes that are received or applied without asking the memory budget, so that the
+/// source's deletes still arrive when memory is short.
+const UNCHECKED_LEN: usize = 4 * memory::STEP;
 
 /// What the source told, and the place behind it: offset and database.
 type Step = (ReplEvent, (u64, u32));
@@ -163,6 +166,7 @@ impl Follower {
         let (mut told, mut len) = (Vec::new(), 0);
         let (mut kept, mut heard) = (0, Instant::now());
         let mut counted = source.place().offset;
+        let mut received = 0;
         loop {
             ensure!(
                 !self.session.client.killed(),
@@ -172,6 +176,13 @@ impl Follower {
                 heard = Instant::now();
             }
             ensure!(heard.elapsed() < self.patience, "the source timed out");
+
+            // A change is copied into the keyspace, the log and the store's rows.
+            let before = std::mem::replace(&mut received, len + unparsed_len(source));
+            if received > UNCHECKED_LEN && memory::crosses_step(before, received) {
+                self.hold.wait_for_memory(3 * received)?;
+            }
+
             loop {
                 let mut next = source.next_told()?;
                 let over = next.is_none();
@@ -278,10 +289,12 @@ impl Follower {
         // What stays, and where the transaction or single change behind it begins.
         let (mut count, mut unit) = (0, start);
         for (at, (one, _)) in told.iter().enumerate() {
+            let before = core.bytes_since(&start);
             let (applied, ends) = match one {
                 ReplEvent::Change(change) => (self.change(&mut core, change), !change.within),
                 ReplEvent::Exec => (Ok(()), true),
             };
+            let applied = applied.and_then(|()| check_growth(before, core.bytes_since(&start)));
             if let Err(error) = applied {
                 core.rollback(unit);
                 ensure!(count > 0, error);
@@ -319,8 +332,8 @@ impl Follower {
     /// Applies one change. One that can never be applied is counted and reported.
     ///
     /// # Errors
-    /// When it needs a newer cluster version. It is not lost: replication stops before it, and
-    /// continues once that version is in force.
+    /// When it needs a newer cluster version or more memory. It is not lost: replication stops
+    /// before it, and tries again.
     pub fn change(&mut self, core: &mut EngineState, change: &Change) -> anyhow::Result<()> {
         if change.words.is_empty() {
             return Ok(());
@@ -330,14 +343,13 @@ impl Follower {
         self.session.db = change.db;
         let fault = match spec_of(change) {
             Some(spec) => {
-                dispatch::execute(
-                    &self.hold.server,
-                    core,
-                    &mut self.session,
-                    spec,
-                    &args,
-                    &mut out,
-                );
+                let server = &self.hold.server;
+                let session = &mut self.session;
+                core.within_budget(|core| {
+                    dispatch::execute(server, core, session, spec, &args, &mut out)
+                });
+                ensure!(!std::mem::take(&mut core.out_of_memory), NO_MEMORY);
+
                 let error = out.as_slice().strip_prefix(b"-");
                 error.map(|error| String::from_utf8_lossy(error).trim().to_string())
             }
@@ -361,6 +373,14 @@ impl Drop for Follower {
     fn drop(&mut self) {
         self.hold.server.clients.remove(self.session.client.id);
     }
+}
+
+/// Fails if a batch of many changes, which has grown from `before` to `after` bytes, has used up the
+/// free memory. The check of each single change would not notice.
+fn check_growth(before: usize, after: usize) -> anyhow::Result<()> {
+    let asks = before > UNCHECKED_LEN && memory::crosses_step(before, after);
+    ensure!(!asks || memory::fits(UNCHECKED_LEN), NO_MEMORY);
+    Ok(())
 }
 
 /// Counts a change or key that could not be applied, in the batch that moves the position past it.

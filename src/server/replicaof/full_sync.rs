@@ -194,6 +194,7 @@ impl<'a> Pen<'a> {
     /// The engine, to write one thing more.
     fn core(&mut self) -> anyhow::Result<&mut EngineState> {
         if self.core.is_none() {
+            self.hold.wait_for_memory(3 * FOLLOW_PIECE_LEN)?;
             let core = self.hold.engine()?;
             self.hold.room(&core)?;
             let mark = core.mark();
@@ -207,7 +208,8 @@ impl<'a> Pen<'a> {
     }
 
     fn write(&mut self, m: &Mutation<'_>) -> anyhow::Result<()> {
-        self.piece()?.ctx(0).apply(*m).map_err(failed)
+        let apply = |core: &mut EngineState| core.ctx(0).apply(*m);
+        self.piece()?.within_budget(apply).map_err(failed)
     }
 
     /// The engine, in a new piece if the current one is full.

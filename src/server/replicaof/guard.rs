@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 
+use pontoon_common::memory;
 use pontoon_engine::command::CommandError;
 use pontoon_engine::command::table::Flags;
 use pontoon_engine::{self as engine, EngineState, Guard, Outcome};
@@ -20,6 +21,10 @@ use crate::{Server, dispatch};
 
 /// How long a read of the source, or between two looks at something else, may take.
 pub const TICK: Duration = Duration::from_millis(100);
+/// How long the source's data waits for memory. Beyond: replication fails, and is retried.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub const NO_MEMORY: &str = "not enough free memory for the source's data; use a larger plan";
 
 /// A thread's hold on the service.
 #[derive(Clone)]
@@ -98,6 +103,20 @@ impl Hold {
             core.memory()
         );
         self.disk()
+    }
+
+    /// Waits until `bytes` of memory are free. The engine must not be locked.
+    ///
+    /// # Errors
+    /// After [`MEMORY_TIMEOUT`].
+    pub fn wait_for_memory(&self, bytes: usize) -> anyhow::Result<()> {
+        let since = std::time::Instant::now();
+        while !memory::fits(bytes) {
+            ensure!(!self.halted(), "halted");
+            ensure!(since.elapsed() < MEMORY_TIMEOUT, NO_MEMORY);
+            thread::park_timeout(TICK);
+        }
+        Ok(())
     }
 
     /// Makes sure that the disk has room for more.

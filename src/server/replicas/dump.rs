@@ -6,13 +6,14 @@
 //! the order of their element rows (`owners`), so every cursor only moves forward.
 //!
 //! Invariants: the same checkpoint and format always give the same bytes. Memory does not grow with
-//! the data, except for one element and the consumer groups of one stream.
+//! the data, except for one element and the consumer groups of one stream, which ask the budget.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use pontoon_keyspace::deltas::{self, DELTA, Overlay};
 use pontoon_keyspace::owners::{Owner, Owners, generation_of};
+use pontoon_keyspace::rdb::budget::Growth;
 use pontoon_keyspace::rdb::hash::ExpiringForm;
 use pontoon_keyspace::rdb::output::{put_len, put_plain, put_string};
 use pontoon_keyspace::rdb::{Dialect, Writer, kind, stream};
@@ -126,7 +127,9 @@ impl<'a> Dump<'a> {
                     groups.enter_elements(generation)?;
                     groups.skip_to(&[streams::GROUP])?;
                     let mut stream = Stream::new();
+                    let mut growth = Growth::default();
                     while let Some((name, value)) = groups.row() {
+                        growth.add(name.len() + value.len())?;
                         streams::load_row(&mut stream, name, value, &limits).ok_or_else(corrupt)?;
                         out.step()?;
                         groups.advance()?;
@@ -531,6 +534,7 @@ fn read_stream(
     mut take: impl FnMut(&Stream, &mut Vec<u8>),
 ) -> io::Result<Stream> {
     let (mut stream, mut bytes) = (Stream::new(), 0);
+    let mut growth = Growth::default();
     while let Some((name, value)) = rows.row() {
         // Groups follow the last entry, so none is dropped here.
         if name.first() == Some(&streams::ENTRY) && bytes >= PIECE_LEN {
@@ -538,6 +542,9 @@ fn read_stream(
             let header = stream.header;
             (stream, bytes) = (Stream::new(), 0);
             stream.header = header;
+        }
+        if name.first() >= Some(&streams::GROUP) {
+            growth.add(name.len() + value.len())?;
         }
         streams::load_row(&mut stream, name, value, &file.format.limits).ok_or_else(corrupt)?;
         bytes += name.len() + value.len();

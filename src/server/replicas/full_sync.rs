@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 
 use pontoon_common::background;
+use pontoon_common::memory::Reservation;
 use pontoon_engine::Outcome;
 use pontoon_engine::command::blocking::{BlockedReply, ReplySlot};
 use pontoon_keyspace::rdb::Dialect;
@@ -35,6 +36,8 @@ use crate::limits::{REPLICA_COPIES_MAX, REPLICA_SORT_MAX, REPLICAS_MAX};
 
 /// How long a client has to read an error reply before it is disconnected.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
+/// The memory of one copy: RocksDB's cache and cursors, the sorted keys and the held writes.
+const COPY_MEMORY: usize = 24 << 20;
 
 /// Where a node's full copies come from.
 pub(super) struct Copies {
@@ -133,12 +136,17 @@ impl FullSync {
             link.attend()?;
             thread::sleep(POLL_INTERVAL);
         };
+        let reservation = self.reserve_memory(link)?;
+
         let started = Instant::now();
         let (resync, mut format) = self.checkpoint(link)?;
         background::lower_priority(background::NICENESS);
         let scratch = link.scratch;
         let checkpoint = self.copies.checkpoints.open(&scratch.checkpoint())?;
         let dump = Dump::survey(&*checkpoint, scratch, REPLICA_SORT_MAX, link)?;
+        // From here on the memory is allocated, and therefore measured.
+        drop(reservation);
+
         let dialect = self.announced.dialect(dump.additions);
         format.dialect = dialect.map_err(io::Error::other)?;
         let (addr, name) = (&self.replica.client.addr, format.dialect.name());
@@ -176,6 +184,21 @@ impl FullSync {
         let ms = started.elapsed().as_millis() as u64;
         tracing::info!(addr, bytes, ms, "full sync sent");
         Ok(())
+    }
+
+    fn reserve_memory(&self, link: &mut Link<'_>) -> io::Result<Reservation> {
+        let since = Instant::now();
+        let mut reservation = Reservation::default();
+        while !reservation.try_resize(COPY_MEMORY) {
+            if since.elapsed() > self.timeout {
+                return Err(io::Error::other(
+                    "not enough free memory; try again, or use a larger plan",
+                ));
+            }
+            link.attend()?;
+            thread::sleep(10 * POLL_INTERVAL);
+        }
+        Ok(reservation)
     }
 
     fn wait_for_commit(&self, link: &mut Link<'_>) -> io::Result<()> {

@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use pontoon_common::memory;
 use pontoon_keyspace::rdb::Dialect;
 
 use crate::clients::Client;
-use crate::limits::REPLICA_BACKLOG_MAX;
+use crate::limits::{REPLICA_BACKLOG_MAX, REPLICA_HELD_MAX};
 
 /// The first major version of Valkey with expiring hash fields.
 const VALKEY_FIELD_EXPIRY: u8 = 9;
@@ -84,6 +85,8 @@ pub(super) struct Replica {
     /// The last unit that was executed before it asked, which it never gets.
     pub from: u64,
     feed: Mutex<Feed>,
+    /// Bytes of the stream so far.
+    fed: AtomicU64,
     pub state: Mutex<State>,
     /// Bytes of the stream that it says it has processed; `None` until it does.
     pub acknowledged: Mutex<Option<u64>>,
@@ -102,6 +105,7 @@ impl Replica {
             wants_stream,
             from,
             feed: Mutex::new(Feed::Off),
+            fed: AtomicU64::new(0),
             state: Mutex::new(State::WaitBgsave),
             acknowledged: Mutex::default(),
             copied: AtomicU64::new(0),
@@ -114,12 +118,23 @@ impl Replica {
         self.left.load(Relaxed) || self.client.killed()
     }
 
+    /// Counts `len` more bytes of the stream, and returns how many may now wait in memory. Without
+    /// free memory, only a replica that keeps up stays connected.
+    fn backlog_max(&self, len: usize) -> usize {
+        let before = self.fed.fetch_add(len as u64, Relaxed) as usize;
+        if memory::crosses_step(before, before + len) && !memory::fits(memory::STEP) {
+            return REPLICA_BACKLOG_MAX.min(len + 2 * REPLICA_HELD_MAX);
+        }
+        REPLICA_BACKLOG_MAX
+    }
+
     /// Takes the next bytes of the stream.
     pub fn feed(&self, bytes: &Bytes) {
+        let backlog_max = self.backlog_max(bytes.len());
         let mut feed = self.feed.lock();
         match &mut *feed {
             Feed::Off => {}
-            Feed::Held(held) if held.len() + bytes.len() > REPLICA_BACKLOG_MAX => {
+            Feed::Held(held) if held.len() + bytes.len() > backlog_max => {
                 let addr = &self.client.addr;
                 tracing::warn!(
                     addr,
@@ -129,7 +144,7 @@ impl Replica {
                 *feed = Feed::Off;
             }
             Feed::Held(held) => held.extend_from_slice(bytes),
-            Feed::Direct => self.client.send_within(bytes.clone(), REPLICA_BACKLOG_MAX),
+            Feed::Direct => self.client.send_within(bytes.clone(), backlog_max),
         }
     }
 

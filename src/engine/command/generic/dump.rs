@@ -130,8 +130,11 @@ pub(super) fn restore(
         ctx.stats.sanitized += 1;
     }
     let limits = ctx.ks.limits;
-    let decoded = payload::read_opened(rdb_version, opened, &limits);
-    let value = decoded.map_err(|_| BAD_FORMAT)?.value;
+    let value = match payload::read_opened(rdb_version, opened, &limits) {
+        Ok(decoded) => decoded.value,
+        Err(error) if rdb::budget::is_refusal(&error) => return Err(CommandError::NO_MEMORY),
+        Err(_) => return Err(BAD_FORMAT),
+    };
     let expire_at = match ttl {
         0 => 0,
         ttl if options.absolute => ttl,

@@ -1,0 +1,43 @@
+//! Asks the memory budget while a value is being built from serialized bytes.
+//!
+//! The size of the input says little: strings are compressed, and a compact encoding may become a
+//! hash table. Outside a node there is no budget, and nothing is refused.
+
+use std::io;
+
+use pontoon_common::memory;
+
+use super::Error;
+
+/// The memory of an element besides its bytes, at most.
+const ELEMENT_COST: usize = 96;
+
+/// Fails unless `len` bytes are free.
+pub(super) fn require(len: usize) -> io::Result<()> {
+    if memory::fits_scratch(len) {
+        return Ok(());
+    }
+    let text = "not enough free memory for a value this large; use a larger plan";
+    Err(io::Error::new(io::ErrorKind::OutOfMemory, text))
+}
+
+/// Whether decoding failed for lack of memory, although the input may be valid.
+pub fn is_refusal(error: &Error) -> bool {
+    matches!(error, Error::Io(error) if error.kind() == io::ErrorKind::OutOfMemory)
+}
+
+/// The estimated size of a collection that is being built.
+#[derive(Default)]
+pub struct Growth(usize);
+
+impl Growth {
+    /// Call this before adding an element of `len` bytes.
+    pub fn add(&mut self, len: usize) -> io::Result<()> {
+        let before = self.0;
+        self.0 += len + ELEMENT_COST;
+        if memory::crosses_step(before, self.0) {
+            require(len + memory::STEP)?;
+        }
+        Ok(())
+    }
+}
