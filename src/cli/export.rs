@@ -4,6 +4,8 @@
 //! back. A key's value and expiry time are read atomically, but different keys are read at
 //! different times. Whatever the file's format cannot hold is reported.
 
+mod large;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
@@ -21,6 +23,8 @@ use pontoon_resp::Value;
 use pontoon_term::progress::{Progress, grouped};
 use pontoon_term::{ExitStatus, Output, print};
 
+use self::large::{Connect, Names};
+use super::import::large::{is_size_refusal, oversized};
 use super::redis::{Conn, Service};
 
 /// Keys asked for at once.
@@ -99,10 +103,17 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         );
     }
     let told = Arc::<AtomicBool>::default();
-    let mut service = args.service.open_until(told.clone())?;
+    let connect = || args.service.open_until(told.clone());
+    let service = connect()?;
     // Until here an end leaves nothing behind.
     raise_when_told(told.clone())?;
-    let counts = export(file, &mut service, args.dialect.map(Dialect::from), &told)?;
+    let counts = export(
+        file,
+        service,
+        &connect,
+        args.dialect.map(Dialect::from),
+        &told,
+    )?;
     let keys: u64 = counts.databases.values().sum();
     let bytes = std::fs::metadata(file)?.len();
     let format = counts.dialect.name();
@@ -164,7 +175,8 @@ fn raise_when_told(told: Arc<AtomicBool>) -> anyhow::Result<()> {
 /// Writes the file. Where this fails, or `told` is raised, nothing of it stays.
 fn export(
     file: &Path,
-    service: &mut Conn,
+    service: Conn,
+    connect: Connect<'_>,
     dialect: Option<Dialect>,
     told: &AtomicBool,
 ) -> anyhow::Result<Counts> {
@@ -174,7 +186,7 @@ fn export(
         .to_owned();
     name.push(".part");
     let part = file.with_file_name(name);
-    let written = write_in_dialect(&part, service, dialect).and_then(|counts| {
+    let written = write_in_dialect(&part, service, connect, dialect).and_then(|counts| {
         check(&part, &counts, told).context("verification of the exported file failed")?;
         std::fs::rename(&part, file)?;
         Ok(counts)
@@ -201,6 +213,24 @@ struct Counts {
     losses: BTreeMap<&'static str, Loss>,
 }
 
+impl Counts {
+    /// Counts a key that was written, and what it lost.
+    fn add(&mut self, db: u32, key: &[u8], lost: Option<&'static str>) {
+        *self.databases.entry(db).or_default() += 1;
+        if let Some(what) = lost {
+            let loss = self.losses.entry(what).or_default();
+            loss.keys += 1;
+            if loss.named.len() < KEYS_NAMED_MAX {
+                loss.named.push(describe(db, key));
+            }
+        }
+    }
+}
+
+fn describe(db: u32, key: &[u8]) -> String {
+    format!("\"{}\" in database {db}", key.escape_ascii())
+}
+
 /// The keys that lost the same thing.
 #[derive(Default)]
 struct Loss {
@@ -213,24 +243,34 @@ struct Loss {
 /// The version is in the file's first bytes, so a key that needs a newer one restarts the export.
 fn write_in_dialect(
     path: &Path,
-    service: &mut Conn,
+    mut service: Conn,
+    connect: Connect<'_>,
     chosen: Option<Dialect>,
 ) -> anyhow::Result<Counts> {
     if chosen.is_none() {
         for dialect in [Dialect::Redis72, Dialect::Redis74] {
-            let counts = write(path, service, dialect, true)?;
+            let counts = write(path, &mut service, connect, dialect, true)?;
             if counts.losses.is_empty() {
                 return Ok(counts);
             }
+            // The service may have closed the idle connection while large keys were read.
+            service = connect()?;
         }
     }
-    write(path, service, chosen.unwrap_or(Dialect::Redis88), false)
+    write(
+        path,
+        &mut service,
+        connect,
+        chosen.unwrap_or(Dialect::Redis88),
+        false,
+    )
 }
 
 /// With `stops_at_loss`, the file is incomplete if a loss is returned.
 fn write(
     path: &Path,
     service: &mut Conn,
+    connect: Connect<'_>,
     dialect: Dialect,
     stops_at_loss: bool,
 ) -> anyhow::Result<Counts> {
@@ -256,32 +296,28 @@ fn write(
         // A service without functions refuses this, and so it does to a user without the right.
         Err(why) => eprintln!("warning: functions were not exported: {why:#}"),
     }
+
+    let mut large_keys = Names::new();
     let progress = Progress::new("keys");
     for (db, keys, expires) in service.databases()? {
         service.ask(&[b"SELECT", db.to_string().as_bytes()])?;
         writer.database(db, keys, expires)?;
-        let written = counts.databases.entry(db).or_default();
+        counts.databases.insert(db, 0);
         let mut cursor = b"0".to_vec();
         loop {
             let answer = service.ask(&[b"SCAN", &cursor, b"COUNT", KEYS_PER_SCAN])?;
             let [next, keys] = answer.as_slice().unwrap_or_default() else {
                 bail!("unexpected reply to SCAN: {answer:?}");
             };
-            for key in keys.as_slice().unwrap_or_default() {
-                let key = key.as_bytes().unwrap_or_default();
-                service.queue(&[b"MULTI"]);
-                service.queue(&[b"DUMP", key]);
-                service.queue(&[b"PEXPIRETIME", key]);
-                service.queue(&[b"EXEC"]);
-            }
-            service.send()?;
-            for key in keys.as_slice().unwrap_or_default() {
-                let key = key.as_bytes().unwrap_or_default();
-                if put(&mut writer, service, (db, key), &mut counts.losses)? {
-                    *written += 1;
-                    progress.advance(1, || HumanBytes(writer.written()).to_string());
-                }
-            }
+            let keys = keys.as_slice().unwrap_or_default().iter();
+            let keys: Vec<&[u8]> = keys.filter_map(Value::as_bytes).collect();
+
+            let left = write_page(&mut writer, service, db, &keys, &mut counts)?;
+            large_keys.extend(left.into_iter().map(|key| (db, key.to_vec())));
+            progress.advance(keys.len() as u64, || {
+                HumanBytes(writer.written()).to_string()
+            });
+
             if stops_at_loss && !counts.losses.is_empty() {
                 return Ok(counts);
             }
@@ -291,6 +327,14 @@ fn write(
             }
         }
     }
+
+    large::read(connect, large_keys, |key| {
+        let value = key.value.view();
+        writer.key(key.db, &key.key, value, key.expire_at, &Limits::default())?;
+        counts.add(key.db, &key.key, dialect.loss(value));
+        Ok(())
+    })?;
+
     let file = writer.finish()?.into_inner()?;
     file.sync_all()?;
     drop(progress);
@@ -298,39 +342,61 @@ fn write(
     Ok(counts)
 }
 
-/// Writes a key as its four replies show it; whether it was there still.
-fn put(
+/// Writes the keys that DUMP can read, and returns those that are too large.
+fn write_page<'k>(
     writer: &mut Writer<BufWriter<File>>,
     service: &mut Conn,
-    (db, key): (u32, &[u8]),
-    losses: &mut BTreeMap<&'static str, Loss>,
-) -> anyhow::Result<bool> {
+    db: u32,
+    keys: &[&'k [u8]],
+    counts: &mut Counts,
+) -> anyhow::Result<Vec<&'k [u8]>> {
+    let mut requested = Vec::new();
+    let mut too_large = Vec::new();
+    for (&key, is_large) in keys.iter().zip(oversized(service, keys)?) {
+        if is_large {
+            too_large.push(key);
+            continue;
+        }
+        service.queue(&[b"MULTI"]);
+        service.queue(&[b"DUMP", key]);
+        service.queue(&[b"PEXPIRETIME", key]);
+        service.queue(&[b"EXEC"]);
+        requested.push(key);
+    }
+    service.send()?;
+
+    for key in requested {
+        match read_dump(service)? {
+            (Value::Error(error), _) if is_size_refusal(&error) => too_large.push(key),
+            (Value::Error(error), _) => bail!("DUMP of {} failed: {error}", key.escape_ascii()),
+            (Value::Bulk(dump), expire_at) => {
+                let lost = writer.key_payload(db, key, &dump, expire_at, &Limits::default());
+                let context = || format!("cannot write the key {}", describe(db, key));
+                counts.add(db, key, lost.with_context(context)?);
+            }
+            // The key has been deleted since the scan.
+            _ => {}
+        }
+    }
+    Ok(too_large)
+}
+
+/// Reads the four replies for a key. Returns the result of DUMP, and the expiry time or 0.
+fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, u64)> {
     for _ in 0..3 {
         if let Value::Error(text) = service.reply()? {
             bail!("the service refused to dump a key: {text}");
         }
     }
-    let answer = service.reply()?;
-    let [dump, expire_at] = answer.as_slice().unwrap_or_default() else {
-        bail!("unexpected reply to EXEC: {answer:?}");
-    };
-    let Some(dump) = dump.as_bytes() else {
-        if let Some(error) = dump.as_error() {
-            bail!("DUMP of {} failed: {error}", key.escape_ascii());
+
+    match service.reply()? {
+        Value::Array(mut results) if results.len() == 2 => {
+            let expire_at = results[1].as_int().unwrap_or(0).max(0) as u64;
+            Ok((results.swap_remove(0), expire_at))
         }
-        return Ok(false);
-    };
-    let expire_at = expire_at.as_int().unwrap_or(0).max(0) as u64;
-    let name = || format!("\"{}\" in database {db}", key.escape_ascii());
-    let lost = writer.key_payload(db, key, dump, expire_at, &Limits::default());
-    if let Some(what) = lost.with_context(|| format!("cannot write the key {}", name()))? {
-        let loss = losses.entry(what).or_default();
-        loss.keys += 1;
-        if loss.named.len() < KEYS_NAMED_MAX {
-            loss.named.push(name());
-        }
+        error @ Value::Error(_) => Ok((error, 0)),
+        other => bail!("unexpected reply to EXEC: {other:?}"),
     }
-    Ok(true)
 }
 
 fn records(path: &Path) -> anyhow::Result<Reader<BufReader<File>>> {
@@ -397,8 +463,9 @@ mod tests {
             client
         });
         let (uri, tick) = (Uri::parse(&uri).unwrap(), Duration::from_millis(10));
-        let mut service = Conn::open_until(&uri, None, tick, told.clone()).unwrap();
-        let done = export(&dir.path().join("dump.rdb"), &mut service, None, &told);
+        let connect = || Conn::open_until(&uri, None, tick, told.clone());
+        let file = dir.path().join("dump.rdb");
+        let done = export(&file, connect().unwrap(), &connect, None, &told);
         let error = done.err().unwrap().to_string();
         assert!(error.contains("nothing was exported"), "{error}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -14,6 +14,7 @@ use pontoon_common::secret::without_arguments;
 use pontoon_resp::Value;
 
 use super::heartbeat::Heartbeat;
+use super::large::DUMP_LEN_MAX;
 use super::live::fetch::{Fetcher, Sink};
 use crate::cli::redis::Conn;
 
@@ -248,9 +249,13 @@ impl Control {
                 Err(_) => false,
             },
         };
+
+        let used = info.get("used_memory").and_then(|n| n.parse::<i64>().ok());
+        let mut fetcher = Fetcher::default();
+        fetcher.checks_sizes = used.is_some_and(|used| used > DUMP_LEN_MAX);
         Ok(Control {
             conn,
-            fetcher: Fetcher::default(),
+            fetcher,
             is_sentinel,
             is_shard,
             has_byte_offsets: !is_pontoon || info.get("repl_offset_unit").is_some(),

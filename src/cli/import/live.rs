@@ -8,7 +8,7 @@
 
 pub mod fetch;
 mod notifications;
-mod plain;
+pub mod plain;
 mod replicate;
 mod scanner;
 pub mod session;

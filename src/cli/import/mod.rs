@@ -18,6 +18,7 @@ mod file;
 mod follower;
 mod heartbeat;
 mod input;
+pub(super) mod large;
 mod lease;
 mod libraries;
 mod live;

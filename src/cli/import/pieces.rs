@@ -4,15 +4,17 @@
 
 use pontoon_keyspace::rdb::file::Key;
 use pontoon_keyspace::rdb::{Value, ValueRef, payload, stream};
+use pontoon_keyspace::types::stream::Id;
 use pontoon_keyspace::types::{Hash, Limits, Stream};
 use pontoon_resp::number::format_double;
 
 /// Elements or bytes of a value above which it is written in pieces.
 const WHOLE_ELEMENTS_MAX: usize = 100_000;
-const WHOLE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of one piece of a collection, and of a string.
+const WHOLE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Pending entries of a large stream above which they are written one by one.
+const WHOLE_PENDING_MAX: usize = 50_000;
+/// Bytes of one piece.
 const PIECE_LEN: usize = 512 * 1024;
-const STRING_PIECE_LEN: usize = 8 * 1024 * 1024;
 
 /// Sends one command.
 type Request<'a> = &'a mut dyn FnMut(&[&[u8]]) -> anyhow::Result<()>;
@@ -37,9 +39,11 @@ pub fn write(key: &Key, send: Request<'_>) -> anyhow::Result<()> {
     send(&[b"DEL", name])?;
     match &key.value {
         Value::Str(string) => {
-            let bytes = string.as_bytes();
-            let mut pieces = bytes.chunks(STRING_PIECE_LEN);
-            pieces.try_for_each(|piece| send(&[b"APPEND", name, piece]))?;
+            // The end comes first, so that the service allocates the string once and never moves it.
+            for (index, piece) in string.as_bytes().chunks(PIECE_LEN).enumerate().rev() {
+                let offset = (index * PIECE_LEN).to_string();
+                send(&[b"SETRANGE", name, offset.as_bytes(), piece])?;
+            }
         }
         Value::List(list) => batched(b"RPUSH", name, list.iter().map(|e| [e.to_vec()]), send)?,
         Value::Set(set) => batched(b"SADD", name, set.iter().map(|m| [m.to_vec()]), send)?,
@@ -91,30 +95,61 @@ fn write_hash(name: &[u8], hash: &Hash, send: Request<'_>) -> anyhow::Result<()>
     Ok(())
 }
 
+pub fn id_text(id: Id) -> Vec<u8> {
+    format!("{}-{}", id >> 64, id as u64).into_bytes()
+}
+
 /// No command creates a pending entry whose stream entry was deleted, so the groups are restored
-/// first, as a stream without entries.
+/// first, as a stream without entries. If that would be too large, the other pending entries are
+/// claimed afterwards, which makes their consumers count as active now.
 fn write_stream(name: &[u8], source: &Stream, send: Request<'_>) -> anyhow::Result<()> {
-    let text = |id: u128| format!("{}-{}", id >> 64, id as u64).into_bytes();
+    let pending: usize = source.groups().map(|(_, group)| group.pending.len()).sum();
+    let mut claims = Vec::new();
     let mut groups = Stream::new();
     groups.header.added = source.header.added;
     for (group_name, group) in source.groups() {
         groups.put_group(group_name, group.clone());
+        for id in source.released(group_name) {
+            groups.release(group_name, id, group.pending[&id].count);
+        }
+        if pending <= WHOLE_PENDING_MAX {
+            continue;
+        }
+        for (&id, entry) in &group.pending {
+            if source.get(id).is_some() && !source.is_released(group_name, id) {
+                groups.remove_pending(group_name, id);
+                claims.push((group_name, id, entry));
+            }
+        }
     }
     let dump = payload::encode(ValueRef::Stream(&groups), &Limits::default());
     send(&[b"RESTORE", name, b"0", &dump])?;
+
     for (id, fields) in source.iter() {
-        let id = text(id);
+        let id = id_text(id);
         let mut words: Vec<&[u8]> = vec![b"XADD", name, &id];
         words.extend(stream::items(fields));
         send(&words)?;
     }
+
+    for (group, id, entry) in claims {
+        let id = id_text(id);
+        let options = format!(
+            "TIME {} RETRYCOUNT {} FORCE JUSTID",
+            entry.time, entry.count
+        );
+        let mut words: Vec<&[u8]> = vec![b"XCLAIM", name, group, &entry.consumer, b"0", &id];
+        words.extend(options.split(' ').map(str::as_bytes));
+        send(&words)?;
+    }
+
     send(&[
         b"XSETID",
         name,
-        &text(source.header.last),
+        &id_text(source.header.last),
         b"ENTRIESADDED",
         source.header.added.to_string().as_bytes(),
         b"MAXDELETEDID",
-        &text(source.header.max_deleted),
+        &id_text(source.header.max_deleted),
     ])
 }

@@ -6,9 +6,9 @@ use rand::rngs::SmallRng;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use pontoon_keyspace::rdb::{Value, file::Key, payload};
-use pontoon_keyspace::types::{Hash, Limits};
+use pontoon_keyspace::types::{Hash, Limits, Stream};
 
-use super::pieces;
+use super::large;
 use super::report::{Compared, Report};
 use crate::cli::redis::Conn;
 
@@ -31,6 +31,10 @@ pub struct Found {
     fields: Vec<(u64, u64)>,
     /// When a hash loses its last field.
     vanishes_at: Option<u64>,
+    /// The fingerprint of a stream if its entries had been released in the order of their IDs.
+    released_by_id: Option<[u8; 32]>,
+    /// It was read in pages, which do not show the order in which entries were released.
+    is_paged: bool,
 }
 
 impl Found {
@@ -41,6 +45,13 @@ impl Found {
             expiry,
             fields: Vec::new(),
             vanishes_at: None,
+            released_by_id: match value {
+                Some(Value::Stream(stream)) if stream.has_released() => {
+                    Some(released_by_id(stream))
+                }
+                _ => None,
+            },
+            is_paged: false,
         };
         match value {
             Some(Value::Hash(hash)) if hash.expiring() > 0 => found.split(hash),
@@ -80,6 +91,18 @@ impl Found {
     }
 }
 
+fn released_by_id(stream: &Stream) -> [u8; 32] {
+    let mut copy = stream.clone();
+    for (name, group) in stream.groups() {
+        for (&id, pending) in &group.pending {
+            if stream.is_released(name, id) {
+                copy.release(name, id, pending.count);
+            }
+        }
+    }
+    Value::Stream(copy).view().replicated_fingerprint()
+}
+
 /// A key that will be looked at again.
 #[derive(Debug, Clone)]
 pub struct Sample {
@@ -109,8 +132,7 @@ impl Samples {
 
     /// A key passes by.
     pub fn offer(&mut self, key: &Key) {
-        // The service may refuse to DUMP a large value. Each of its pieces was acknowledged.
-        if self.max == 0 || pieces::is_large(&key.value) {
+        if self.max == 0 {
             return;
         }
         self.seen += 1;
@@ -155,29 +177,44 @@ pub fn decode(dump: &[u8]) -> anyhow::Result<Result<Value, String>> {
 /// When the server does not answer, or its answer cannot be understood.
 pub fn read(server: &mut Conn, db: u32, keys: &[&[u8]]) -> anyhow::Result<Vec<Option<Found>>> {
     server.ask(&[b"SELECT", db.to_string().as_bytes()])?;
-    for key in keys {
-        server.queue(&[b"DUMP", key]);
+    let oversized = large::oversized(server, keys)?;
+    for (key, is_large) in keys.iter().zip(&oversized) {
+        if !is_large {
+            server.queue(&[b"DUMP", key]);
+        }
         server.queue(&[b"PTTL", key]);
     }
     let sent = now_ms();
     server.send()?;
+
     let mut all = Vec::new();
-    for key in keys {
-        let (dump, ttl) = (server.reply()?, server.reply()?);
-        if let Some(error) = dump.as_error().or(ttl.as_error()) {
+    let mut paged = Vec::new();
+    for (key, is_large) in keys.iter().zip(oversized) {
+        let dump = (!is_large).then(|| server.reply()).transpose()?;
+        let dump = dump.filter(|dump| !dump.as_error().is_some_and(large::is_size_refusal));
+        let ttl = server.reply()?;
+        if let Some(error) = dump.iter().chain([&ttl]).find_map(|reply| reply.as_error()) {
             bail!("cannot compare the key {}: {error}", key.escape_ascii());
         }
+
         let ttl = ttl.as_int().unwrap_or(-1);
         let expiry = u64::try_from(ttl)
             .ok()
             .map(|ttl| (sent + ttl, now_ms() + ttl));
+        if dump.is_none() {
+            paged.push((all.len(), expiry));
+        }
         // -2: it expired between the two requests.
-        let value = dump
-            .as_bytes()
-            .filter(|_| ttl != -2)
-            .map(decode)
-            .transpose()?;
+        let payload = dump.as_ref().and_then(|dump| dump.as_bytes());
+        let value = payload.filter(|_| ttl != -2).map(decode).transpose()?;
         all.push(value.map(|value| Found::of(value.as_ref().ok(), expiry)));
+    }
+
+    for (index, expiry) in paged {
+        all[index] = large::read(server, keys[index])?.map(|value| Found {
+            is_paged: true,
+            ..Found::of(Some(&value), expiry)
+        });
     }
     Ok(all)
 }
@@ -198,7 +235,8 @@ pub fn difference(expected: Option<&Found>, found: Option<&Found>) -> Option<Str
         return Some(format!("expires at {at} instead of {should} ms"));
     }
     let horizon = now_ms() + CLOCK_SLACK_MS;
-    if expected.fingerprint? != found.fingerprint.unwrap_or_default() {
+    let reordered = expected.released_by_id.filter(|_| found.is_paged);
+    if reordered.or(expected.fingerprint)? != found.fingerprint.unwrap_or_default() {
         return Some("different value".into());
     }
     let differs = expected.fields_from(horizon) != found.fields_from(horizon);

@@ -12,6 +12,7 @@ use pontoon_keyspace::types::Limits;
 
 use super::plain;
 use crate::cli::import::control::{Control, field, optional, optional_reply, text};
+use crate::cli::import::large;
 use crate::cli::import::loader::Loader;
 use crate::cli::import::report::Report;
 use crate::cli::import::verify::{Found, Samples, now_ms};
@@ -22,6 +23,9 @@ const FETCH_KEYS: usize = 256;
 
 /// The earliest and the latest time at which a key may expire, if it does.
 type Expiry = Option<(u64, u64)>;
+
+/// A key for plain commands: its name, whether it is known to be large, and its expiry time.
+type Undumped<'k> = ((&'k [u8], bool), Expiry);
 
 /// What the source holds under a name.
 pub enum Fetched {
@@ -105,6 +109,8 @@ impl Fetched {
 pub struct Fetcher {
     /// The error with which DUMP is refused.
     pub dump_refusal: Option<String>,
+    /// The source has enough data for a key to be too large for DUMP.
+    pub checks_sizes: bool,
     /// Servers before Redis 7 lack PEXPIRETIME.
     has_expiretime: Option<bool>,
     lacks_field_expiry: bool,
@@ -130,7 +136,7 @@ impl Fetcher {
                 if let Fetched::Present { expiry, .. } = &mut fetched {
                     *expiry = expiries[at];
                 }
-                sink(names[at], fetched)
+                sink(names[at].0, fetched)
             })?;
         }
         Ok(())
@@ -142,7 +148,7 @@ impl Fetcher {
         conn: &mut Conn,
         keys: &'k [Vec<u8>],
         sink: Sink<'_>,
-    ) -> anyhow::Result<Vec<(&'k [u8], Expiry)>> {
+    ) -> anyhow::Result<Vec<Undumped<'k>>> {
         let is_absolute = match self.has_expiretime {
             Some(known) => known,
             None => optional(conn, &[b"PEXPIRETIME", &keys[0]])?.is_ok(),
@@ -150,17 +156,26 @@ impl Fetcher {
         self.has_expiretime = Some(is_absolute);
         let has_dump = self.dump_refusal.is_none();
         let expiry_command: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
-        for key in keys {
-            if has_dump {
+        let oversized = if self.checks_sizes {
+            large::oversized(conn, keys)?
+        } else {
+            vec![false; keys.len()]
+        };
+
+        for (key, is_large) in keys.iter().zip(&oversized) {
+            if has_dump && !is_large {
                 conn.queue(&[b"DUMP", key]);
             }
             conn.queue(&[expiry_command, key]);
         }
         let sent = now_ms();
         conn.send()?;
+
         let mut rest = Vec::new();
-        for key in keys {
-            let dump = has_dump.then(|| optional_reply(conn)).transpose()?;
+        for (key, mut is_large) in keys.iter().zip(oversized) {
+            let dump = (has_dump && !is_large)
+                .then(|| optional_reply(conn))
+                .transpose()?;
             let expiry = match optional_reply(conn)?.map(|reply| reply.as_int()) {
                 Ok(Some(-2)) => {
                     sink(key, Fetched::Absent)?;
@@ -179,6 +194,10 @@ impl Fetcher {
                 Some(Ok(reply)) => reply
                     .as_bytes()
                     .map_or(Some(Fetched::Absent), |payload| decode(payload, expiry)),
+                Some(Err(error)) if large::is_size_refusal(&error) => {
+                    is_large = true;
+                    None
+                }
                 Some(Err(error)) => {
                     self.dump_refusal = Some(error);
                     None
@@ -187,7 +206,7 @@ impl Fetcher {
             };
             match fetched {
                 Some(fetched) => sink(key, fetched)?,
-                None => rest.push((&key[..], expiry)),
+                None => rest.push(((&key[..], is_large), expiry)),
             }
         }
         Ok(rest)

@@ -229,6 +229,16 @@ impl Feed {
         self.shared.lock().changed.names.len()
     }
 
+    /// Whether the changed keys should be taken even during a pass. Until then, a key that changes
+    /// many times is copied only once.
+    pub fn is_filling(&self) -> bool {
+        self.shared.lock().changed.bytes > KEY_SET_BYTES_MAX / 4
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.shared.lock().changed.has_overflowed()
+    }
+
     /// Takes the changed keys. An overflowed set stays, so that the gap is not forgotten.
     pub fn take(&self) -> Vec<Name> {
         let mut state = self.shared.lock();

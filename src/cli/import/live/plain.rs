@@ -1,10 +1,12 @@
-//! Reads values with the commands of their types, for a source whose DUMP cannot be used.
+//! Reads values with the commands of their types, where DUMP is refused or a key is too large.
 //!
 //! The first requests for a batch of keys are pipelined. Keys that need more are then completed one
 //! at a time, so that only one large value is in memory.
 //!
 //! **Invariant**: a key that no client writes meanwhile is read whole, with its fields' expiry
 //! times and its consumer groups, or is reported as unreadable.
+
+use std::time::Duration;
 
 use pontoon_keyspace::mutation::codec::put_bytes;
 use pontoon_keyspace::rdb::{PRODUCER_STATE, Value};
@@ -15,10 +17,18 @@ use pontoon_resp::number::parse_f64;
 
 use super::fetch::Fetched;
 use crate::cli::import::control::{field, optional_reply, text};
+use crate::cli::import::large::is_size_refusal;
+use crate::cli::import::pieces::id_text;
+use crate::cli::import::verify::now_ms;
 use crate::cli::redis::Conn;
 
-/// Elements that are requested at once.
-const PAGE: usize = 1000;
+/// The most elements that are requested at once.
+const PAGE_MAX: usize = 1000;
+/// Pages are sized so that a reply has about this many bytes.
+const REPLY_LEN: usize = 256 * 1024;
+/// How often in a row a request may be refused for lack of memory, and the pause before the next.
+const REFUSALS_MAX: u32 = 20;
+const REFUSAL_DELAY: Duration = Duration::from_millis(250);
 /// Pipelined requests for each key: enough for the type, a small value and its details.
 const PIPELINED_ROUNDS: usize = 3;
 
@@ -26,6 +36,8 @@ const PIPELINED_ROUNDS: usize = 3;
 enum Step {
     Type,
     String,
+    /// The rest of a large string.
+    Substring(Vec<u8>),
     List(List),
     /// These three have the scan's cursor.
     Set(Set, Vec<u8>),
@@ -37,6 +49,61 @@ enum Step {
     Entries(Stream, Id),
     /// The header and the groups, with at most so many pending entries each.
     Groups(Stream, u64),
+    /// The pending entries of the groups that are listed, those of the last from this ID on.
+    Pending(Stream, Vec<Vec<u8>>, Id),
+}
+
+/// A key that is being read.
+struct Reading {
+    /// Its place among the keys.
+    index: usize,
+    /// The elements to request next.
+    page: usize,
+    /// Its size may exceed that of a reply.
+    is_large: bool,
+    refusals: u32,
+    dropped: Option<&'static str>,
+}
+
+impl Reading {
+    fn new(index: usize, is_large: bool) -> Reading {
+        Reading {
+            index,
+            page: if is_large { 1 } else { PAGE_MAX },
+            is_large,
+            refusals: 0,
+            dropped: None,
+        }
+    }
+
+    /// Sizes the next page by the reply to the last.
+    fn adapt(&mut self, reply: &Reply) {
+        let fitting = self.page * REPLY_LEN / len_of(reply);
+        self.page = fitting.clamp(1, PAGE_MAX.min(2 * self.page));
+        self.refusals = 0;
+    }
+
+    /// The step to try after the server found the reply to `step` too large.
+    fn retreat(&mut self, step: Step) -> Step {
+        if self.refusals > 0 {
+            std::thread::sleep(REFUSAL_DELAY);
+        }
+        self.refusals += 1;
+        self.page = 1;
+        self.is_large = true;
+
+        match step {
+            Step::String => Step::Substring(Vec::new()),
+            Step::Groups(stream, _) => Step::Groups(stream, 1),
+            step => step,
+        }
+    }
+}
+
+/// Roughly the bytes of a reply; never 0.
+fn len_of(reply: &Reply) -> usize {
+    let items = reply.as_slice().unwrap_or_default();
+    8 + reply.as_bytes().map_or(0, <[u8]>::len) + items.iter().map(len_of).sum::<usize>()
 }
 
 /// The outcome of one request.
@@ -50,22 +117,43 @@ pub fn unsupported(type_name: &str) -> Fetched {
     Fetched::Unreadable(format!("unsupported value of type {type_name}"))
 }
 
+/// Reads a key of the selected database that is known to be large, without expiry.
+pub fn read_large(conn: &mut Conn, key: &[u8]) -> anyhow::Result<Fetched> {
+    let mut result = Fetched::Absent;
+    read(conn, &[(key, true)], &mut false, &mut |_, fetched| {
+        result = fetched;
+        Ok(())
+    })?;
+    Ok(result)
+}
+
 /// Reads keys of the selected database, and passes each to `sink` with its index, without expiry.
+/// Each key is given with whether it is known to be large.
 pub fn read(
     conn: &mut Conn,
-    keys: &[&[u8]],
+    keys: &[(&[u8], bool)],
     lacks_field_expiry: &mut bool,
     sink: &mut dyn FnMut(usize, Fetched) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let mut round = |open: Vec<(usize, Step)>| -> anyhow::Result<Vec<(usize, Step)>> {
-        for (at, step) in &open {
-            step.request(conn, keys[*at]);
+    let mut round = |open: Vec<(Reading, Step)>| -> anyhow::Result<Vec<(Reading, Step)>> {
+        for (reading, step) in &open {
+            step.request(conn, keys[reading.index].0, reading.page);
         }
         conn.send()?;
+
         let mut unfinished = Vec::new();
-        for (at, step) in open {
+        for (mut reading, step) in open {
             let next = match (step, optional_reply(conn)?) {
-                (step, Ok(reply)) => step.accept(&reply, *lacks_field_expiry),
+                (step, Ok(reply)) => {
+                    let next = step.accept(&reply, &mut reading, *lacks_field_expiry);
+                    reading.adapt(&reply);
+                    next
+                }
+                (step, Err(error))
+                    if is_size_refusal(&error) && reading.refusals < REFUSALS_MAX =>
+                {
+                    Some(Next::More(reading.retreat(step)))
+                }
                 (Step::FieldExpiry(hash, _), Err(error)) if error.contains("unknown command") => {
                     *lacks_field_expiry = true;
                     Some(done(Value::Hash(hash)))
@@ -77,14 +165,19 @@ pub fn read(
                 (_, Err(error)) => Some(Next::Done(Fetched::Unreadable(error))),
             };
             match next {
-                Some(Next::More(step)) => unfinished.push((at, step)),
-                Some(Next::Done(fetched)) => sink(at, fetched)?,
-                None => sink(at, Fetched::Unreadable("unexpected reply".into()))?,
+                Some(Next::More(step)) => unfinished.push((reading, step)),
+                Some(Next::Done(fetched)) => sink(reading.index, fetched)?,
+                None => sink(
+                    reading.index,
+                    Fetched::Unreadable("unexpected reply".into()),
+                )?,
             }
         }
         Ok(unfinished)
     };
-    let mut open: Vec<_> = (0..keys.len()).map(|at| (at, Step::Type)).collect();
+
+    let start = |at: usize| (Reading::new(at, keys[at].1), Step::Type);
+    let mut open: Vec<_> = (0..keys.len()).map(start).collect();
     for _ in 0..PIPELINED_ROUNDS {
         open = round(open)?;
     }
@@ -109,29 +202,36 @@ fn done(value: Value) -> Next {
 }
 
 impl Step {
-    fn request(&self, conn: &mut Conn, key: &[u8]) {
-        let page = PAGE.to_string();
+    fn request(&self, conn: &mut Conn, key: &[u8], page_len: usize) {
+        let page = page_len.to_string();
         let page = page.as_bytes();
         match self {
             Step::Type => conn.queue(&[b"TYPE", key]),
             Step::String => conn.queue(&[b"GET", key]),
+            Step::Substring(bytes) => {
+                let [from, to] = [0, REPLY_LEN - 1].map(|at| (bytes.len() + at).to_string());
+                conn.queue(&[b"GETRANGE", key, from.as_bytes(), to.as_bytes()]);
+            }
             Step::List(list) => {
-                let [from, to] = [list.len(), list.len() + PAGE - 1].map(|at| at.to_string());
+                let [from, to] = [list.len(), list.len() + page_len - 1].map(|at| at.to_string());
                 conn.queue(&[b"LRANGE", key, from.as_bytes(), to.as_bytes()]);
             }
             Step::Set(_, cursor) => conn.queue(&[b"SSCAN", key, cursor, b"COUNT", page]),
             Step::ZSet(_, cursor) => conn.queue(&[b"ZSCAN", key, cursor, b"COUNT", page]),
             Step::Hash(_, cursor) => conn.queue(&[b"HSCAN", key, cursor, b"COUNT", page]),
             Step::FieldExpiry(_, fields) => {
-                let fields = &fields[fields.len().saturating_sub(PAGE)..];
+                let fields = &fields[fields.len().saturating_sub(page_len)..];
                 let count = fields.len().to_string();
                 let mut words: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
                 words.extend(fields.iter().map(Vec::as_slice));
                 conn.queue(&words);
             }
             Step::Entries(_, from) => {
-                let from = format!("{}-{}", from >> 64, *from as u64);
-                conn.queue(&[b"XRANGE", key, from.as_bytes(), b"+", b"COUNT", page]);
+                conn.queue(&[b"XRANGE", key, &id_text(*from), b"+", b"COUNT", page]);
+            }
+            Step::Pending(_, groups, from) => {
+                let group = &groups[groups.len() - 1];
+                conn.queue(&[b"XPENDING", key, group, &id_text(*from), b"+", page]);
             }
             Step::Groups(_, count) => {
                 let count = count.to_string();
@@ -148,12 +248,18 @@ impl Step {
     }
 
     /// `None` if the reply does not have the documented form.
-    fn accept(self, reply: &Reply, lacks_field_expiry: bool) -> Option<Next> {
+    fn accept(
+        self,
+        reply: &Reply,
+        reading: &mut Reading,
+        lacks_field_expiry: bool,
+    ) -> Option<Next> {
         let limits = &Limits::default();
         let start = || b"0".to_vec();
         Some(match self {
             Step::Type => Next::More(match &text(reply)[..] {
                 "none" => return Some(Next::Done(Fetched::Absent)),
+                "string" if reading.is_large => Step::Substring(Vec::new()),
                 "string" => Step::String,
                 "list" => Step::List(List::new()),
                 "set" => Step::Set(Set::new(), start()),
@@ -166,12 +272,20 @@ impl Step {
                 Some(bytes) => done(Value::Str(Str::new(bytes))),
                 None => Next::Done(Fetched::Absent),
             },
+            Step::Substring(mut bytes) => {
+                let part = reply.as_bytes()?;
+                bytes.extend_from_slice(part);
+                if part.len() < REPLY_LEN {
+                    return Some(done(Value::Str(Str::buffer(bytes))));
+                }
+                Next::More(Step::Substring(bytes))
+            }
             Step::List(mut list) => {
                 let elements = strings(reply)?;
                 for element in &elements {
                     list.push_back(element, limits);
                 }
-                if elements.len() < PAGE {
+                if elements.len() < reading.page {
                     return Some(done(Value::List(list)));
                 }
                 Next::More(Step::List(list))
@@ -211,7 +325,7 @@ impl Step {
                 }
             }
             Step::FieldExpiry(mut hash, mut fields) => {
-                let asked = fields.split_off(fields.len().saturating_sub(PAGE));
+                let asked = fields.split_off(fields.len().saturating_sub(reading.page));
                 let times = reply
                     .as_slice()
                     .filter(|times| times.len() == asked.len())?;
@@ -237,7 +351,7 @@ impl Step {
                     stream.insert(id, &packed(&strings(fields)?), limits);
                     (stream.header.last, next) = (id, id.checked_add(1));
                 }
-                Next::More(match next.filter(|_| entries.len() >= PAGE) {
+                Next::More(match next.filter(|_| entries.len() >= reading.page) {
                     Some(next) => Step::Entries(stream, next),
                     None => Step::Groups(stream, 1),
                 })
@@ -245,7 +359,9 @@ impl Step {
             Step::Groups(mut stream, count) => {
                 let groups = field(reply, "groups")?.as_slice()?;
                 let pending = groups.iter().filter_map(|group| number(group, "pel-count"));
-                if let Some(most) = pending.max().filter(|most| *most > count) {
+                let most = pending.max().unwrap_or(0);
+                let needs_pages = reading.is_large && most > count.max(reading.page as u64);
+                if most > count && !needs_pages {
                     // With room to spare, because consumers may still be reading.
                     return Some(Next::More(Step::Groups(stream, most.saturating_mul(2))));
                 }
@@ -262,14 +378,42 @@ impl Step {
                     add_group(&mut stream, group)?;
                 }
                 let has_producers = number(reply, "pids-tracked").is_some_and(|count| count > 0);
-                Next::Done(Fetched::Present {
-                    value: Value::Stream(stream),
-                    expiry: None,
-                    dropped: has_producers.then_some(PRODUCER_STATE),
-                })
+                reading.dropped = has_producers.then_some(PRODUCER_STATE);
+
+                let unread = stream.groups().filter(|_| needs_pages);
+                let unread = unread.map(|(name, _)| name.to_vec()).collect();
+                next_group(stream, unread, reading)
+            }
+            Step::Pending(mut stream, mut groups, _) => {
+                let entries = reply.as_slice()?;
+                let mut next = None;
+                for entry in entries {
+                    // XPENDING has the idle time, which is -1 for a released entry.
+                    let time =
+                        |idle| Some(unsigned(idle).map_or(0, |ms| now_ms().saturating_sub(ms)));
+                    next = add_pending(&mut stream, groups.last()?, entry, time)?.checked_add(1);
+                }
+
+                if let Some(next) = next.filter(|_| entries.len() >= reading.page) {
+                    return Some(Next::More(Step::Pending(stream, groups, next)));
+                }
+                groups.pop();
+                next_group(stream, groups, reading)
             }
         })
     }
+}
+
+/// Continues with the pending entries of the last of the `unread` groups.
+fn next_group(stream: Stream, unread: Vec<Vec<u8>>, reading: &Reading) -> Next {
+    if !unread.is_empty() {
+        return Next::More(Step::Pending(stream, unread, 0));
+    }
+    Next::Done(Fetched::Present {
+        value: Value::Stream(stream),
+        expiry: None,
+        dropped: reading.dropped,
+    })
 }
 
 /// Adds a group as XINFO STREAM FULL describes it.
@@ -283,17 +427,31 @@ fn add_group(stream: &mut Stream, group: &Reply) -> Option<()> {
         stream.set_consumer(name, field(consumer, "name")?.as_bytes()?, seen, active);
     }
     for entry in field(group, "pending")?.as_slice()? {
-        let [id, consumer, time, count, ..] = entry.as_slice()? else {
-            return None;
-        };
-        let (id, time, count) = (stream_id(id)?, unsigned(time)?, unsigned(count)?);
-        match consumer.as_bytes()? {
-            // XNACK has released it.
-            [] if time == 0 => stream.release(name, id, count)?,
-            consumer => stream.set_pending(name, id, consumer, time, count)?,
-        };
+        add_pending(stream, name, entry, unsigned)?;
     }
     Some(())
+}
+
+/// Adds a pending entry, and returns its ID. `delivered` reads the time of its delivery.
+fn add_pending<'r>(
+    stream: &mut Stream,
+    group: &[u8],
+    entry: &'r Reply,
+    delivered: impl Fn(&'r Reply) -> Option<u64>,
+) -> Option<Id> {
+    let [id, consumer, time, count, ..] = entry.as_slice()? else {
+        return None;
+    };
+    let id = stream_id(id)?;
+    let time = delivered(time)?;
+    let count = unsigned(count)?;
+
+    match consumer.as_bytes()? {
+        // XNACK has released it.
+        [] if time == 0 => stream.release(group, id, count)?,
+        consumer => stream.set_pending(group, id, consumer, time, count)?,
+    };
+    Some(id)
 }
 
 /// An entry's names and values, as a stream stores them.

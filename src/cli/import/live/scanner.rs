@@ -2,6 +2,7 @@
 //!
 //! A *pass* reads every key of a shard, and deletes from the service the keys that the shard no
 //! longer has. A pass is not a snapshot, so it proves something only if nobody wrote meanwhile.
+//! Between its pages it copies changed keys, so that their names fit in memory however long it takes.
 //!
 //! **Invariants.** The subscription is in effect before a pass starts. The result is complete only
 //! if the source's write counter stood still from the start of the last settling to the end of the
@@ -19,7 +20,7 @@ use pontoon_term::progress::{Progress, grouped};
 
 use super::fetch::{self, Fetched};
 use super::notifications::{Calls, Coverage, Feed, KeySet};
-use super::session::{self, Follow, Session, Shard};
+use super::session::{Follow, Session, Shard};
 use super::topology::{Node, TICK, Topology};
 use crate::cli::import::control::{Control, Scan, optional_reply};
 use crate::cli::import::cutover;
@@ -31,6 +32,8 @@ use crate::cli::import::verify::Samples;
 
 /// Keys that one SCAN asks for.
 const SCAN_KEYS: usize = 1024;
+/// Changed keys that are copied for each key of a pass, at most, so that the pass always ends.
+const CHANGES_PER_KEY_MAX: usize = 4;
 /// How often the source is checked for flushes, and the lease confirmed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -172,6 +175,8 @@ struct Scanner<'a> {
     /// Why the libraries could not be read the last time.
     missing_libraries: Option<String>,
     passes: u32,
+    /// Keys that the pass must read before changed keys get another turn.
+    owed_to_pass: usize,
     /// Taken before the service was last brought up to date, and before the current comparison.
     synced: Option<Mark>,
     settled: Option<Mark>,
@@ -192,6 +197,7 @@ impl<'a> Scanner<'a> {
             libraries: BTreeSet::new(),
             missing_libraries: None,
             passes: 0,
+            owed_to_pass: 0,
             synced: None,
             settled: None,
             relies_on_feed: false,
@@ -224,58 +230,104 @@ impl<'a> Scanner<'a> {
         self.subscribe()?;
         self.passes += 1;
         let mark = self.mark()?;
-        let session = self.shard.session;
+
+        // The report counts what the last pass found.
+        let changes = self.shard.report.changes;
+        self.shard.report = Report::new(String::new());
+        self.shard.report.changes = changes;
+        self.silent = KeySet::default();
+        self.owed_to_pass = 0;
+
         // Before the copy, so that the service needs no room for both the old and the new keys.
-        if self.passes > 1 && !session.topology.args.merge {
+        if self.passes > 1 && !self.shard.session.topology.args.merge {
             self.sweep()?;
         }
-        // The report counts what the last pass found.
-        let mut report = Report::new(String::new());
-        report.changes = self.shard.report.changes;
-        let (loader, mut silent) = (&mut self.shard.loader, KeySet::default());
-        let (mut unused, now) = (Samples::new(0), session.expired_before());
-        walk(&mut self.shard.control, &mut |db, key, fetched| {
-            ensure!(!session.topology.is_stopped(), STOPPED);
-            if let Some(progress) = progress {
-                progress.advance(1, || format!("database {db}"));
+
+        let now = self.shard.session.expired_before();
+        for db in self.shard.control.databases()?.into_keys() {
+            let mut scan = Scan::new(db, SCAN_KEYS);
+            while let Some(keys) = scan
+                .page(&mut self.shard.control.conn)
+                .context("at the source")?
+            {
+                self.copy_page(db, &keys, now)?;
+                if let Some(progress) = progress {
+                    progress.advance(keys.len() as u64, || format!("database {db}"));
+                }
+                self.drain_feed()?;
             }
+        }
+
+        self.shard.loader.finish(&mut self.shard.report)?;
+        self.copy_libraries()?;
+        self.synced = Some(mark);
+        self.relies_on_feed = false;
+        self.shard.save(None)
+    }
+
+    /// Copies and counts the keys of one page, without those that expired by `now`.
+    fn copy_page(&mut self, db: u32, keys: &[Vec<u8>], now: u64) -> anyhow::Result<()> {
+        let shard = &mut self.shard;
+        let mut unused = Samples::new(0);
+        shard.control.fetch(db, keys, &mut |key, fetched| {
+            ensure!(!shard.session.topology.is_stopped(), STOPPED);
             if changes_silently(&fetched) {
-                silent.insert(db, key);
+                self.silent.insert(db, key);
             }
-            fetched.report_dropped(db, key, &mut report);
+
+            fetched.report_dropped(db, key, &mut shard.report);
             match fetched.into_item(db, key) {
                 // The cut-over copies the source's key of this name.
                 _ if (db, key) == (0, IMPORT) => Ok(()),
-                Some(item) => loader.item(item, now, &mut unused, &mut report),
+                Some(item) => shard.loader.item(item, now, &mut unused, &mut shard.report),
                 None => Ok(()),
             }
-        })?;
-        loader.finish(&mut report)?;
-        (self.shard.report, self.silent) = (report, silent);
-        self.copy_libraries()?;
-        (self.synced, self.relies_on_feed) = (Some(mark), false);
-        self.shard.save(None)
+        })
+    }
+
+    /// Gives changed keys their turn after a page. Reads and writes keep their order, so the
+    /// service ends up with a key's later value whether the pass or the feed has named it.
+    fn drain_feed(&mut self) -> anyhow::Result<()> {
+        self.owed_to_pass = self.owed_to_pass.saturating_sub(SCAN_KEYS);
+        if let Some(feed) = &self.feed
+            && feed.is_filling()
+            && self.owed_to_pass == 0
+        {
+            self.owed_to_pass = feed.backlog() / CHANGES_PER_KEY_MAX;
+            self.copy_changed()?;
+        }
+        Ok(())
     }
 
     /// Deletes the service's keys that belong to this shard and no longer exist there.
     fn sweep(&mut self) -> anyhow::Result<()> {
-        let (topology, node) = (self.shard.session.topology, self.shard.node);
-        let source = &mut self.shard.control.conn;
-        session::sweep(&mut self.shard.loader.service, None, |db, keys| {
-            ensure!(!topology.is_stopped(), STOPPED);
-            keys.retain(|key| node.holds(key));
-            source.ask(&[b"SELECT", db.to_string().as_bytes()])?;
-            for key in keys.iter() {
-                source.queue(&[b"PTTL", key]);
+        for (db, ..) in self.shard.loader.service.databases()? {
+            let mut scan = Scan::new(db, SCAN_KEYS);
+            while let Some(mut keys) = scan.page(&mut self.shard.loader.service)? {
+                self.check_stop()?;
+                keys.retain(|key| self.shard.node.holds(key) && (db, &key[..]) != (0, IMPORT));
+                self.delete_absent(db, &keys)?;
+                self.drain_feed()?;
             }
-            source.send()?;
-            for key in std::mem::take(keys) {
-                if optional_reply(source)?.is_ok_and(|ttl| ttl.as_int() == Some(-2)) {
-                    keys.push(key);
-                }
+        }
+        Ok(())
+    }
+
+    fn delete_absent(&mut self, db: u32, keys: &[Vec<u8>]) -> anyhow::Result<()> {
+        let shard = &mut self.shard;
+        let source = &mut shard.control.conn;
+        source.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        for key in keys {
+            source.queue(&[b"PTTL", key]);
+        }
+        source.send()?;
+
+        for key in keys {
+            if optional_reply(source)?.is_ok_and(|ttl| ttl.as_int() == Some(-2)) {
+                shard.loader.delete(db, key, &mut shard.report)?;
             }
-            Ok(())
-        })
+        }
+        shard.loader.finish(&mut shard.report)
     }
 
     /// Copies or deletes keys, which are ordered by database.
@@ -363,7 +415,15 @@ impl<'a> Scanner<'a> {
             "{why}; reading every key of {} again",
             self.shard.node.uri.shown()
         );
-        self.pass(None).map(|()| true)
+        let had_overflowed = self.feed.as_ref().is_some_and(Feed::has_overflowed);
+        self.pass(None)?;
+
+        // One overflow may be a burst. After two in a row, more passes would only load the source.
+        if had_overflowed && self.feed.take_if(|feed| feed.has_overflowed()).is_some() {
+            self.coverage = Coverage::Off("keys change faster than they can be copied".into());
+            eprintln!("warning: {}", self.coverage.explanation());
+        }
+        Ok(true)
     }
 }
 
