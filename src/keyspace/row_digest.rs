@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::mutation::codec::{get_bytes, get_id, get_u64};
 use crate::rows::{self, Kind};
+use crate::strings::{Chunk, ChunkReader};
 use crate::types::Seed;
 use crate::types::stream::{Header, Id};
 use crate::value::STR_ROW_MAX;
@@ -52,7 +53,7 @@ impl Default for RowDigest {
 }
 
 impl RowDigest {
-    /// Adds any row but an element's.
+    /// Adds any row but an element's or a delta's. A key's row must have its deltas applied.
     pub fn add_row(&mut self, row: &[u8], value: &[u8]) -> Option<Added> {
         match row {
             [rows::KEY, ..] => {
@@ -108,6 +109,7 @@ pub struct KeyDigest<'a> {
     /// The elements so far, or the bytes of a long string.
     len: u64,
     stream: Header,
+    string: ChunkReader,
 }
 
 impl<'a> KeyDigest<'a> {
@@ -115,9 +117,10 @@ impl<'a> KeyDigest<'a> {
     pub fn new(row: &'a [u8], value: &'a [u8]) -> Option<KeyDigest<'a>> {
         let (slot, name) = row.strip_prefix(&[rows::KEY])?.split_at_checked(4)?;
         let (expire_at, kind) = rows::read_key(value)?;
-        if let Kind::Long { len, .. } = kind {
-            u32::try_from(len).ok()?;
-        }
+        let string_len = match kind {
+            Kind::Long { len, .. } => u32::try_from(len).ok()? as usize,
+            _ => 0,
+        };
 
         Some(KeyDigest {
             slot: number(slot)?,
@@ -127,6 +130,7 @@ impl<'a> KeyDigest<'a> {
             sum: 0,
             len: 0,
             stream: Header::default(),
+            string: ChunkReader::new(string_len),
         })
     }
 
@@ -144,9 +148,7 @@ impl<'a> KeyDigest<'a> {
             Kind::Str(_) => return None,
             Kind::Long { len, .. } => return self.add_string_row(len, name, value),
             Kind::Stream(_) => return self.add_stream_row(name, value),
-            Kind::List(_) => {
-                digest::list_element(rows::list_position(name.try_into().ok()?), value)
-            }
+            Kind::List(_) => digest::list_row(name, value)?,
             Kind::Set(_) => digest::element(&[name]),
             Kind::Hash(_) => digest::element(&[name, value]),
             Kind::ZSet(_) => digest::zset_element(name, f64::from_be_bytes(value.try_into().ok()?)),
@@ -163,20 +165,21 @@ impl<'a> KeyDigest<'a> {
         matches!(self.kind, Kind::Hash(_)).then(|| self.add_term(digest::field_expiry(field, at)))
     }
 
-    /// A chunk's row lacks its trailing zeros, and a chunk of zeros may have no row.
     fn add_string_row(&mut self, string_len: u64, name: &[u8], value: &[u8]) -> Option<()> {
-        let start = u64::from(number(name)?) * STR_ROW_MAX as u64;
-        if value.len() > STR_ROW_MAX || start + value.len() as u64 > string_len {
-            return None;
-        }
-
-        while self.len < start {
-            self.add_chunk(string_len, &[]);
-        }
-        if start < string_len {
-            self.add_chunk(string_len, value);
+        if let Some(chunk) = self.string.row(name, value).ok()? {
+            self.add_stored_chunk(string_len, &chunk);
         }
         Some(())
+    }
+
+    /// Also adds the chunks of zeros before it, which have no rows.
+    fn add_stored_chunk(&mut self, string_len: u64, chunk: &Chunk) {
+        while self.len < chunk.start as u64 {
+            self.add_chunk(string_len, &[]);
+        }
+        if self.len < string_len {
+            self.add_chunk(string_len, &chunk.bytes);
+        }
     }
 
     fn add_chunk(&mut self, string_len: u64, stored: &[u8]) {
@@ -184,7 +187,11 @@ impl<'a> KeyDigest<'a> {
         let mut chunk = stored.to_vec();
         chunk.resize(STR_ROW_MAX.min((string_len - self.len) as usize), 0);
 
-        self.add_term(digest::element(&[&index.to_le_bytes(), &chunk]));
+        self.add_term(if self.string.is_digested_by_piece() {
+            digest::pieces(self.len as usize, stored)
+        } else {
+            digest::element(&[&index.to_le_bytes(), &chunk])
+        });
         self.len += chunk.len() as u64;
     }
 
@@ -244,6 +251,9 @@ impl<'a> KeyDigest<'a> {
                 return xxh3_128(&bytes);
             }
             Kind::Long { len, .. } => {
+                if let Some(chunk) = self.string.finish() {
+                    self.add_stored_chunk(len, &chunk);
+                }
                 while self.len < len {
                     self.add_chunk(len, &[]);
                 }
@@ -278,7 +288,9 @@ pub(crate) fn of_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128, u64
     };
 
     let mut digest = RowDigest::default();
-    for (row, value) in all.iter().filter(|(row, _)| row[0] != rows::ELEMENT) {
+    let mut overlay = crate::deltas::Overlay::new(all.iter()).ok()?;
+    for (row, value) in all.iter().filter(|(row, _)| row[0] > rows::ELEMENT) {
+        let value = &overlay.resolve(row, value).ok()?;
         if let Added::NeedsElements(generation) = digest.add_row(row, value)? {
             let mut key = KeyDigest::new(row, value)?;
             for (name, value) in elements(generation) {
@@ -290,5 +302,6 @@ pub(crate) fn of_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128, u64
             digest.add_key(key);
         }
     }
+    overlay.finish().ok()?;
     digest.finish()
 }

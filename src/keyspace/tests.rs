@@ -203,6 +203,17 @@ impl RowSource for Rows {
     }
 }
 
+impl deltas::RowCursor for std::collections::btree_map::Iter<'_, Box<[u8]>, Box<[u8]>> {
+    fn row(&self) -> Option<(&[u8], &[u8])> {
+        self.clone().next().map(|(key, value)| (&**key, &**value))
+    }
+
+    fn advance(&mut self) -> std::io::Result<()> {
+        self.next();
+        Ok(())
+    }
+}
+
 impl Rows {
     pub(crate) fn write(&mut self, rows: pontoon_common::write_batch::WriteBatch) {
         for row in rows.iter() {
@@ -217,6 +228,9 @@ impl Rows {
     }
 
     pub(crate) fn load(&self, like: &Keyspace) -> Keyspace {
+        let verified = row_digest::of_rows(&self.0);
+        assert_eq!(verified, Some((like.digest(), like.len() as u64)));
+
         // Cut anywhere, as files are: within a key's elements, too.
         let mut parts = Vec::new();
         for (i, (key, value)) in self.0.iter().enumerate() {

@@ -10,6 +10,7 @@ use std::io;
 use anyhow::ensure;
 
 use pontoon_backup::spool::Spool;
+use pontoon_keyspace::deltas::{DELTA, Overlay, RowCursor};
 use pontoon_keyspace::mutation::version;
 use pontoon_keyspace::owners::{Owner, Owners};
 use pontoon_keyspace::row_digest::{Added, KeyDigest, RowDigest};
@@ -52,22 +53,33 @@ pub fn recompute(checkpoint: &Checkpoint<'_>, spool: Spool) -> anyhow::Result<(u
     Ok((found, keys))
 }
 
+struct DeltaRows<'a>(Rows<'a>);
+
+impl RowCursor for DeltaRows<'_> {
+    fn row(&self) -> Option<(&[u8], &[u8])> {
+        self.0.row()
+    }
+
+    fn advance(&mut self) -> io::Result<()> {
+        self.0.advance()
+    }
+}
+
 /// Adds all rows but the elements, and collects the keys that have elements.
 fn add_keys(
     checkpoint: &Checkpoint<'_>,
     digest: &mut RowDigest,
     owners: &mut Owners<Spool>,
 ) -> io::Result<()> {
-    if checkpoint
-        .rows(&[], Some(&[rows::ELEMENT]))?
-        .row()
-        .is_some()
-    {
+    if checkpoint.rows(&[], Some(&[DELTA]))?.row().is_some() {
         return Err(malformed());
     }
 
+    let deltas = checkpoint.rows(&[DELTA], Some(&[rows::ELEMENT]))?;
+    let mut overlay = Overlay::new(DeltaRows(deltas))?;
     let mut cursor = checkpoint.rows(AFTER_ELEMENTS, None)?;
     while let Some((row, value)) = cursor.row() {
+        let value = &overlay.resolve(row, value)?;
         let added = digest.add_row(row, value).ok_or_else(malformed)?;
         if let Added::NeedsElements(generation) = added {
             owners.push(Owner {
@@ -79,6 +91,7 @@ fn add_keys(
         cursor.advance()?;
     }
 
+    overlay.finish()?;
     owners.finish();
     Ok(())
 }
