@@ -123,6 +123,7 @@ impl<R: BufRead> Commands<R> {
 }
 
 /// Something that a file holds.
+#[allow(clippy::large_enum_variant, reason = "entries are never stored")]
 pub enum Entry<'a> {
     Item(Item),
     /// A command and its database. SELECT, MULTI and EXEC are not passed on.
