@@ -1,12 +1,12 @@
-//! The engine's side of the memory budget: which commands are exempt, how much data may be held,
-//! and room for a batch that a standby cannot refuse.
+//! The engine's side of the memory budget: which commands are exempt, and room for a batch that a
+//! standby cannot refuse.
 
 use bytes::Bytes;
 
 use pontoon_common::memory::{self, Freeing, STEP, pressure};
 
+use crate::Engine;
 use crate::command::table::{CommandId, Flags, Spec};
-use crate::{Engine, EngineState};
 
 /// Whether a command removes data or changes when it expires.
 #[inline]
@@ -37,12 +37,4 @@ pub async fn make_room_for_entry(engine: &Engine, len: usize) {
     let earlier_parts: usize = engine.locked().await.parts.iter().map(Bytes::len).sum();
     // The batch is copied into the keyspace and into the store's rows.
     pressure::make_room(2 * (earlier_parts + len)).await;
-}
-
-impl EngineState {
-    /// `maxmemory`, or less while the node is about to exceed its cgroup's limit.
-    #[inline]
-    pub(crate) fn data_limit(&self) -> u64 {
-        pressure::data_limit(self.settings.maxmemory)
-    }
 }

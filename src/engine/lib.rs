@@ -19,6 +19,7 @@ pub mod blocked;
 pub mod budget;
 pub mod clock;
 pub mod command;
+mod data_limit;
 pub mod defrag;
 pub mod evictor;
 mod field_expiry;

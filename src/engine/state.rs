@@ -149,6 +149,8 @@ pub struct EngineState {
     pub out_of_memory: bool,
     /// The size of the data when eviction last stopped above maxmemory; 0 if it finished.
     pub(super) evicted_to: u64,
+    /// The most bytes that data may exceed maxmemory by; see `data_limit`. Each era starts unlimited.
+    pub(super) upgrade_allowance: u64,
     /// A planted bug: pieces of transactions, each a batch of its own.
     #[cfg(feature = "planted-bugs")]
     torn: VecDeque<Proposal>,
@@ -211,6 +213,7 @@ impl EngineState {
             saved: 0,
             out_of_memory: false,
             evicted_to: 0,
+            upgrade_allowance: u64::MAX,
             #[cfg(feature = "planted-bugs")]
             torn: VecDeque::new(),
         }
@@ -835,6 +838,7 @@ impl EngineState {
         self.ready.clear();
         self.published = 0;
         self.evicted_to = 0;
+        self.upgrade_allowance = u64::MAX;
         self.abandon_caches();
         self.let_wait_on(committed);
         for (_, wakers) in std::mem::take(&mut self.waiters) {

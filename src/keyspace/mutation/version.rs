@@ -16,6 +16,8 @@ pub const UNOWNED_PENDING: u32 = 2;
 /// The version from which a change to a part of a list or string stores and digests only that part.
 /// It adds no kind of mutation.
 pub const PARTIAL_WRITES: u32 = 3;
+/// The version from which every member has the compact layout, and counts memory accordingly.
+pub const COMPACT_LAYOUT: u32 = 3;
 /// The name of the entry that says which version is in force, in a table of its own beside the databases.
 pub const NAME: &[u8] = b"in force";
 /// A staged next version, for tests: COPY is new in it.

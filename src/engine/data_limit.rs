@@ -1,0 +1,114 @@
+//! The size above which data is evicted or writes are refused. Normally that is `maxmemory`.
+//!
+//! Releases before cluster version 3 need more memory for small keys, and count too little for a
+//! few shapes, such as small streams.
+//!
+//! Invariants: while such a node may be a member, the primary admits what that node would admit.
+//! Afterwards, no key is evicted only because the count has changed.
+
+use pontoon_common::memory::pressure;
+use pontoon_keyspace::Keys;
+use pontoon_keyspace::mutation::version::COMPACT_LAYOUT;
+
+use crate::EngineState;
+
+impl EngineState {
+    /// The limit for [`EngineState::memory`]. It is lower while the node is about to exceed its
+    /// cgroup's limit.
+    #[inline]
+    pub(crate) fn data_limit(&mut self) -> u64 {
+        pressure::data_limit(match self.upgrade_allowance {
+            0 => self.settings.maxmemory,
+            _ => self.limit_around_upgrade(),
+        })
+    }
+
+    #[cold]
+    fn limit_around_upgrade(&mut self) -> u64 {
+        let maxmemory = self.settings.maxmemory;
+        let used = self.memory();
+        let used_by_old_count = used - self.ks.bytes() + self.ks.classic_bytes();
+
+        if self.ks.system.vocabulary() < COMPACT_LAYOUT {
+            let scaled = u128::from(maxmemory) * u128::from(used) / u128::from(used_by_old_count);
+            return u64::try_from(scaled).unwrap_or(u64::MAX);
+        }
+
+        // The allowance only shrinks, so the data cannot grow until it fits by the new count.
+        let excess = used.saturating_sub(maxmemory.max(used_by_old_count));
+        self.upgrade_allowance = match maxmemory {
+            0 => 0,
+            _ => excess.min(self.upgrade_allowance),
+        };
+        maxmemory + self.upgrade_allowance
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_common::clock::Clock;
+    use pontoon_keyspace::mutation::Mutation;
+    use pontoon_keyspace::types::Seed;
+    use pontoon_keyspace::{Effects, Layout};
+
+    use super::*;
+    use crate::command::Settings;
+
+    /// Writes strings or streams until the data exceeds its limit. Returns the number of keys.
+    fn fill(state: &mut EngineState, streams: bool) -> usize {
+        while state.memory() <= state.data_limit() {
+            let key = &state.ks.len().to_le_bytes();
+            let mutation = if streams {
+                Mutation::StreamAdd {
+                    db: 0,
+                    key,
+                    id: 1,
+                    fields: key,
+                }
+            } else {
+                Mutation::StrSet {
+                    db: 0,
+                    key,
+                    value: key,
+                    expire_at: 1,
+                }
+            };
+            state.ks.apply(&mutation, &mut Effects::default()).unwrap();
+        }
+        state.ks.len()
+    }
+
+    fn before_upgrade(layout: Layout) -> EngineState {
+        let mut keyspace = layout.keyspace(1, Seed::new(1, 2));
+        keyspace.set_cluster_version(COMPACT_LAYOUT - 1);
+        let mut state = EngineState::new(keyspace, Settings::default(), Clock::system());
+        state.settings.maxmemory = state.memory() + 100_000;
+        state
+    }
+
+    #[test]
+    fn more_keys_are_admitted_only_when_no_old_node_must_hold_them() {
+        let old_capacity = fill(&mut before_upgrade(Layout::Classic), false);
+        let mut state = before_upgrade(Layout::Compact);
+        assert_eq!(fill(&mut state, false), old_capacity);
+
+        state.ks.set_cluster_version(COMPACT_LAYOUT);
+        assert!(fill(&mut state, false) > old_capacity * 3 / 2);
+    }
+
+    #[test]
+    fn data_that_fit_by_the_old_count_stays_but_cannot_grow() {
+        let mut state = before_upgrade(Layout::Compact);
+        let keys = fill(&mut state, true);
+        state.settings.maxmemory += 1000;
+
+        state.ks.set_cluster_version(COMPACT_LAYOUT);
+        assert!(state.memory() > state.settings.maxmemory + 100_000);
+        assert_eq!(state.data_limit(), state.memory());
+        assert_eq!(fill(&mut state, true), keys + 1);
+
+        let flush = Mutation::FlushDb { db: 0 };
+        state.ks.apply(&flush, &mut Effects::default()).unwrap();
+        assert_eq!(state.data_limit(), state.settings.maxmemory);
+    }
+}
