@@ -6,14 +6,23 @@ use std::sync::Arc;
 
 use pontoon_common::limits::LOG_CAP;
 use pontoon_config as config;
-use pontoon_store::{Backend, Reserve};
-use pontoon_wal::disk::{self, Quota};
+use pontoon_store::{Backend, Reserve, RocksWithReserve};
+use pontoon_wal::disk::{self, FreeEstimate, Quota};
 use pontoon_wal::{self as wal, SpaceFloors};
 
-use crate::env::Env;
+use crate::env::{Env, SYSTEM_BACKEND};
 
-pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> wal::Options {
-    wal::Options {
+pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> (wal::Options, FreeEstimate) {
+    let mut disk = env.disk();
+    let mut estimate = disk::exact_estimate(disk.clone());
+    if config.disk_mib > 0 {
+        let dir = config.data_dir.clone();
+        let quota = Arc::new(Quota::new(disk, dir, config.disk_mib << 20));
+        estimate = disk::quota_estimate(quota.clone());
+        disk = quota;
+    }
+
+    let options = wal::Options {
         segment_len: config.log_segment_bytes as u32,
         space_low: config.disk_low_mib << 20,
         ballast_len: match config.disk_ballast_mib {
@@ -21,13 +30,11 @@ pub(crate) fn log_options(config: &config::Node, env: &impl Env) -> wal::Options
             // The store must write its backlog before any delete.
             mib => (mib << 20) + config.store_backlog_bytes,
         },
-        disk: match config.disk_mib {
-            0 => env.disk(),
-            mib => Arc::new(Quota::new(env.disk(), config.data_dir.clone(), mib << 20)),
-        },
+        disk,
         pace: env.pace(),
         ..Default::default()
-    }
+    };
+    (options, estimate)
 }
 
 /// The store's backend, with compactions that leave room for deletes.
@@ -35,19 +42,22 @@ pub(crate) fn store_backend(
     config: &config::Node,
     env: &impl Env,
     log: &wal::Options,
+    estimate: FreeEstimate,
 ) -> Arc<dyn Backend> {
+    let backend = env.base();
+    if !Arc::ptr_eq(&backend, &SYSTEM_BACKEND) {
+        return backend;
+    }
+
     let floors = SpaceFloors::of(log);
-    let disk = log.disk.clone();
     let dir = config.data_dir.clone();
     let reserve = Reserve {
         // The log reports a disk that cannot be measured.
-        free: Arc::new(move || disk.free_estimate(&dir).unwrap_or(u64::MAX)),
+        free: Arc::new(move || estimate(&dir).unwrap_or(u64::MAX)),
         automatic: floors.background,
         requested: floors.reclaim,
     };
-
-    let backend = env.base();
-    backend.with_reserve(reserve).unwrap_or(backend)
+    Arc::new(RocksWithReserve(reserve))
 }
 
 /// The size of the log above which nothing is retained for the archive or for lagging members.

@@ -2,7 +2,7 @@
 //! a simulation, which runs all other code of the node unchanged.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -54,6 +54,9 @@ pub trait Env: Send + Sync {
     fn serving(&self, _group: &Arc<Group>, _server: &Arc<Server>) {}
 }
 
+/// The backend of [`SystemEnv`]. One instance, so that a node can tell it from a caller's own.
+pub(crate) static SYSTEM_BACKEND: LazyLock<Arc<dyn Backend>> = LazyLock::new(|| Arc::new(Rocks));
+
 /// This machine.
 #[derive(Default)]
 pub struct SystemEnv {
@@ -94,7 +97,7 @@ impl Env for SystemEnv {
     }
 
     fn base(&self) -> Arc<dyn Backend> {
-        Arc::new(Rocks)
+        SYSTEM_BACKEND.clone()
     }
 
     fn pace(&self) -> Option<SimulatedLatency> {

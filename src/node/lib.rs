@@ -47,7 +47,7 @@ use pontoon_server::{
     self as server, Clients, ClusterView, Peer, RaftStats, Server, replicas, staleness,
 };
 use pontoon_store::Store;
-use pontoon_wal::{self as wal, Log};
+use pontoon_wal as wal;
 
 use self::env::{Env, SystemEnv};
 
@@ -145,8 +145,8 @@ async fn serve_on(
     let witness = config.role == config::Role::Witness;
 
     // The log, the store, and the data that they hold; the log is read while the data is loaded.
-    let log_options = disk_limits::log_options(&config, ground);
-    let backend = disk_limits::store_backend(&config, ground, &log_options);
+    let (log_options, estimate) = disk_limits::log_options(&config, ground);
+    let backend = disk_limits::store_backend(&config, ground, &log_options, estimate.clone());
     let log = {
         let fatal = fatal.clone();
         let on_fatal: wal::Fatal =
@@ -158,7 +158,8 @@ async fn serve_on(
         };
         let dir = config.data_dir.join("log");
         async {
-            Ok::<_, anyhow::Error>(background::blocking(move || Log::open(dir, options)).await??)
+            let open = move || wal::open_with_estimate(dir, options, estimate);
+            Ok::<_, anyhow::Error>(background::blocking(open).await??)
         }
     };
     let data = async {

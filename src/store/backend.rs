@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::write_buffer::WriteBuffer;
-use super::{Error, Position, Reserve};
+use super::{Error, Position};
 
 /// Opens directories.
 pub trait Backend: Send + Sync + 'static {
@@ -20,11 +20,6 @@ pub trait Backend: Send + Sync + 'static {
     fn position(&self, dir: &Path) -> Result<Position, Error>;
     /// Reads the whole of `dir`, checks it, and changes nothing.
     fn verify(&self, dir: &Path) -> Result<Position, Error>;
-    /// The same backend with compactions that leave `reserve` free, if it supports that.
-    #[doc(hidden)]
-    fn with_reserve(&self, _reserve: Reserve) -> Option<Arc<dyn Backend>> {
-        None
-    }
 }
 
 /// Takes a row while all are read: false ends it.

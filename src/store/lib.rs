@@ -47,7 +47,7 @@ pub use pontoon_common::write_batch::{RESERVED, RowOp, WriteBatch};
 pub use position::Position;
 pub use reader::{Cursor, Reader};
 pub use reserve::Reserve;
-pub use rocks::Rocks;
+pub use rocks::{Rocks, RocksWithReserve};
 pub use write_buffer::WriteBuffer;
 
 use pontoon_common::background::SimulatedLatency;

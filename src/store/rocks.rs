@@ -334,13 +334,10 @@ impl Backend for Rocks {
     fn verify(&self, dir: &Path) -> Result<Position, Error> {
         Db::verify(dir)
     }
-
-    fn with_reserve(&self, reserve: Reserve) -> Option<Arc<dyn Backend>> {
-        Some(Arc::new(RocksWithReserve(reserve)))
-    }
 }
 
-struct RocksWithReserve(Reserve);
+/// RocksDB with compactions that leave a reserve of disk space free.
+pub struct RocksWithReserve(pub Reserve);
 
 impl Backend for RocksWithReserve {
     fn create(&self, dir: &Path) -> Result<(), Error> {

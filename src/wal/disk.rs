@@ -18,11 +18,19 @@ pub trait Disk: Send + Sync + 'static {
     fn allocate(&self, file: &File, path: &Path, len: u64) -> io::Result<()>;
     /// Free bytes of the file system that holds `dir`, for users other than root.
     fn free(&self, dir: &Path) -> io::Result<u64>;
-    /// Like `free`, but in constant time. It may rely on the last call of `free`.
-    #[doc(hidden)]
-    fn free_estimate(&self, dir: &Path) -> io::Result<u64> {
-        self.free(dir)
-    }
+}
+
+/// Like [`Disk::free`], but in constant time. It may rely on the last call of that method.
+pub type FreeEstimate = Arc<dyn Fn(&Path) -> io::Result<u64> + Send + Sync>;
+
+/// The estimate for a disk that is cheap to measure.
+pub fn exact_estimate(disk: Arc<dyn Disk>) -> FreeEstimate {
+    Arc::new(move |dir| disk.free(dir))
+}
+
+/// The estimate for a quota, whose measurement walks a directory.
+pub fn quota_estimate(quota: Arc<Quota>) -> FreeEstimate {
+    Arc::new(move |dir| quota.free_estimate(dir))
 }
 
 /// The operating system's.
@@ -77,6 +85,11 @@ impl Quota {
             used: AtomicU64::new(0),
         }
     }
+
+    fn free_estimate(&self, dir: &Path) -> io::Result<u64> {
+        let left = self.most.saturating_sub(self.used.load(Ordering::Relaxed));
+        Ok(self.disk.free(dir)?.min(left))
+    }
 }
 
 impl Disk for Quota {
@@ -99,11 +112,6 @@ impl Disk for Quota {
     fn free(&self, dir: &Path) -> io::Result<u64> {
         self.used.store(used(&self.dir)?, Ordering::Relaxed);
         self.free_estimate(dir)
-    }
-
-    fn free_estimate(&self, dir: &Path) -> io::Result<u64> {
-        let left = self.most.saturating_sub(self.used.load(Ordering::Relaxed));
-        Ok(self.disk.free(dir)?.min(left))
     }
 }
 

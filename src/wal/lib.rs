@@ -55,7 +55,7 @@ use parking_lot::{Condvar, Mutex};
 
 use pontoon_common::background::SimulatedLatency;
 
-use disk::Disk;
+use disk::{Disk, FreeEstimate};
 
 /// [`Entry::kind`] of the empty entry with which a leader starts its term.
 pub const KIND_BLANK: u8 = 0;
@@ -189,6 +189,7 @@ struct Shared {
     room: tokio::sync::Notify,
     keeper: segment_manager::SegmentManager,
     monitor: space::Monitor,
+    free_estimate: FreeEstimate,
     counters: stats::Counters,
     /// Holds the lock on the directory.
     _lock: File,
@@ -235,7 +236,11 @@ pub struct Log {
 impl Log {
     /// Opens the log in `dir`, making both if they are not there. Reads all of it.
     pub fn open(dir: impl Into<PathBuf>, options: Options) -> Result<Log, Error> {
-        let dir = dir.into();
+        let estimate = disk::exact_estimate(options.disk.clone());
+        Log::start(dir.into(), options, estimate)
+    }
+
+    fn start(dir: PathBuf, options: Options, free_estimate: FreeEstimate) -> Result<Log, Error> {
         let len = options.segment_len;
         if !(segment::LEN_MIN..=segment::LEN_MAX).contains(&len) || !len.is_multiple_of(4096) {
             let (min, max) = (segment::LEN_MIN, segment::LEN_MAX);
@@ -286,6 +291,7 @@ impl Log {
             room: tokio::sync::Notify::new(),
             keeper,
             monitor: space::Monitor::default(),
+            free_estimate,
             counters: stats::Counters::default(),
             _lock: lock,
         });
@@ -561,6 +567,15 @@ impl Log {
     pub fn close(&self) {
         self.threads.end();
     }
+}
+
+/// Like [`Log::open`], but the writer reads `estimate` instead of measuring the disk.
+pub fn open_with_estimate(
+    dir: PathBuf,
+    options: Options,
+    estimate: FreeEstimate,
+) -> Result<Log, Error> {
+    Log::start(dir, options, estimate)
 }
 
 /// About how many bytes the entries of `log` after `index` have.

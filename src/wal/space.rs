@@ -1,6 +1,6 @@
 //! Monitors free disk space, and keeps the ballast file that reserves room for deletes.
 //!
-//! Invariant: the log writer reads only [`Disk::free_estimate`](crate::disk::Disk), whose cost does
+//! Invariant: the log writer reads only a [`crate::disk::FreeEstimate`], whose cost does
 //! not depend on the number of files, except once after it has released the ballast.
 
 use std::fs::{self, File};
@@ -87,7 +87,7 @@ pub(super) fn check(shared: &Shared) {
     let disk = &shared.options.disk;
     let mark = shared.options.space_low;
 
-    let free = match disk.free_estimate(&shared.dir) {
+    let free = match (shared.free_estimate)(&shared.dir) {
         Ok(free) if free < mark / 4 && delete_ballast(shared) => disk.free(&shared.dir),
         other => other,
     };

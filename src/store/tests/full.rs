@@ -147,7 +147,7 @@ fn a_running_compaction_leaves_the_reserve_and_resumes_when_there_is_room() {
         automatic: RESERVED,
         requested: RESERVED / 4,
     };
-    options.base = Rocks.with_reserve(reserve).unwrap();
+    options.base = Arc::new(RocksWithReserve(reserve));
     let (store, _) = Store::open(options, Box::new(|error| panic!("{error}"))).unwrap();
     let db = || store.shared.db().unwrap();
 

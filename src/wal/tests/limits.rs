@@ -142,7 +142,9 @@ fn what_is_written_is_followed_by_a_look_at_the_space() {
     let (dir, disk) = fresh();
     let mut large = options(&disk);
     large.segment_len = 4 << 20;
-    let log = Log::open(dir.path(), large).unwrap();
+    let estimated = disk.clone();
+    let estimate: FreeEstimate = Arc::new(move |dir| estimated.free_estimate(dir));
+    let log = open_with_estimate(dir.path().into(), large, estimate).unwrap();
     // Made before the space goes: no segment is made below, and the keeper is too slow to be what is seen.
     append(&log, (0..9).map(|i| entry(1, i, 100_000)).collect());
     until("the next segment", || segments(dir.path()) == [1, 2]);

@@ -61,6 +61,13 @@ impl Seen {
             }
         }
     }
+
+    fn free_estimate(&self, _: &Path) -> io::Result<u64> {
+        match self.free.load(Ordering::SeqCst) {
+            0 => Ok(1 << 40),
+            free => Ok(free),
+        }
+    }
 }
 
 impl Disk for Seen {
@@ -102,13 +109,6 @@ impl Disk for Seen {
             self.writer_measurements.fetch_add(1, Ordering::SeqCst);
         }
         self.free_estimate(dir)
-    }
-
-    fn free_estimate(&self, _: &Path) -> io::Result<u64> {
-        match self.free.load(Ordering::SeqCst) {
-            0 => Ok(1 << 40),
-            free => Ok(free),
-        }
     }
 }
 
