@@ -194,9 +194,7 @@ def assert_values(cluster, versions):
 
 
 def test_large_service(launch, tmp_path, record_property):
-    # Three busy nodes on few cores must not depose their primary.
-    flags = ["--set=election_timeout_min_ms=1900", "--set=election_timeout_max_ms=2000"]
-    flags += [f"--memory={MEMORY_MIB}", f"--disk={6 * MEMORY_MIB}"]
+    flags = [f"--memory={MEMORY_MIB}", f"--disk={6 * MEMORY_MIB}"]
     flags += [f"--set=log_segment_bytes={SEGMENT_MIB * MIB}"]
     cluster = launch(LargeCluster, "business", flags)
     pontoon("backup", "keygen", "--out", tmp_path / "master.key")
