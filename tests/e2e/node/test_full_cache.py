@@ -87,6 +87,7 @@ class Monitor:
     def fail_over(self):
         """Kills the primary, and waits until it has restarted and caught up."""
         killed = self.cluster.kill_primary()["id"]
+        del self.pids[killed]
         for load in self.loads:
             load.forgive_failover()
 

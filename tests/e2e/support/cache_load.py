@@ -136,6 +136,7 @@ class Load(threading.Thread):
         self.db = db
         self.connection = None
         self.stopping = threading.Event()
+        # The number of batches, which have about the same size for every shape.
         self.acknowledged = 0
         self.errors = collections.Counter()
 
@@ -156,7 +157,7 @@ class Load(threading.Thread):
                 if self.stopping.wait(0.05):
                     return
 
-            self.acknowledged += len(batch)
+            self.acknowledged += 1
             if self.stopping.is_set():
                 return
 
@@ -178,7 +179,7 @@ class Load(threading.Thread):
             self.connection = None
 
     def wait_for_writes(self):
-        goal = self.acknowledged + 5000
+        goal = self.acknowledged + 25
         wait_for("more acknowledged writes", lambda: self.acknowledged >= goal)
 
     def forgive_failover(self):

@@ -105,11 +105,11 @@ if OLD_BIN and not is_first_release(OLD_BIN):
                     assert read_data(service, databases=FILLER_DB) == data
 
             assert not load.errors
-            check_overwrites(service, load.acknowledged // (HOT_KEYS + 1))
+            check_overwrites(service, load.acknowledged)
             wait_for("equal digests", lambda: service.admin("digest"))
             used = service.client().info("memory")["used_memory"]
             record_property(
                 "figure",
-                f"kept {filler[0]} keys and {load.acknowledged} writes; "
+                f"kept {filler[0]} keys and {load.acknowledged * HOT_KEYS} writes; "
                 f"used_memory went from {used_before >> 20} to {used >> 20} MiB",
             )
