@@ -29,6 +29,8 @@ use super::redis::{Conn, Service};
 
 /// Keys asked for at once.
 const KEYS_PER_SCAN: &[u8] = b"256";
+/// Reads of a key whose expiry time keeps changing. Beyond: it is exported as a large key is.
+const DUMP_ATTEMPTS_MAX: usize = 3;
 /// Bytes between file and disk.
 const BUFFER: usize = 1024 * 1024;
 /// Keys that a warning names. Beyond: they are only counted.
@@ -342,7 +344,7 @@ fn write(
     Ok(counts)
 }
 
-/// Writes the keys that DUMP can read, and returns those that are too large.
+/// Writes the keys that DUMP can read, and returns those that are too large or keep changing.
 fn write_page<'k>(
     writer: &mut Writer<BufWriter<File>>,
     service: &mut Conn,
@@ -355,47 +357,55 @@ fn write_page<'k>(
     for (&key, is_large) in keys.iter().zip(oversized(service, keys)?) {
         if is_large {
             too_large.push(key);
-            continue;
+        } else {
+            requested.push(key);
         }
-        service.queue(&[b"MULTI"]);
-        service.queue(&[b"DUMP", key]);
-        service.queue(&[b"PEXPIRETIME", key]);
-        service.queue(&[b"EXEC"]);
-        requested.push(key);
     }
-    service.send()?;
 
-    for key in requested {
-        match read_dump(service)? {
-            (Value::Error(error), _) if is_size_refusal(&error) => too_large.push(key),
-            (Value::Error(error), _) => bail!("DUMP of {} failed: {error}", key.escape_ascii()),
-            (Value::Bulk(dump), expire_at) => {
-                let lost = writer.key_payload(db, key, &dump, expire_at, &Limits::default());
-                let context = || format!("cannot write the key {}", describe(db, key));
-                counts.add(db, key, lost.with_context(context)?);
+    for _ in 0..DUMP_ATTEMPTS_MAX {
+        // A full service refuses transactions, so the expiry time is read before and after.
+        for key in &requested {
+            service.queue(&[b"PEXPIRETIME", key]);
+            service.queue(&[b"DUMP", key]);
+            service.queue(&[b"PEXPIRETIME", key]);
+        }
+        service.send()?;
+
+        for key in std::mem::take(&mut requested) {
+            match read_dump(service)? {
+                (Value::Error(error), _) if is_size_refusal(&error) => too_large.push(key),
+                (Value::Error(error), _) => bail!("DUMP of {} failed: {error}", key.escape_ascii()),
+                (_, None) => requested.push(key),
+                (Value::Bulk(dump), Some(expire_at)) => {
+                    let lost = writer.key_payload(db, key, &dump, expire_at, &Limits::default());
+                    let context = || format!("cannot write the key {}", describe(db, key));
+                    counts.add(db, key, lost.with_context(context)?);
+                }
+                // The key has been deleted since the scan.
+                _ => {}
             }
-            // The key has been deleted since the scan.
-            _ => {}
         }
     }
+
+    too_large.append(&mut requested);
     Ok(too_large)
 }
 
-/// Reads the four replies for a key. Returns the result of DUMP, and the expiry time or 0.
-fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, u64)> {
-    for _ in 0..3 {
-        if let Value::Error(text) = service.reply()? {
-            bail!("the service refused to dump a key: {text}");
+/// Reads the three replies for a key. Returns the result of DUMP, and the expiry time (0 for none)
+/// unless that changed meanwhile.
+fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, Option<u64>)> {
+    let before = service.reply()?;
+    let dump = service.reply()?;
+    match (before, service.reply()?) {
+        (Value::Int(before), Value::Int(after)) => {
+            // A key that existed only between the two reads has an unknown expiry time.
+            let is_known = before == after && (after >= -1 || !matches!(dump, Value::Bulk(_)));
+            Ok((dump, is_known.then_some(after.max(0) as u64)))
         }
-    }
-
-    match service.reply()? {
-        Value::Array(mut results) if results.len() == 2 => {
-            let expire_at = results[1].as_int().unwrap_or(0).max(0) as u64;
-            Ok((results.swap_remove(0), expire_at))
+        (Value::Error(text), _) | (_, Value::Error(text)) => {
+            bail!("the service refused to dump a key: {text}")
         }
-        error @ Value::Error(_) => Ok((error, 0)),
-        other => bail!("unexpected reply to EXEC: {other:?}"),
+        other => bail!("unexpected replies to PEXPIRETIME: {other:?}"),
     }
 }
 

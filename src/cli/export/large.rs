@@ -86,10 +86,11 @@ fn read_unchanged(service: &mut Conn, db: u32, key: Vec<u8>) -> anyhow::Result<O
     for _ in 0..ATTEMPTS_MAX {
         service.ask(&[b"WATCH", &key])?;
         let value = large::read(service, &key)?;
-        service.ask(&[b"MULTI"])?;
-        service.ask(&[b"PEXPIRETIME", &key])?;
+        let expire_at = service.ask(&[b"PEXPIRETIME", &key])?;
 
-        if let Some([expire_at]) = service.ask(&[b"EXEC"])?.as_slice() {
+        // The transaction is empty, because a full service refuses to queue commands.
+        service.ask(&[b"MULTI"])?;
+        if service.ask(&[b"EXEC"])?.as_slice().is_some() {
             return Ok(value.map(|value| Key {
                 db,
                 key,

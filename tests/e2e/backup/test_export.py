@@ -302,3 +302,17 @@ def test_copies_through_a_standby_and_across_failovers(new_cluster, new_peer):
     stopped = start_copy(service, "REPLCONF capa eof")
     service.stop()
     assert read_to_end(stopped) < 60 * MIB and not leftovers(service)
+
+
+def test_a_full_service_is_exported(new_cluster, tmp_path):
+    cluster = new_cluster("hobbyist", "--unrestricted")
+    client = cluster.client()
+    client.set("expiring", "first value", ex=10_000)
+    client.set("lasting", "second value")
+    client.config_set("maxmemory", 1)
+
+    pontoon("export", tmp_path / "full.rdb", "--dir", cluster.dir)
+
+    exported = (tmp_path / "full.rdb").read_bytes()
+    assert b"first value" in exported and b"second value" in exported
+    assert client.pexpiretime("expiring").to_bytes(8, "little") in exported
