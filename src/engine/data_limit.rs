@@ -34,13 +34,14 @@ impl EngineState {
             return u64::try_from(scaled).unwrap_or(u64::MAX);
         }
 
-        // The allowance only shrinks, so the data cannot grow until it fits by the new count.
-        let excess = used.saturating_sub(maxmemory.max(used_by_old_count));
-        self.upgrade_allowance = match maxmemory {
-            0 => 0,
-            _ => excess.min(self.upgrade_allowance),
-        };
-        maxmemory + self.upgrade_allowance
+        // The data may keep the size at which this primary found it, until it fits by the new count.
+        let newly_counted = used.saturating_sub(used_by_old_count);
+        if maxmemory == 0 || used <= maxmemory {
+            self.upgrade_allowance = 0;
+        } else if self.upgrade_allowance == u64::MAX {
+            self.upgrade_allowance = used - maxmemory;
+        }
+        maxmemory.saturating_add(self.upgrade_allowance.min(newly_counted))
     }
 }
 
@@ -106,6 +107,15 @@ mod tests {
         assert!(state.memory() > state.settings.maxmemory + 100_000);
         assert_eq!(state.data_limit(), state.memory());
         assert_eq!(fill(&mut state, true), keys + 1);
+
+        for number in keys - 10..=keys {
+            let delete = Mutation::Del {
+                db: 0,
+                key: &number.to_le_bytes(),
+            };
+            state.ks.apply(&delete, &mut Effects::default()).unwrap();
+        }
+        assert_eq!(fill(&mut state, true), keys + 1, "deletions make room");
 
         let flush = Mutation::FlushDb { db: 0 };
         state.ks.apply(&flush, &mut Effects::default()).unwrap();

@@ -207,6 +207,31 @@ fn counted_bytes_follow_allocated_bytes_for_every_type() {
     assert!(misses.is_empty(), "allocated / counted: {misses:.2?}");
 }
 
+#[test]
+fn a_load_counts_no_more_than_the_data_did_before() {
+    for shape in SHAPES {
+        let mut keyspace = Layout::Compact.keyspace(1, Seed::new(1, 2));
+        let mut fx = Effects::default();
+        for key in 0..40 {
+            for number in 0..140 + 7 * usize::from(key) {
+                let element = Element {
+                    shape,
+                    key: &[key],
+                    number,
+                    len: 9,
+                };
+                element.add(|m| keyspace.apply(&m, &mut fx).expect("the mutation fits"));
+            }
+        }
+
+        let mut rows = Rows::default();
+        rows.write(fx.rows);
+        let ratio = rows.load(&keyspace).bytes() as f64 / keyspace.bytes() as f64;
+        // The spare capacity of hash buckets depends on the order of insertion.
+        assert!(ratio < 1.02, "{shape:?}: {ratio:.3}");
+    }
+}
+
 /// Everything that a client can see of the keys, in SCAN order.
 fn describe(keyspace: &Keyspace) -> Vec<(Vec<u8>, u64, u32, &'static str, &'static str)> {
     let mut keys = Vec::new();

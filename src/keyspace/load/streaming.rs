@@ -22,7 +22,7 @@ use crate::deltas::DELTA;
 use crate::keys::Layout;
 use crate::rows::{self, Kind};
 use crate::types::{Limits, Small, Table, hash_table, packed};
-use crate::value::Entry;
+use crate::value::{Entry, Value};
 use crate::{Keyspace, digest, field_expiry};
 
 /// Consecutive generations in one bin.
@@ -214,6 +214,9 @@ impl Load<'_> {
 
         let mut batch = Batch::new(self, loaded);
         for mut collection in collections {
+            if let Value::ZSet(zset) = &mut collection.entry.value {
+                zset.data.fill_nodes();
+            }
             digest::resum(&mut collection.entry.value);
             batch.add_entry(collection.slot, collection.entry);
         }

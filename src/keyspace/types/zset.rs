@@ -291,6 +291,29 @@ impl ZSet {
         large.index.relocate(cursor, member)
     }
 
+    /// Rebuilds the order with full nodes. A load inserts by name, which leaves them partly empty,
+    /// so the set could otherwise take more memory than before the restart.
+    pub(crate) fn fill_nodes(&mut self) {
+        let Repr::Tree(large) = &mut self.0 else {
+            return;
+        };
+
+        let sparse = std::mem::take(&mut large.order);
+        let mut rank = 0;
+        while rank < large.slots.len() {
+            let (leaf, _) = sparse.seek(rank);
+            for id in (0..leaf.len()).map(|index| leaf.id(index)) {
+                let slot = large.slots.at(id as usize);
+                let key = Key {
+                    score: slot.score,
+                    member: &slot.member,
+                };
+                large.order.insert(&large.slots, key, id);
+            }
+            rank += leaf.len();
+        }
+    }
+
     fn enlarge(&mut self, seed: Seed) {
         let mut large = Box::new(Large {
             seed,
