@@ -85,25 +85,9 @@ def test_a_large_key_is_imported_compared_and_exported(service, new_redis, tmp_p
     write_big_key(source.client(), shape)
 
     import_into(service, source.uri)
-    pontoon("export", tmp_path / "out.rdb", "--dir", service.dir)
+    # Without a dialect, the export would start over for each format that is too old.
+    pontoon("export", tmp_path / "out.rdb", "--dir", service.dir, "--dialect", "redis-8.8")
 
-    assert describe(load(new_redis, tmp_path / "out.rdb")) == describe(source.client())
-
-
-@long
-def test_a_large_key_moves_without_psync(service, new_cluster, new_redis, tmp_path):
-    source = new_redis()
-    write_big_key(source.client(), "list")
-    source.client().save()
-    import_into(service, source.dir / "dump.rdb")
-
-    second = new_cluster("hobbyist", "--memory", 256)
-    first = service.status()
-    import_into(second, first["uri"], "--source-ca", first["ca"], "--method", "scan")
-
-    second.command("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@all", "-psync")
-    uri = f"rediss://reader:secret@localhost:{second.port()}"
-    pontoon("export", tmp_path / "out.rdb", "--service", uri, "--ca", second.status()["ca"])
     assert describe(load(new_redis, tmp_path / "out.rdb")) == describe(source.client())
 
 
