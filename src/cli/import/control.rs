@@ -221,6 +221,7 @@ impl Scan {
 pub struct Control {
     pub conn: Conn,
     pub fetcher: Fetcher,
+    is_pontoon: bool,
     pub is_sentinel: bool,
     /// The source is a node of a cluster and holds one shard.
     pub is_shard: bool,
@@ -256,6 +257,7 @@ impl Control {
         Ok(Control {
             conn,
             fetcher,
+            is_pontoon,
             is_sentinel,
             is_shard,
             has_byte_offsets: !is_pontoon || info.get("repl_offset_unit").is_some(),
@@ -279,7 +281,9 @@ impl Control {
     /// resets that count, so the text includes the last save.
     pub fn write_counter(&mut self) -> anyhow::Result<Option<String>> {
         let info = self.info("persistence")?;
-        let saves = ["rdb_last_save_time", "rdb_saves"].map(|name| info.get(name));
+        // Pontoon reports the current time as its last save.
+        let saved_at = info.get("rdb_last_save_time").filter(|_| !self.is_pontoon);
+        let saves = [saved_at, info.get("rdb_saves")];
         let changes = info.get("rdb_changes_since_last_save");
         Ok(changes.map(|changes| format!("{changes} {saves:?}")))
     }

@@ -92,6 +92,23 @@ def test_a_large_key_is_imported_compared_and_exported(service, new_redis, tmp_p
 
 
 @long
+def test_a_large_key_moves_without_psync(service, new_cluster, new_redis, tmp_path):
+    source = new_redis()
+    write_big_key(source.client(), "list")
+    source.client().save()
+    import_into(service, source.dir / "dump.rdb")
+
+    second = new_cluster("hobbyist", "--memory", 256)
+    first = service.status()
+    import_into(second, first["uri"], "--source-ca", first["ca"], "--method", "scan")
+
+    second.command("ACL", "SETUSER", "reader", "on", ">secret", "~*", "+@all", "-psync")
+    uri = f"rediss://reader:secret@localhost:{second.port()}"
+    pontoon("export", tmp_path / "out.rdb", "--service", uri, "--ca", second.status()["ca"])
+    assert describe(load(new_redis, tmp_path / "out.rdb")) == describe(source.client())
+
+
+@long
 def test_a_large_queue_is_exported_while_it_changes(service, new_redis, tmp_path):
     client = service.client()
     write_big_key(client, "list")
