@@ -80,7 +80,7 @@ Examples:
   pontoon bench memory                compare memory use with a million keys
   pontoon bench per-key               compare bytes per key for shapes of data
   pontoon bench eviction              compare writes into a full cache
-  pontoon bench against ./pontoon-old compare with another Pontoon binary
+  pontoon bench against ./old         compare with another Pontoon binary
   pontoon bench restart               compare recovery time after kill -9
   pontoon bench failover --count 20   measure failover time
   pontoon bench join                  measure write latency while a node joins
