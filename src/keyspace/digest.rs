@@ -96,36 +96,43 @@ pub fn chunks(bytes: &[u8], from: usize, to: usize) -> u64 {
     })
 }
 
-type KeyBuffer = smallvec::SmallVec<[u8; 512]>;
-
+/// Hashes a key's name and expiry time, followed by the parts that describe its value.
 #[inline]
-fn put_name_and_expiry(buf: &mut KeyBuffer, key: &[u8], expire_at: u64) {
-    buf.extend_from_slice(&(key.len() as u32).to_le_bytes());
-    buf.extend_from_slice(key);
-    buf.extend_from_slice(&expire_at.to_le_bytes());
+fn hash_key<const N: usize>(name: &[u8], expire_at: u64, value: [&[u8]; N]) -> u128 {
+    let head: [&[u8]; 3] = [
+        &(name.len() as u32).to_le_bytes(),
+        name,
+        &expire_at.to_le_bytes(),
+    ];
+    let parts = || head.iter().chain(&value);
+    let len = parts().map(|part| part.len()).sum();
+
+    if len > COPIED_LEN_MAX {
+        let mut hasher = Xxh3Default::new();
+        parts().for_each(|part| hasher.update(part));
+        return hasher.digest128();
+    }
+
+    let buffer: &mut [u8] = match len {
+        0..=160 => &mut [0; 160],
+        161..=512 => &mut [0; 512],
+        _ => &mut [0; COPIED_LEN_MAX],
+    };
+    parts().fold(0, |at, part| {
+        buffer[at..at + part.len()].copy_from_slice(part);
+        at + part.len()
+    });
+    xxh3_128(&buffer[..len])
 }
 
 /// Digest of a key that holds a string of at most [`STR_ROW_MAX`] bytes.
 pub(crate) fn string(key: &[u8], value: &[u8], expire_at: u64) -> u128 {
-    let mut buf = KeyBuffer::new();
-    put_name_and_expiry(&mut buf, key, expire_at);
-    buf.push(0);
-
-    if value.len() > COPIED_LEN_MAX {
-        let mut hasher = Xxh3Default::new();
-        hasher.update(&buf);
-        hasher.update(value);
-        return hasher.digest128();
-    }
-
-    buf.extend_from_slice(value);
-    xxh3_128(&buf)
+    hash_key(key, expire_at, [&[0], value])
 }
 
 /// Digest of one key.
 pub fn key(entry: &Entry) -> u128 {
-    let mut buf = KeyBuffer::new();
-    put_name_and_expiry(&mut buf, &entry.key, entry.expire_at);
+    let mut stream_header = None;
     let (kind, sum, len) = match &entry.value {
         Value::Str(s) => return string(&entry.key, &s.as_bytes(), entry.expire_at),
         Value::Long(c) => (1u8, c.sum, c.data.len()),
@@ -135,16 +142,20 @@ pub fn key(entry: &Entry) -> u128 {
         Value::ZSet(c) => (5, c.sum, c.data.len()),
         Value::Stream(c) => {
             let header = c.data.header;
-            for number in [header.last, header.max_deleted, header.added.into()] {
-                buf.extend_from_slice(&number.to_le_bytes());
-            }
+            let numbers = [header.last, header.max_deleted, header.added.into()];
+            stream_header = Some(numbers.map(u128::to_le_bytes));
             (6, c.sum, c.data.len())
         }
     };
-    buf.push(kind);
-    buf.extend_from_slice(&sum.to_le_bytes());
-    buf.extend_from_slice(&(len as u64).to_le_bytes());
-    xxh3_128(&buf)
+
+    let header = stream_header.as_ref().map_or(&[][..], |h| h.as_flattened());
+    let value = [
+        header,
+        &[kind],
+        &sum.to_le_bytes(),
+        &(len as u64).to_le_bytes(),
+    ];
+    hash_key(&entry.key, entry.expire_at, value)
 }
 
 /// Computes a value's element sum from scratch.

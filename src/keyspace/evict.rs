@@ -170,7 +170,7 @@ impl Keyspace {
         rng: &mut impl Rng,
     ) -> Option<(u32, Vec<u8>)> {
         if self.layout == Layout::Compact {
-            return self.compact.victim(s, now_ms, rng);
+            return self.compact.victim(s, now_ms, &self.seed, rng);
         }
 
         let victim = match s.policy {

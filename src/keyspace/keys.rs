@@ -192,6 +192,12 @@ pub trait Keys {
 
     fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position>;
 
+    /// Like [`Keys::position`], and makes the next lookups of the same key cheaper.
+    fn seek(&mut self, db: u32, hash: u64, key: &[u8]) -> Option<Position>;
+
+    /// [`Seed::hash`] of a key that was probably just used.
+    fn hash_of(&self, db: u32, key: &[u8]) -> u64;
+
     fn key_at(&self, db: u32, position: Position) -> KeyRef<'_>;
 
     /// A key, expired or not.
@@ -246,6 +252,21 @@ impl Keys for Keyspace {
     }
 
     #[inline]
+    fn seek(&mut self, db: u32, hash: u64, key: &[u8]) -> Option<Position> {
+        let position = self.position(db, hash, key)?;
+        if let Position::Compact(handle) = position {
+            self.compact.table_mut(db).remember(hash, handle);
+        }
+        Some(position)
+    }
+
+    #[inline]
+    fn hash_of(&self, db: u32, key: &[u8]) -> u64 {
+        let recent = self.compact.table(db).and_then(|table| table.recall(key));
+        recent.map_or_else(|| self.seed.hash(key), |(hash, _)| hash)
+    }
+
+    #[inline]
     fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
         match position {
             Position::Compact(handle) => self.compact.tables()[db as usize].at(handle),
@@ -255,8 +276,7 @@ impl Keys for Keyspace {
 
     #[inline]
     fn key(&self, db: u32, key: &[u8]) -> Option<KeyRef<'_>> {
-        let position = self.position(db, self.seed.hash(key), key)?;
-        Some(self.key_at(db, position))
+        Some(self.key_at(db, self.locate(db, key)?))
     }
 
     #[inline]
@@ -281,7 +301,7 @@ impl Keys for Keyspace {
     }
 
     fn update_access(&mut self, db: u32, key: &[u8], update: impl FnOnce(&mut u32)) {
-        if let Some(position) = self.position(db, self.seed.hash(key), key) {
+        if let Some(position) = self.locate(db, key) {
             let mut access = self.key_at(db, position).access();
             update(&mut access);
             self.set_access(db, position, access);
@@ -364,6 +384,14 @@ impl Keys for Keyspace {
 }
 
 impl Keyspace {
+    #[inline]
+    pub(crate) fn locate(&self, db: u32, key: &[u8]) -> Option<Position> {
+        match self.compact.table(db) {
+            Some(table) => table.locate(&self.seed, key).1.map(Position::Compact),
+            None => self.position(db, self.seed.hash(key), key),
+        }
+    }
+
     /// The number of keys that have expired and are not yet deleted.
     pub fn expired(&self, now_ms: u64) -> u64 {
         let mut count = 0;

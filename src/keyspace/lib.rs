@@ -254,7 +254,7 @@ impl Keyspace {
 
     /// The entry of a key, expired or not.
     pub fn entry(&self, db: u32, key: &[u8]) -> Option<&Entry> {
-        self.entry_at(db, self.seed.hash(key), key)
+        Some(self.unpack(db, self.locate(db, key)?))
     }
 
     /// Whether a running import has suspended key expiry, so that its source decides when keys go.

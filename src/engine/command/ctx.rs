@@ -244,7 +244,8 @@ impl Ctx<'_> {
     }
 
     fn wrote(&mut self, db: u32, key: &[u8], told: Told) {
-        self.gate.wrote(db, self.ks.seed.hash(key), self.turn.batch);
+        self.gate
+            .wrote(db, self.ks.hash_of(db, key), self.turn.batch);
         if told.watchers {
             self.tell_watchers(db, key);
         }
@@ -423,7 +424,7 @@ impl Ctx<'_> {
         self.wait = self.wait.max(self.gate.key(self.db, hash));
         self.ks.drop_unpacked();
 
-        let mut place = self.ks.position(self.db, hash, key)?;
+        let mut place = self.ks.seek(self.db, hash, key)?;
         let stored = self.ks.key_at(self.db, place);
         let mut access = stored.access();
         if has_due(stored, self.now) {

@@ -10,16 +10,20 @@
 use std::ops::ControlFlow;
 
 use rand::Rng;
+use smallvec::SmallVec;
 
 use super::Compact;
 use super::slab::Slab;
 use super::table::{CompactTable, Handle};
 use crate::evict::{self, Policy, Settings};
 use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
+use crate::types::Seed;
 use crate::types::hash_table::below;
 
 /// Evictions that share one round of samples.
-const ROUND_EVICTIONS_MAX: usize = 8;
+const ROUND_EVICTIONS_MAX: usize = 16;
+/// A full round samples this many neighboring slots at once, which mostly share a page of memory.
+const RUN_LEN: usize = 4;
 /// A round has one eviction for this many keys, so that a small data set is sampled afresh for each.
 const KEYS_PER_ROUND_EVICTION: usize = 1024;
 
@@ -36,7 +40,8 @@ struct Candidate {
     db: u32,
     handle: Handle,
     access: u32,
-    idleness: u32,
+    /// The idleness in the upper half, and a random tiebreaker in the lower.
+    rank: u64,
 }
 
 impl Candidate {
@@ -53,6 +58,7 @@ impl Compact {
         &mut self,
         settings: &Settings,
         now_ms: u64,
+        seed: &Seed,
         rng: &mut impl Rng,
     ) -> Option<(u32, Vec<u8>)> {
         let (db, handle) = match settings.policy {
@@ -65,7 +71,7 @@ impl Compact {
                 });
                 chosen
             }
-            _ => self.idlest(settings, now_ms, rng),
+            _ => self.idlest(settings, now_ms, seed, rng),
         }?;
         Some((db, self.tables[db as usize].at(handle).name().to_vec()))
     }
@@ -83,12 +89,14 @@ impl Compact {
         &mut self,
         settings: &Settings,
         now_ms: u64,
+        seed: &Seed,
         rng: &mut impl Rng,
     ) -> Option<(u32, Handle)> {
         let pool = &mut self.pool;
         loop {
             if pool.evictions_left == 0 || pool.policy != settings.policy {
                 pool.refill(&self.tables, settings, now_ms, rng);
+                pool.prefetch_victims(&self.tables, seed);
             }
             let candidate = pool.candidates.pop()?;
             pool.evictions_left -= 1;
@@ -112,39 +120,67 @@ impl Pool {
     ) {
         let policy = settings.policy;
         let candidates = &mut self.candidates;
-        candidates.drain(..candidates.len().saturating_sub(EVICT_REMEMBERED_MAX));
-
         let keys = eligible_keys(tables, policy);
         let evictions = (keys / KEYS_PER_ROUND_EVICTION).clamp(1, ROUND_EVICTIONS_MAX);
-        let samples = evictions * settings.samples.clamp(1, EVICT_SAMPLES_MAX);
-        sample(tables, policy, samples, rng, |db, handle| {
-            tables[db as usize].slabs[handle.slab()].prefetch_access(handle.index());
-            candidates.push(Candidate {
-                db,
-                handle,
-                access: 0,
-                idleness: 0,
-            });
+        let run_len = match evictions {
+            ROUND_EVICTIONS_MAX => RUN_LEN,
+            _ => 1,
+        };
+
+        let runs = evictions * settings.samples.clamp(1, EVICT_SAMPLES_MAX) / run_len;
+        sample(tables, policy, runs, rng, |db, handle| {
+            let slab = &tables[db as usize].slabs[handle.slab()];
+            // Aligned runs give the slots at the start of a slab the same chance as the others.
+            let start = handle.index() / run_len * run_len;
+            for index in start..slab.len().min(start + run_len) {
+                slab.prefetch_access(index);
+                candidates.push(Candidate {
+                    db,
+                    handle: Handle::new(handle.slab(), index),
+                    access: 0,
+                    rank: 0,
+                });
+            }
         });
 
+        // Samples arrive in slab order, so ties would otherwise always go against the same slab.
+        let salt = rng.random::<u32>() | 1;
         candidates.retain_mut(|candidate| {
             let Some(slab) = candidate.slab(tables, policy) else {
                 return false;
             };
-            candidate.access = slab.access(candidate.handle.index());
-            candidate.idleness = evict::idleness(candidate.access, now_ms, settings) as u32;
+            let index = candidate.handle.index();
+            candidate.access = slab.access(index);
+
+            let idleness = evict::idleness(candidate.access, now_ms, settings) as u32;
+            let tiebreaker = (index as u32 ^ candidate.db).wrapping_mul(salt);
+            candidate.rank = u64::from(idleness) << 32 | u64::from(tiebreaker);
             true
         });
-        // Samples arrive in slab order, so ties would otherwise always go against the same slab.
-        let salt: u32 = rng.random::<u32>() | 1;
-        let shuffled = |c: &Candidate| (c.handle.index() as u32 ^ c.db).wrapping_mul(salt);
-        candidates.sort_unstable_by_key(|c| u64::from(c.idleness) << 32 | u64::from(shuffled(c)));
 
-        for next in candidates.iter().rev().take(evictions) {
-            tables[next.db as usize].slabs[next.handle.slab()].prefetch(next.handle.index());
+        if let Some(excess) = candidates
+            .len()
+            .checked_sub(evictions + EVICT_REMEMBERED_MAX)
+        {
+            candidates.select_nth_unstable_by_key(excess, |candidate| candidate.rank);
+            candidates.drain(..excess);
         }
+        candidates.sort_unstable_by_key(|candidate| candidate.rank);
+
         self.evictions_left = evictions.min(candidates.len());
         self.policy = policy;
+    }
+
+    /// Prefetches the round's victims and their parts of the index, right after a refill.
+    fn prefetch_victims(&self, tables: &[CompactTable], seed: &Seed) {
+        let victims = &self.candidates[self.candidates.len() - self.evictions_left..];
+        for victims in victims.chunk_by(|a, b| a.db == b.db) {
+            let table = &tables[victims[0].db as usize];
+            let name = |c: &Candidate| table.slabs[c.handle.slab()].name(c.handle.index());
+            let hashes: SmallVec<[u64; ROUND_EVICTIONS_MAX]> =
+                victims.iter().map(|c| seed.hash(name(c))).collect();
+            table.prefetch(&hashes);
+        }
     }
 }
 

@@ -68,7 +68,8 @@ impl Compact {
 
     #[inline]
     pub fn drop_unpacked(&mut self) {
-        if self.unpacked.take().is_some() {
+        if self.unpacked.get().is_some() {
+            self.unpacked.take();
             self.more_unpacked.take();
         }
     }
@@ -120,10 +121,11 @@ impl Compact {
         seed: &Seed,
         edit: impl FnOnce(&mut Entry) -> R,
     ) -> Option<R> {
-        let hash = seed.hash(key);
-        let handle = self.tables[db as usize].find(hash, key)?;
+        let (hash, handle) = self.tables[db as usize].locate(seed, key);
+        let handle = handle?;
         let unpacked = self.take_unpacked(db, handle);
         let table = &mut self.tables[db as usize];
+        table.remember(hash, handle);
 
         if let Some(mut entry) = unpacked {
             let result = edit(&mut entry);

@@ -116,14 +116,14 @@ impl<'a> Record<'a> {
     /// Reads the record at the start of `bytes`.
     #[inline]
     pub fn read(bytes: &'a [u8], expire_at: u64) -> Self {
-        let (key_len, at) = packed::get_len(bytes, FIXED_LEN);
-        let (payload_len, at) = packed::get_len(bytes, at);
-        let (key, rest) = bytes[at..].split_at(key_len as usize);
+        let (key_len, at) = read_len(bytes, FIXED_LEN);
+        let (payload_len, at) = read_len(bytes, at);
+        let (key, rest) = bytes[at..].split_at(key_len);
 
         Record {
             kind: KINDS[usize::from(bytes[ACCESS_LEN])],
             key,
-            payload: &rest[..payload_len as usize],
+            payload: &rest[..payload_len],
             access: read_access(bytes),
             expire_at,
         }
@@ -150,7 +150,7 @@ impl<'a> Record<'a> {
 
     #[inline]
     pub fn encoded_len(&self) -> usize {
-        let with_len = |bytes: &[u8]| packed::len_size(bytes.len() as u64) + bytes.len();
+        let with_len = |bytes: &[u8]| 1 + usize::from(bytes.len() >= 0x80) + bytes.len();
         FIXED_LEN + with_len(self.key) + with_len(self.payload)
     }
 
@@ -209,6 +209,13 @@ impl<'a> Record<'a> {
 }
 
 #[inline]
+pub fn read_key(record: &[u8]) -> &[u8] {
+    let (key_len, at) = read_len(record, FIXED_LEN);
+    let (_, at) = read_len(record, at);
+    &record[at..at + key_len]
+}
+
+#[inline]
 pub fn read_access(record: &[u8]) -> u32 {
     u32::from_le_bytes(*record.first_chunk().expect("a record has an access word"))
 }
@@ -216,6 +223,15 @@ pub fn read_access(record: &[u8]) -> u32 {
 #[inline]
 pub fn write_access(record: &mut [u8], access: u32) {
     record[..ACCESS_LEN].copy_from_slice(&access.to_le_bytes());
+}
+
+/// Reads what [`write_len`] wrote, and returns the offset after it as well.
+#[inline]
+fn read_len(bytes: &[u8], at: usize) -> (usize, usize) {
+    match usize::from(bytes[at]) {
+        len @ 0..0x80 => (len, at + 1),
+        low => (low & 0x7f | usize::from(bytes[at + 1]) << 7, at + 2),
+    }
 }
 
 /// Writes a length in LEB128, and returns the offset after it.

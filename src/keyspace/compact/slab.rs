@@ -126,7 +126,7 @@ impl Slab {
     #[inline]
     pub fn name(&self, index: usize) -> &[u8] {
         match &self.slots {
-            Slots::Records(pages) => Record::read(pages.slot(index), 0).key,
+            Slots::Records(pages) => record::read_key(pages.slot(index)),
             Slots::Entries(entries) => &entries.at(index).key,
         }
     }
@@ -221,7 +221,9 @@ impl Slab {
 struct Pages {
     pages: Vec<Vec<u8>>,
     slot_len: usize,
-    slots_per_page: u32,
+    slots_per_page: usize,
+    /// 2^64 / `slots_per_page`, rounded up. Multiplying by it divides any 32-bit index exactly.
+    reciprocal: u64,
     len: usize,
 }
 
@@ -230,11 +232,13 @@ impl Pages {
         // The smallest page that wastes less than 1/128 at its end, or else the least wasteful.
         let page_lens = PAGE_KIB.iter().map(|kib| kib * 1024);
         let page_len = page_lens.min_by_key(|len| len % slot_len * 128 / len);
+        let slots_per_page = page_len.expect("there are page sizes") / slot_len;
 
         Pages {
             pages: Vec::new(),
             slot_len,
-            slots_per_page: page_len.map_or(1, |len| len / slot_len) as u32,
+            slots_per_page,
+            reciprocal: u64::MAX / slots_per_page as u64 + 1,
             len: 0,
         }
     }
@@ -242,9 +246,8 @@ impl Pages {
     /// The page of a slot, and its offset there.
     #[inline]
     fn locate(&self, index: usize) -> (usize, usize) {
-        let page = index as u32 / self.slots_per_page;
-        let slot = index as u32 % self.slots_per_page;
-        (page as usize, slot as usize * self.slot_len)
+        let page = ((u128::from(self.reciprocal) * index as u128) >> 64) as usize;
+        (page, (index - page * self.slots_per_page) * self.slot_len)
     }
 
     #[inline]
@@ -265,7 +268,7 @@ impl Pages {
         if offset == 0 {
             let slots = match page {
                 0..GRADUAL_PAGES => 1,
-                _ => self.slots_per_page as usize,
+                _ => self.slots_per_page,
             };
             self.pages.push(Vec::with_capacity(slots * self.slot_len));
         }
@@ -295,6 +298,24 @@ impl Pages {
         } else if last_page < GRADUAL_PAGES {
             // Room for one more slot, so that a deletion and an insertion in turn copy nothing.
             last.shrink_to(alloc_size(last.len() + self.slot_len));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reciprocal_divides_exactly_for_every_slot_size() {
+        for len in (1..=record::RECORD_LEN_MAX).map(slot_len) {
+            let pages = Pages::new(len);
+            let slots = pages.slots_per_page;
+            let last_page = u32::MAX as usize / slots * slots;
+
+            for index in [0, slots - 1, slots, last_page - 1, last_page] {
+                assert_eq!(pages.locate(index), (index / slots, index % slots * len));
+            }
         }
     }
 }

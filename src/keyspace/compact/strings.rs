@@ -20,16 +20,21 @@ impl Keyspace {
         let table = self.compact.tables_mut().get_mut(db as usize)?;
         let totals = &mut self.dbs[db as usize];
         let mut record = Record::of_string(key, value, expire_at, fx.access)?;
-        let hash = self.seed.hash(key);
+        let (hash, handle) = table.locate(&self.seed, key);
 
-        if let Some(handle) = table.find(hash, key) {
+        if let Some(handle) = handle {
             let old = packed_string(table.at(handle))?;
             record.access = old.access;
             totals.digest = totals.digest.wrapping_sub(digest_of(&old));
             if let Some(undo) = &mut fx.undo {
                 undo.push_record(db, &old);
             }
-            table.replace(hash, handle, Item::Record(record), &self.seed);
+
+            if old.payload.len() == value.len() && (old.expire_at == 0) == (expire_at == 0) {
+                table.overwrite(handle, record);
+            } else {
+                table.replace(hash, handle, Item::Record(record), &self.seed);
+            }
         } else {
             if let Some(undo) = &mut fx.undo {
                 undo.push_created(db, key);
@@ -51,8 +56,8 @@ impl Keyspace {
     ) -> Option<()> {
         let table = self.compact.tables_mut().get_mut(db as usize)?;
         let totals = &mut self.dbs[db as usize];
-        let hash = self.seed.hash(key);
-        let handle = table.find(hash, key)?;
+        let (hash, handle) = table.locate(&self.seed, key);
+        let handle = handle?;
         let old = packed_string(table.at(handle))?;
 
         totals.digest = totals.digest.wrapping_sub(digest_of(&old));

@@ -1,12 +1,13 @@
 //! The keys of one database in the compact layout: slabs, and a hash index of their slots.
 //!
 //! Invariants: the index has exactly one handle for each slot in use. `usage` is the sum over all
-//! keys. A table without keys holds no memory.
+//! keys. `recent` is cleared whenever a slot is freed. A table without keys holds no memory.
 
 use std::ops::ControlFlow;
 
 use rand::RngCore;
 
+use super::record::Record;
 use super::slab::{Class, Item, Slab};
 use crate::keys::KeyRef;
 use crate::types::Seed;
@@ -74,6 +75,8 @@ pub struct CompactTable {
     classes: Vec<(Class, u16)>,
     slab_bytes: usize,
     usage: Usage,
+    /// The hash and slot of the key that was used last. A command looks its key up several times.
+    recent: Option<(u64, Handle)>,
 }
 
 impl CompactTable {
@@ -102,6 +105,28 @@ impl CompactTable {
         self.index.find(hash, is_key).copied()
     }
 
+    /// A key's hash, and its slot if it exists.
+    #[inline]
+    pub fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {
+        if let Some((hash, handle)) = self.recall(key) {
+            return (hash, Some(handle));
+        }
+        let hash = seed.hash(key);
+        (hash, self.find(hash, key))
+    }
+
+    /// A key's hash and slot, if it is the one that was used last.
+    #[inline]
+    pub fn recall(&self, key: &[u8]) -> Option<(u64, Handle)> {
+        self.recent
+            .filter(|(_, handle)| name(&self.slabs, *handle) == key)
+    }
+
+    #[inline]
+    pub fn remember(&mut self, hash: u64, handle: Handle) {
+        self.recent = Some((hash, handle));
+    }
+
     #[inline]
     pub fn at(&self, handle: Handle) -> KeyRef<'_> {
         self.slabs[handle.slab()].at(handle.index())
@@ -125,6 +150,7 @@ impl CompactTable {
         let handle = self.store(item);
         let rehash = |handle: &Handle| seed.hash(name(&self.slabs, *handle));
         self.index.insert(hash, handle, rehash);
+        self.remember(hash, handle);
     }
 
     /// Replaces a key by an item of the same name.
@@ -141,6 +167,13 @@ impl CompactTable {
         let moved_to = self.store(item);
         self.redirect(hash, handle, moved_to);
         self.release(handle, seed);
+        self.remember(hash, moved_to);
+    }
+
+    /// Replaces a packed string by one that takes the same bytes, so that `usage` stays as it is.
+    #[inline]
+    pub fn overwrite(&mut self, handle: Handle, string: Record<'_>) {
+        self.slabs[handle.slab()].overwrite(handle.index(), Item::Record(string));
     }
 
     /// Removes a key. Returns it if it is an entry.
@@ -262,6 +295,7 @@ impl CompactTable {
 
     /// Frees a slot that the index no longer refers to.
     fn release(&mut self, handle: Handle, seed: &Seed) -> Option<Entry> {
+        self.recent = None;
         let slab = &mut self.slabs[handle.slab()];
         self.usage.subtract(slab.at(handle.index()));
         self.slab_bytes -= slab.slack_bytes();

@@ -29,8 +29,10 @@ use crate::{Keyspace, digest, field_expiry};
 const BIN_GENERATIONS: u64 = if cfg!(test) { 4 } else { 8192 };
 /// A thread takes bins until it has this many collections, because each scan has a fixed cost.
 const SCAN_KEYS_MIN: usize = BIN_GENERATIONS as usize / 2;
-/// Keys that a thread collects before it takes the lock on the shared result.
-const BATCH_KEYS_MAX: usize = 256;
+/// Keys that a thread collects before it takes the lock on the shared result, if that is free.
+const BATCH_KEYS_MIN: usize = 128;
+/// With this many, it waits for the lock.
+const BATCH_KEYS_MAX: usize = 512;
 
 /// Receives a row's key and value.
 pub type OnRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + 'a;
@@ -395,7 +397,8 @@ impl<'a> Batch<'a> {
 
     fn push(&mut self, key: Pending) {
         self.keys.push(key);
-        if self.keys.len() == BATCH_KEYS_MAX {
+        let keys = self.keys.len();
+        if keys == BATCH_KEYS_MAX || keys >= BATCH_KEYS_MIN && !self.loaded.is_locked() {
             self.flush();
         }
     }

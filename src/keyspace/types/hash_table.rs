@@ -363,6 +363,9 @@ impl<T> Raw<T> {
                     bucket: id,
                     index: index as u32,
                 });
+            } else if let Some(last) = bucket.items.last() {
+                // The key is absent, so a write will append it.
+                prefetch(last);
             }
         }
         places
