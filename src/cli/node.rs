@@ -73,6 +73,8 @@ impl clap::Args for Overrides {
                     .long_help(doc.join("\n"))
                     .help_heading("Configuration keys")
                     .hide_short_help(true)
+                    // A supervisor passes on each `--set`, of which the last one for a key applies.
+                    .overrides_with(key.name)
                     .allow_hyphen_values(true),
             );
         }
@@ -155,4 +157,21 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         Err(error) => tracing::error!(id, "node failed: {error:#}"),
     }
     ended.map(|()| ExitStatus::Yes)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Args as _;
+
+    use super::*;
+
+    #[test]
+    fn the_last_of_a_repeated_flag_applies() {
+        let line = ["node", "--heartbeat-ms=40", "--heartbeat-ms=50"];
+        let command = Overrides::augment_args(Command::new("node"));
+        let matches = command.try_get_matches_from(line).unwrap();
+
+        let overrides = Overrides::from_arg_matches(&matches).unwrap();
+        assert_eq!(overrides.0, [("heartbeat_ms".into(), "50".into())]);
+    }
 }
