@@ -150,14 +150,14 @@ async fn attempt(
             &rules,
         )
     });
-    let begun = Restored {
+    let full_backup = Restored {
         index: at.index,
         term: at.term,
         time_ms: base.part.last_time_ms,
         base: at.index,
         shifted_ms: None,
     };
-    let replayed = replay(vault, chain, target, begun, &out).await;
+    let replayed = replay(vault, chain, target, full_backup, &out).await;
     let (mut last, read) = match replayed {
         Ok(replayed) => replayed,
         Err(error) => {
