@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from cache_load import SHAPES, Load, batches
-from cgroups import cgroup_dir, memory_limit
+from cgroups import cgroup_dir, cpu_share, memory_limit
 from harness import BIN, Cluster, pontoon, wait_for
 
 SECONDS = int(os.environ.get("PONTOON_FULL_SECONDS", 300))
@@ -31,10 +31,13 @@ pytestmark = [pytest.mark.alone, pytest.mark.long, pytest.mark.timeout(SECONDS +
 
 
 def write_launcher(path):
-    """Writes a program that starts each node in its cgroup, so that a restart is limited too."""
+    """Writes a program that starts each node in its cgroups, so that a restart is limited too."""
+
+    def join(node, controller):
+        return f"echo $$ >{shlex.quote(str(cgroup_dir(node, controller)))}/cgroup.procs"
+
     cases = "".join(
-        f"*/node-{node}/*) echo $$ >{shlex.quote(str(cgroup_dir(node)))}/cgroup.procs ;;\n"
-        for node in NODES
+        f"*/node-{node}/*) {join(node, 'memory')}; {join(node, 'cpu')} ;;\n" for node in NODES
     )
     path.write_text(f'#!/bin/sh -e\ncase "$*" in\n{cases}esac\nexec {shlex.quote(BIN)} "$@"\n')
     path.chmod(0o755)
@@ -49,6 +52,7 @@ def cluster(tmp_path):
     with contextlib.ExitStack() as stack:
         for node in NODES:
             stack.enter_context(memory_limit(node, CONTAINER_MIB << 20))
+            stack.enter_context(cpu_share(node))
         stack.callback(cluster.stop)
         cluster.start()
         yield cluster

@@ -1,4 +1,4 @@
-"""Real memory limits for processes that a test has started.
+"""Real memory limits and CPU shares for processes that a test has started.
 
 Each limit is a child of the test's own cgroup, so limits on the test itself still apply.
 """
@@ -14,18 +14,39 @@ from harness import wait_for
 ROOT = Path("/sys/fs/cgroup")
 
 
-def own_cgroup():
-    """The directory of this process's memory cgroup, and whether that is cgroup v1."""
+def own_cgroup(controller="memory"):
+    """The directory of this process's cgroup for a controller, and whether that is cgroup v1."""
     lines = [line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines()]
-    paths = {controllers: path.lstrip("/") for _, controllers, path in lines}
-    if "memory" in paths:
-        return ROOT / "memory" / paths["memory"], True
+    paths = {name: path.lstrip("/") for _, names, path in lines for name in names.split(",")}
+    if controller in paths:
+        return ROOT / controller / paths[controller], True
     return ROOT / paths.get("", ""), False
 
 
-def cgroup_dir(name):
-    """The directory of the cgroup that `memory_limit` creates for `name`."""
-    return own_cgroup()[0] / f"pontoon-test-{os.getpid()}-{name}"
+def cgroup_dir(name, controller="memory"):
+    """The directory of the cgroup that `memory_limit` or `cpu_share` creates for `name`."""
+    return own_cgroup(controller)[0] / f"pontoon-test-{os.getpid()}-{name}"
+
+
+def remove_when_empty(directory):
+    def remove():
+        if directory.exists():
+            directory.rmdir()
+        return True
+
+    wait_for(f"{directory} to be empty", remove)
+
+
+@contextlib.contextmanager
+def cpu_share(name):
+    """Creates a cgroup whose threads compete for the CPU as one, as those of a container do."""
+    directory = cgroup_dir(name, "cpu")
+    # With cgroup v2, this is the directory of the memory limit.
+    directory.mkdir(exist_ok=True)
+    try:
+        yield
+    finally:
+        remove_when_empty(directory)
 
 
 @contextlib.contextmanager
@@ -41,11 +62,6 @@ def memory_limit(name, limit):
         required = {"memory.limit_in_bytes": limit}
         optional = {"memory.memsw.limit_in_bytes": limit}
 
-    def remove():
-        if directory.exists():
-            directory.rmdir()
-        return True
-
     try:
         try:
             directory.mkdir()
@@ -56,4 +72,4 @@ def memory_limit(name, limit):
             pytest.skip(f"cannot create a memory cgroup in {parent}: {error}")
         yield lambda pid: (directory / "cgroup.procs").write_text(str(pid))
     finally:
-        wait_for(f"{directory} to be empty", remove)
+        remove_when_empty(directory)
