@@ -424,7 +424,7 @@ fn server_of(
     let options = server::Options {
         password: config.password.expose().as_bytes().to_vec(),
         restricted,
-        maxclients: config.maxclients() as usize,
+        maxclients: process::maxclients(config) as usize,
         redirect: config.redirect,
         staleness_ms: config.standby_staleness_ms,
         linearizable: config.standby_reads == config::StandbyReads::Linearizable,

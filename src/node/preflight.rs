@@ -47,7 +47,14 @@ pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
     inspection.listeners();
     inspection.secrets();
     inspection.found.errors.extend(unknown_commands(config));
-    inspection.require("memory_mib", process::ensure_files(config));
+
+    let files = process::ensure_files(config);
+    // A node that starts logs this warning itself.
+    if let (Ok(Some(warning)), Purpose::Check) = (&files, purpose) {
+        let warning = problem("memory_mib", warning);
+        inspection.found.warnings.push(warning);
+    }
+    inspection.require("memory_mib", files);
     inspection.found
 }
 
