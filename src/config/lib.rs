@@ -11,6 +11,7 @@ mod check;
 mod keys;
 mod load;
 mod normalize;
+pub mod open_files;
 mod print;
 mod source;
 mod types;

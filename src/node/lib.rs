@@ -424,7 +424,7 @@ fn server_of(
     let options = server::Options {
         password: config.password.expose().as_bytes().to_vec(),
         restricted,
-        maxclients: process::maxclients(config) as usize,
+        maxclients: config::open_files::clients(config.memory_mib) as usize,
         redirect: config.redirect,
         staleness_ms: config.standby_staleness_ms,
         linearizable: config.standby_reads == config::StandbyReads::Linearizable,

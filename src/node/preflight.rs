@@ -15,7 +15,7 @@ use pontoon_net::tls::files::{self, Pair};
 use pontoon_net::tls::proxy::Key;
 use pontoon_net::tls::{Identity, check};
 
-use crate::{corruption, process};
+use crate::corruption;
 
 /// Why the node is being inspected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub fn inspect(config: &config::Node, purpose: Purpose) -> Findings {
     inspection.secrets();
     inspection.found.errors.extend(unknown_commands(config));
 
-    let files = process::ensure_files(config);
+    let files = config::open_files::ensure(config.memory_mib).map_err(anyhow::Error::msg);
     // A node that starts logs this warning itself.
     if let (Ok(Some(warning)), Purpose::Check) = (&files, purpose) {
         let warning = problem("memory_mib", warning);

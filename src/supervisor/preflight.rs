@@ -113,6 +113,15 @@ fn inspect(dir: &Path, spec: &Spec) -> Findings {
     {
         record(&mut found.faults, check_docker_hosts(&placement.file));
     }
+
+    // Local nodes inherit this process's limit. Those of an existing cluster may still be running.
+    if spec.engines.is_none() {
+        match config::open_files::ensure(spec.memory_mib) {
+            Ok(warning) => found.warnings.extend(warning),
+            Err(error) if spec.formed => found.faults.push(error),
+            Err(error) => found.errors.push(error),
+        }
+    }
     found
 }
 
@@ -127,7 +136,7 @@ impl Findings {
         if !self.errors.is_empty() {
             let errors = self.errors.join("\n  ");
             bail!(
-                "the cluster in {} has invalid files:\n  {errors}",
+                "the cluster in {} failed its checks:\n  {errors}",
                 dir.display()
             );
         }

@@ -5,6 +5,7 @@ import shlex
 import subprocess
 
 from harness import BIN
+from ports import free_port
 
 
 def limited_binary(directory, files):
@@ -32,3 +33,16 @@ def test_maxclients_is_reduced_but_not_below_the_smallest_plans(new_cluster, tmp
 
     refused = subprocess.run([too_few, *check], capture_output=True, text=True)
     assert refused.returncode == 1 and "open file limit is too low" in refused.stderr
+
+
+def test_a_new_cluster_reports_the_limit_before_it_starts_a_node(tmp_path):
+    def dev(files, *flags):
+        command = [limited_binary(tmp_path, files), "dev", "--dir", tmp_path / "cluster"]
+        command += ["--memory=4096", f"--port={free_port()}", *flags]
+        return subprocess.run(command, capture_output=True, text=True, timeout=60)
+
+    reduced = dev(12_056, "--check")
+    assert reduced.returncode == 0 and "maxclients is reduced to 11000" in reduced.stderr
+
+    for refused in (dev(11_055, "--check"), dev(11_055)):
+        assert refused.returncode == 1 and "ulimit -n 11056" in refused.stderr

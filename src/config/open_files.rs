@@ -1,0 +1,35 @@
+//! Fits a node's client limit to the open file limit of this process.
+//!
+//! Invariant: a node that starts can serve at least as many clients as the smallest plan has.
+
+use pontoon_common::limits::{CLIENTS_RESERVED, FILES_RESERVED};
+use pontoon_common::rlimit::{ensure_open_files, open_files_limit};
+
+use crate::keys::maxclients;
+
+/// The files that a node needs besides one for each ordinary client.
+pub const OWN_FILES: u64 = CLIENTS_RESERVED + FILES_RESERVED;
+
+/// The plan's number of clients, or as many as the limit allows.
+pub fn clients(memory_mib: u64) -> u64 {
+    let allowed = open_files_limit().saturating_sub(OWN_FILES);
+    allowed.clamp(maxclients(0), maxclients(memory_mib))
+}
+
+/// Raises the limit for the plan's clients. Returns a warning if it suffices only for fewer.
+///
+/// # Errors
+/// When it is too low for any plan.
+pub fn ensure(memory_mib: u64) -> Result<Option<String>, String> {
+    let ensure_for = |clients: u64| {
+        let purpose = format!("{clients} clients and the node's own files");
+        ensure_open_files(clients + OWN_FILES, &purpose)
+    };
+    let Err(why) = ensure_for(maxclients(memory_mib)) else {
+        return Ok(None);
+    };
+
+    ensure_for(maxclients(0)).map_err(|why| format!("the open file limit is too low: {why}"))?;
+    let clients = clients(memory_mib);
+    Ok(Some(format!("maxclients is reduced to {clients}; {why}")))
+}
