@@ -141,7 +141,8 @@ impl RuntimeConfig {
     /// No command runs until then. Raft and the log go on.
     pub fn sleep_until(&self, deadline: Instant) {
         let ms = deadline.saturating_duration_since(self.started).as_millis() as u64;
-        self.asleep_until.fetch_max(ms.max(1), Relaxed);
+        // Rounded up, so that no client resumes before the one that sleeps.
+        self.asleep_until.fetch_max(ms + 1, Relaxed);
     }
 
     /// Until when no command runs, where that is in the future.
