@@ -191,6 +191,8 @@ async fn look(
         Err(Error::Conflict(_)) if before.is_none() => {
             *complained = Some((String::new(), Instant::now()));
         }
+        // That attempt can lose its node as well, because a change of plan removes several.
+        Err(Error::Conflict(_)) if has_lost_a_node(console, &service.id, &seen).await => {}
         Err(error) => {
             let why = format!("backup failed: {error}");
             let gist = gist(&why);
@@ -205,6 +207,25 @@ async fn look(
             *complained = Some((gist, Instant::now() + rest));
         }
     }
+}
+
+/// Whether a node of an earlier overview has been removed from the service.
+async fn has_lost_a_node(console: &Console, id: &str, earlier: &Overview) -> bool {
+    /// The overview shows a removal only after the node has stopped.
+    const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+    let lacks_a_node = |now: Overview| {
+        let remains = |id| now.nodes.iter().any(|node| node.id == id);
+        !earlier.nodes.iter().all(|node| remains(node.id))
+    };
+    let mut changes = console.changes();
+    let removed = async {
+        while !console.board.overview(id).is_some_and(lacks_a_node) {
+            changes.changed().await.ok()?;
+        }
+        Some(())
+    };
+    tokio::time::timeout(OVERVIEW_TIMEOUT, removed).await == Ok(Some(()))
 }
 
 /// A base that could not be proven. It may be sound: the store was out of reach, say, or there was no room to unpack it.
