@@ -34,12 +34,16 @@ impl Identity {
     /// The process that has `pid` now; `None` where there is none.
     pub fn of(pid: u32) -> Option<Identity> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name, in parentheses, may hold anything; the fields after it are numbers. proc(5): state is
-        // field 3 and starttime is field 22.
+        // The name, in parentheses, may contain anything. In proc(5), state is field 3,
+        // num_threads is field 20 and starttime is field 22.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        if fields.first() == Some(&"Z") {
+
+        // A killed process shows as a zombie once its main thread exits. It keeps its file locks
+        // and ports until the other threads, which may be waiting for the disk, have exited too.
+        if fields.first() == Some(&"Z") && matches!(fields.get(17), Some(&"0" | &"1")) {
             return None;
         }
+
         let started = fields.get(19)?.parse().ok()?;
         Some(Identity {
             pid,
@@ -276,6 +280,30 @@ mod tests {
         let mut found = Running::find(&identity).unwrap();
         found.signal(Signal::STOP);
         assert!(found.stop(Duration::from_secs(10)).await);
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_process_runs_until_its_last_thread_exits() {
+        let script = "import ctypes, sys, threading\n\
+                      threading.Thread(target=sys.stdin.read).start()\n\
+                      ctypes.CDLL(None).pthread_exit(None)";
+        let mut child = std::process::Command::new("python3")
+            .args(["-c", script])
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let stat = format!("/proc/{}/stat", child.id());
+        while !std::fs::read_to_string(&stat).unwrap().contains(") Z ") {
+            std::thread::sleep(EXIT_POLL_INTERVAL);
+        }
+
+        let identity = Identity::of(child.id()).expect("one thread is left");
+
+        child.kill().unwrap();
+        while identity.runs() {
+            std::thread::sleep(EXIT_POLL_INTERVAL);
+        }
         child.wait().unwrap();
     }
 }
