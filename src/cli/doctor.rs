@@ -244,7 +244,7 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
     use Grade::{Bad, Note};
     let mut all = Vec::new();
     let clients = config::maxclients(memory_mib);
-    let needed = clients + limits::CLIENTS_RESERVED + limits::FILES_RESERVED;
+    let needed = clients + config::open_files::OWN_FILES;
     let relayed = needed + clients;
     let raise = |files: u64| {
         format!(

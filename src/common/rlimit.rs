@@ -1,8 +1,5 @@
 //! The open file limit (RLIMIT_NOFILE). Each client uses a descriptor, and a process that reaches
 //! the limit stops accepting connections.
-//!
-//! A node that could not serve `maxclients` clients refuses to start, instead of failing under
-//! load.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

@@ -5,10 +5,10 @@
 
 use std::path::Path;
 
+use pontoon_config::open_files::OWN_FILES;
 use pontoon_common::rlimit::ensure_open_files;
 
 use crate::catalog::{Plan, mib_text};
-use crate::limits::{CLIENTS_RESERVED, FILES_RESERVED};
 
 /// The most memory that a plan had before plans came in sizes.
 const ORIGINAL_MEMORY_MIB: u64 = 1024;
@@ -80,7 +80,7 @@ impl Host {
 /// process's limit, in containers too, and raise it in the same way.
 pub fn check_open_files(plan: &Plan) -> Result<(), String> {
     let clients = plan.max_connections();
-    let files = clients + CLIENTS_RESERVED + FILES_RESERVED;
+    let files = clients + OWN_FILES;
     let raised = ensure_open_files(files, &format!("{clients} connections"));
     raised.map_err(|why| format!("the console's open file limit is too low: {why}"))
 }
