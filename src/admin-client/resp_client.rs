@@ -100,7 +100,11 @@ impl AdminSession {
                 return Err(io::Error::other("the reply is too large"));
             }
             if self.stream.read_buf(&mut self.read).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+                return Err(io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "unexpected end of file: the node closed the session, so the command's outcome \
+                     is unknown; check that the cluster has a primary and a majority",
+                ));
             }
         }
     }

@@ -5,6 +5,7 @@ mod busy;
 mod forwarding;
 mod intake;
 mod prefetch;
+mod stall;
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -96,6 +97,8 @@ pub struct Conn<S> {
     /// Counted among the blocked clients.
     counted: bool,
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// When a connection that waits for the log is released; see `stall`.
+    stall: Option<Pin<Box<tokio::time::Sleep>>>,
     /// When the client was last heard or answered, but for what `active` says.
     active_at: Instant,
     /// It was heard or answered, and the clock not yet asked when.
@@ -171,6 +174,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             paused: None,
             counted: false,
             timer: None,
+            stall: None,
             active_at: Instant::now(),
             active: false,
             stuck: None,
@@ -525,6 +529,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 Poll::Ready(Ok(n)) => {
                     // As in Redis: who was answered after a long wait is not idle.
                     self.active = true;
+                    self.stall = None;
                     self.server.counters.writes.fetch_add(1, Relaxed);
                     self.held.ready.advance(n);
                     if self.held.ready.is_empty() {

@@ -51,6 +51,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         let event = self.drive(cx);
         self.count_buffers();
         match event {
+            Poll::Pending if self.poll_stall(cx).is_ready() => Poll::Ready(Event::Closed),
             Poll::Pending => self.poll_rejoin(cx),
             event => event,
         }

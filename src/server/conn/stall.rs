@@ -1,0 +1,48 @@
+//! Releases connections that wait at a primary without a majority.
+//!
+//! Such a primary can hold its replies for hours. Admin sessions, and clients that have given up,
+//! would meanwhile use up the node's connection limits.
+//!
+//! Invariants:
+//! - A connection is closed without a reply, because its command may still be committed.
+//! - An ordinary client that is still connected keeps waiting.
+//! - Nothing is closed while the primary holds its lease, however slow a commit is.
+
+use std::future::Future;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::Conn;
+
+/// How long such a connection may wait without receiving a reply. Beyond: it is closed.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl<S> Conn<S> {
+    /// Ready when the connection is to be closed.
+    pub(super) fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let has_left = self.eof || self.session.closing;
+        if !(self.session.operator || has_left) || !self.waits_for_log() {
+            self.stall = None;
+            return Poll::Pending;
+        }
+
+        let timer = self
+            .stall
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(STALL_TIMEOUT)));
+        while timer.as_mut().poll(cx).is_ready() {
+            if !self.server.engine.lease_valid() {
+                return Poll::Ready(());
+            }
+            timer.set(tokio::time::sleep(STALL_TIMEOUT));
+        }
+        Poll::Pending
+    }
+
+    /// Whether a reply waits for its commit, or a request for room in the log.
+    fn waits_for_log(&self) -> bool {
+        let is_blocked = self.blocked.is_some() || self.long.is_some() || self.paused.is_some();
+        let has_request = !self.input.is_empty() && !is_blocked;
+        let is_waiting = has_request || !self.held.is_empty();
+        is_waiting && self.held.ready.is_empty() && self.server.engine.leading()
+    }
+}
