@@ -11,8 +11,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::StatusReply;
+
+use crate::events::Report;
 
 /// How long a trouble lasts before it is told, and how long it is gone before it is over.
 const ALERT_DELAY: Duration = Duration::from_secs(5);
@@ -156,11 +159,14 @@ struct Trouble {
     told: bool,
 }
 
-fn whose(node: u64) -> String {
-    match node {
-        SERVICE => String::new(),
-        node => format!("node {node}: "),
+fn report(event: &str, node: u64, text: &str) -> Report {
+    let mut details = Details::of(event);
+    if node == SERVICE {
+        return Report::new(text, details);
     }
+
+    details.node = Some(node);
+    Report::new(format!("node {node}: {text}"), details)
 }
 
 impl Record {
@@ -182,6 +188,16 @@ impl Record {
         at: Instant,
         now: &BTreeMap<u64, BTreeMap<Kind, String>>,
     ) -> Vec<String> {
+        let reports = self.take_reports(at, now);
+        reports.into_iter().map(|report| report.text).collect()
+    }
+
+    /// Like [`Record::update`], with each event's classification.
+    pub(crate) fn take_reports(
+        &mut self,
+        at: Instant,
+        now: &BTreeMap<u64, BTreeMap<Kind, String>>,
+    ) -> Vec<Report> {
         let mut told = Vec::new();
         self.0.retain(|(node, _), _| now.contains_key(node));
         for (node, troubles) in now {
@@ -198,7 +214,7 @@ impl Record {
                 trouble.text.clone_from(text);
                 if !trouble.told && at.saturating_duration_since(trouble.since) >= kind.lasting() {
                     trouble.told = true;
-                    told.push(format!("{}{text}", whose(*node)));
+                    told.push(report(PROBLEM, *node, text));
                 }
             }
         }
@@ -211,7 +227,8 @@ impl Record {
             }
             let over = at.saturating_duration_since(trouble.since) >= ALERT_DELAY;
             if over && trouble.told {
-                told.push(format!("{}resolved: {}", whose(*node), trouble.text));
+                let text = format!("resolved: {}", trouble.text);
+                told.push(report(RESOLVED, *node, &text));
             }
             trouble.told && !over
         });

@@ -12,22 +12,25 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use parking_lot::Mutex;
-use rusqlite::{Connection, OpenFlags, OptionalExtension, Params, Row, params};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use pontoon_control::model::{Create, Day, DesiredState, Event, Service, Window};
+use pontoon_control::model::{Create, Day, DesiredState, Service, Window};
 use pontoon_kube::names::CLIENT_PORT;
 
 use super::provider::DiscoveredService;
 use crate::limits;
 
 mod accounts;
+mod events;
 mod kubernetes;
 mod primary_changes;
+mod timelines;
 mod tombstones;
 
 pub use accounts::Denied;
+pub(crate) use events::Delivery;
 pub(crate) use tombstones::Tombstone;
 
 /// The kind of the event that a service's log was archived. There are hundreds a day, which would push out all others: of each service the
@@ -128,14 +131,6 @@ const MIGRATIONS: &[&str] = &["
 /// Indexes that earlier releases neither need nor mind, so the schema version stays the same.
 const INDEXES: &str = "CREATE INDEX IF NOT EXISTS events_of_org_by_kind ON events (org, kind, id)";
 
-// Each page of events reads only its own rows. SQLite has no statistics to choose the index by.
-const EVENTS_OF_SERVICE: &str = "
-    SELECT id, at_ms, service, kind, text, by FROM events INDEXED BY events_of_service
-    WHERE service = ? AND org = ? AND id < ? ORDER BY id DESC LIMIT ?";
-const EVENTS_OF_ORG: &str = "
-    SELECT id, at_ms, service, kind, text, by FROM events INDEXED BY events_of_org
-    WHERE org = ? AND id < ? ORDER BY id DESC LIMIT ?";
-
 /// Stores a setting.
 const SET: &str =
     "INSERT INTO settings VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value";
@@ -163,6 +158,7 @@ impl Store {
             step.pragma_update(None, "user_version", u32::try_from(before + 1)?)?;
             step.commit()?;
         }
+        events::extend_schema(&db)?;
         if let Err(error) = db.execute_batch(INDEXES) {
             // On a full disk, for example. Without them the console is only slower.
             tracing::warn!(%error, "cannot create the database indexes");
@@ -455,74 +451,6 @@ impl Store {
         let sql = "DELETE FROM graves WHERE service = ?";
         self.0.lock().execute(sql, [id])?;
         Ok(())
-    }
-
-    /// Notes an event; its organization's oldest beyond a bound go.
-    pub fn note(&self, at_ms: i64, note: NewEvent<'_>) -> anyhow::Result<()> {
-        let db = self.0.lock();
-        // What a member sets may be as long as a request.
-        let len = note.text.floor_char_boundary(limits::EVENT_LEN_MAX);
-        let text = &note.text[..len];
-        db.execute(
-            "INSERT INTO events (at_ms, service, kind, text, by, org)
-             VALUES (?1, ?2, ?3, ?4, ?5, COALESCE((SELECT org FROM services WHERE id = ?2), ?6))",
-            params![at_ms, note.service, note.kind, text, note.by, note.org],
-        )?;
-        let id = db.last_insert_rowid();
-        if note.kind == ARCHIVED {
-            // It takes the place of the one before.
-            let sql = "DELETE FROM events WHERE service = ? AND kind = ? AND id < ?";
-            db.execute(sql, params![note.service, note.kind, id])?;
-            return Ok(());
-        }
-        let sql = "SELECT org FROM events WHERE id = ?";
-        let org: String = db.query_row(sql, [id], |row| row.get(0))?;
-        if note.kind == SIGN_IN {
-            let sql = "DELETE FROM events WHERE org = ?1 AND kind = ?2 AND id <=
-                 (SELECT id FROM events WHERE org = ?1 AND kind = ?2 ORDER BY id DESC LIMIT 1 OFFSET ?3)";
-            db.execute(sql, params![org, SIGN_IN, limits::SIGN_INS_NOTED_MAX])?;
-        }
-        // By their number, and not by their ids, of which archived logs take far more than they keep.
-        let sql = "DELETE FROM events WHERE org = ?1 AND id <=
-             (SELECT id FROM events WHERE org = ?1 ORDER BY id DESC LIMIT 1 OFFSET ?2)";
-        db.execute(sql, params![org, limits::EVENTS_MAX])?;
-        Ok(())
-    }
-
-    /// An organization's newest events first, of one service or of all.
-    pub fn events(&self, org: &str, of: Option<&str>, count: usize) -> anyhow::Result<Vec<Event>> {
-        self.events_before(org, of, None, count)
-    }
-
-    /// The same, of the events whose IDs are below `before`.
-    pub fn events_before(
-        &self,
-        org: &str,
-        of: Option<&str>,
-        before: Option<i64>,
-        count: usize,
-    ) -> anyhow::Result<Vec<Event>> {
-        let (before, count) = (before.unwrap_or(i64::MAX), i64::try_from(count)?);
-        match of {
-            Some(id) => self.select_events(EVENTS_OF_SERVICE, params![id, org, before, count]),
-            None => self.select_events(EVENTS_OF_ORG, params![org, before, count]),
-        }
-    }
-
-    fn select_events(&self, sql: &str, params: impl Params) -> anyhow::Result<Vec<Event>> {
-        let db = self.1.lock();
-        let mut newest = db.prepare(sql)?;
-        let events = newest.query_map(params, |row| {
-            Ok(Event {
-                id: row.get(0)?,
-                at_ms: row.get(1)?,
-                service: row.get(2)?,
-                kind: row.get(3)?,
-                text: row.get(4)?,
-                by: row.get(5)?,
-            })
-        })?;
-        Ok(events.collect::<Result<_, _>>()?)
     }
 
     /// A value of the console itself.

@@ -6,7 +6,7 @@
 //! - `backups`, `forks` and `quorum_loss` archive, restore, fork and recover services.
 //! - `deleted` keeps deleted services restorable for their grace period.
 //! - `inside` and `imports` inspect and change what a service holds.
-//! - `alerts`, `metrics_history` and `webhooks` report on services.
+//! - `alerts`, `availability`, `events`, `metrics_history` and `webhooks` report on services.
 //! - `dns` is the DNS server, and `acme` obtains public certificates.
 //! - `auth` authenticates callers, `operations` authorizes them, and `web` serves HTTP.
 //!
@@ -16,11 +16,13 @@
 pub mod acme;
 pub mod alerts;
 pub mod auth;
+mod availability;
 pub mod backups;
 pub mod catalog;
 pub mod db;
 pub mod deleted;
 pub mod dns;
+mod events;
 pub mod forks;
 pub mod imports;
 pub mod inside;
@@ -48,7 +50,7 @@ use pontoon_control::model::{DesiredState, Health, Overview, Service};
 
 use backups::Archives;
 use catalog::{Catalog, Plan, Runtime};
-use db::{NewEvent, Store};
+use db::Store;
 use kubernetes::Kubernetes;
 use provider::{DeployedNode, Deployment, Provider};
 use reconciler::CachedStatus;
@@ -199,6 +201,7 @@ impl Console {
             looks: Semaphore::new(limits::LOOKS_MAX),
             history: metrics_history::History::new(dir.join("metrics")),
         });
+        console.start_webhooks()?;
         console.adopt()?;
         console.history.retain(&console.store.services()?);
         for mut service in console.store.services()? {
@@ -440,51 +443,6 @@ impl Console {
         if let Err(error) = self.store.unset(setting) {
             tracing::error!(%error, setting, "cannot mark a task as done; a restart repeats it");
         }
-    }
-
-    /// Notes what the console did by itself.
-    fn note(&self, service: Option<&str>, kind: &str, text: &str) {
-        self.noted(NewEvent {
-            service,
-            org: auth::MAIN,
-            by: "",
-            kind,
-            text,
-        });
-    }
-
-    /// Notes an event. One that cannot be noted is logged.
-    fn noted(&self, note: NewEvent<'_>) {
-        self.noted_at(now_ms(), note);
-    }
-
-    /// The same for an event that happened at another time.
-    fn noted_at(&self, at_ms: i64, note: NewEvent<'_>) {
-        let text = pontoon_common::secret::redact(note.text);
-        let note = NewEvent {
-            text: &text,
-            ..note
-        };
-        tracing::info!(
-            service = note.service,
-            kind = note.kind,
-            by = note.by,
-            "{}",
-            note.text
-        );
-        // As the store does: what concerns a service is its organization's.
-        let of = note.service.and_then(|id| self.store.service(id).ok()?);
-        let note = NewEvent {
-            org: of.as_ref().map_or(note.org, |s| &s.org),
-            ..note
-        };
-        let kind = (note.org.to_string(), note.kind.to_string());
-        *self.noted.lock().entry(kind).or_default() += 1;
-        self.notify(at_ms, &note, of.as_ref());
-        if let Err(error) = self.store.note(at_ms, note) {
-            tracing::error!(%error, "cannot record an event");
-        }
-        self.changed.send_modify(|n| *n += 1);
     }
 }
 

@@ -64,8 +64,8 @@ pub const IMPORT_LINE_LEN_MAX: u64 = 4 * 1024;
 /// Bytes of an import's report, which contains key names. A longer one is not parsed, and the event
 /// says only whether the import was complete.
 pub const IMPORT_REPORT_LEN_MAX: u64 = 16 * 1024 * 1024;
-/// Events waiting for delivery to webhooks. Newer ones are not delivered.
-pub const HOOKS_QUEUED_MAX: usize = 256;
+/// Events waiting for delivery to one webhook. The oldest are dropped.
+pub const HOOKS_QUEUED_MAX: usize = 4096;
 /// Caches of one Kubernetes region whose state and events are mirrored. Further ones are polled,
 /// and are not adopted.
 pub const CACHES_MIRRORED_MAX: usize = 4 * SERVICES_MAX;

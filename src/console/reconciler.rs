@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use pontoon_admin_client::{Topology, Watcher, grpc};
+use pontoon_control::events::{Cause, FAILOVER, Outage, PROBLEM};
 use pontoon_control::model::{DesiredState, Health, Overview, RecoveryOption, Service};
 use pontoon_control::planner::{self, Action, ServiceSpec, ServiceStatus};
 use pontoon_gateway::loading_responder::LoadingResponder;
@@ -31,9 +32,9 @@ use super::backups::{self, GRACE_MS, Troubles};
 use super::metrics_history::{self, Sample};
 use super::provider::{Deployment, NodeTemplate};
 use super::{Console, Error, alerts, dns, now_ms, quorum_loss};
+use crate::availability::{self, Expectation, Scope};
 use crate::limits;
 use observe::{committed, node_of, observe, role_of, says, sick};
-pub use primary_change::PrimaryChange;
 use reasons::why_replaced;
 use status::{connection_of, limits_of, shared};
 
@@ -71,6 +72,8 @@ pub struct StatusCache {
     bells: RwLock<HashMap<String, Arc<Notify>>>,
     /// Held while a node of a service is begun anew.
     restarts: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// When the restart of a node was last requested, in Unix milliseconds.
+    restart_times: Mutex<HashMap<String, i64>>,
     /// When a switchover was requested whose new primary has not been observed yet.
     switchovers: Mutex<HashMap<String, Instant>>,
 }
@@ -105,7 +108,14 @@ impl StatusCache {
     /// To have a node of a service begun anew, which counts on the others; none where one of them is.
     pub fn restarting(&self, id: &str) -> Option<OwnedMutexGuard<()>> {
         let one = self.restarts.lock().entry(id.into()).or_default().clone();
-        one.try_lock_owned().ok()
+        let guard = one.try_lock_owned().ok()?;
+        self.restart_times.lock().insert(id.into(), now_ms());
+        Some(guard)
+    }
+
+    /// When the restart of one of a service's nodes was last requested.
+    pub fn last_restart_ms(&self, id: &str) -> Option<i64> {
+        self.restart_times.lock().get(id).copied()
     }
 
     /// The bell that [`StatusCache::ring`] rings for a service.
@@ -134,6 +144,7 @@ pub fn keep(console: Arc<Console>, service: Service) {
             bell,
             watch: None,
             primary: None,
+            primary_heard: Instant::now(),
             served: false,
             said: String::new(),
             failures: Troubles::default(),
@@ -149,6 +160,7 @@ pub fn keep(console: Arc<Console>, service: Service) {
             rest: restore_backoff::RestoreBackoff::default(),
             restarting: None,
             outages: outages::Monitor::default(),
+            availability: availability::Monitor::start(console.clone(), id.clone(), Scope::All),
         };
         keeper.run().await;
         console.withdraw(&id);
@@ -202,6 +214,7 @@ impl Console {
         self.board.overviews.write().remove(id);
         self.board.samples.write().remove(id);
         self.board.restarts.lock().remove(id);
+        self.board.restart_times.lock().remove(id);
         self.board.switchovers.lock().remove(id);
         self.history.remove(id);
         self.changed.send_modify(|n| *n += 1);
@@ -263,6 +276,8 @@ struct Reconciler {
     watch: Option<(String, Watcher)>,
     /// The last primary that was seen.
     primary: Option<u64>,
+    /// When it last reported that role.
+    primary_heard: Instant,
     /// It has served since it was last started.
     served: bool,
     /// The last failure or alarm that was noted: it is noted once.
@@ -289,6 +304,7 @@ struct Reconciler {
     /// Held from when a node is begun anew until the board shows how it is.
     restarting: Option<OwnedMutexGuard<()>>,
     outages: outages::Monitor,
+    availability: availability::Monitor,
 }
 
 impl Reconciler {
@@ -360,8 +376,8 @@ impl Reconciler {
             wrong.extend(alerts::hosts(&shared.unwrap_or_default()));
             self.sick.insert(alerts::SERVICE, wrong);
         }
-        for text in self.diagnoses.update(Instant::now(), &self.sick) {
-            self.note("problem", text);
+        for report in self.diagnoses.take_reports(Instant::now(), &self.sick) {
+            self.console.note_report(&id, PROBLEM, report);
         }
         let outdated = self.console.provider.outdated_nodes(&id);
         for node in &mut observed.nodes {
@@ -399,6 +415,11 @@ impl Reconciler {
         {
             action = Some(Action::Alarm(why));
         }
+        self.availability.expect(match action {
+            _ if wish.wanted != DesiredState::On => Expectation::Off,
+            Some(Action::Restore) if wish.restore => Expectation::Restoring,
+            _ => Expectation::running(self.watch.as_ref().map(|(_, watcher)| watcher)),
+        });
         self.note_outages(&view, action.as_ref());
         self.show(place.as_ref(), &view, &observed, action.as_ref());
         // What was begun anew is on the board as it is now.
@@ -487,11 +508,19 @@ impl Reconciler {
             None => self.note("serving", format!("node {now} is the primary{expired}")),
             Some(before) if before != now => {
                 let was_requested = self.console.take_switchover(&self.service.id);
-                let text = primary_change::describe(before, now, was_requested, place, view);
-                self.note("failover", text);
+                let unix_ms = |at: Instant| now_ms() - at.elapsed().as_millis() as i64;
+                let promoted_ms = view.primary.map_or_else(now_ms, |(_, at)| unix_ms(at));
+                let outage =
+                    Outage::since(unix_ms(self.primary_heard), Cause::Failover).until(promoted_ms);
+                let report =
+                    primary_change::describe(before, now, was_requested, outage, place, view);
+                self.console.note_report(&self.service.id, FAILOVER, report);
             }
             Some(_) => {}
         }
+
+        let heard = view.nodes.get(&now).and_then(|node| node.heard);
+        self.primary_heard = heard.unwrap_or_else(Instant::now);
         (self.primary, self.served) = (Some(now), true);
         self.rest = restore_backoff::RestoreBackoff::default();
     }
@@ -574,7 +603,7 @@ impl Reconciler {
                 // What cannot be restored is not tried for ever: it goes on with what it has.
                 console.store.end_restore(&id, &self.service.restore)?;
                 if let Err(error) = &restored {
-                    self.rest.begin(format!("{error:#}"), Instant::now());
+                    self.fail_restore(format!("{error:#}"));
                 }
                 self.note("restore", restored?);
             }
@@ -732,6 +761,15 @@ impl Reconciler {
         }
     }
 
+    /// Reports a failed restore, unless an automatic one has failed in the same way again.
+    fn fail_restore(&mut self, why: String) {
+        if self.said != why || !self.service.restore.is_empty() {
+            self.console.note_failed_restore(&self.service.id, &why);
+        }
+        self.rest.begin(why.clone(), Instant::now());
+        self.said = why;
+    }
+
     /// Puts what is known on the board.
     fn show(
         &self,
@@ -750,6 +788,7 @@ impl Reconciler {
         let health = match (self.service.wanted, observed.primary) {
             (DesiredState::Gone, _) => Health::Deleting,
             (DesiredState::Off, _) => Health::Off,
+            (DesiredState::On, _) if self.availability.lacks_majority() => Health::Down,
             (DesiredState::On, Some(_)) if sound && whole => Health::Running,
             // A node that is being added does not answer yet.
             (DesiredState::On, Some(_)) if sound || planned_work(action) => Health::Changing,

@@ -1,14 +1,14 @@
 //! Webhooks: posts signed events to the operator's URLs as they happen. `payload` defines what is
-//! sent, and `options` reads the configuration.
+//! sent, `queue` retries it, and `options` reads the configuration.
 //!
 //! Invariants:
-//! - Delivery is attempted a few times, and then the event is dropped.
-//! - An unresponsive receiver blocks nothing else. When its queue is full, new events are dropped.
-//! - Delivery is best effort; the events in the database are the authoritative record.
+//! - An unresponsive receiver delays only its own queue.
+//! - A queue belongs to a URL and a format, whatever the order of the flags at the next start.
 //! - A URL is often a secret, so only its host and port are ever shown or logged.
 
 mod options;
 mod payload;
+mod queue;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,24 +19,23 @@ use reqwest::StatusCode;
 use reqwest::header::CONTENT_TYPE;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, mpsc};
+use sha2::{Digest, Sha256};
+use tokio::sync::Mutex;
 use url::Url;
 use utoipa::ToSchema;
 
-use pontoon_control::model::{Health, Principal, Service};
+use pontoon_control::events::Details;
+use pontoon_control::model::Principal;
 
-use super::db::NewEvent;
-use crate::limits::HOOKS_QUEUED_MAX;
+use super::db::{Delivery, NewEvent, Store};
 use crate::{Console, Error, now_ms};
 pub use options::Options;
 use payload::Payload;
+use queue::Queue;
 
 /// How long a receiver may take to answer.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often an event is sent at most, and the pause in between.
-const DELIVERY_ATTEMPTS: u32 = 3;
-const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The kinds of events that are sent: those that someone may have to act on.
+/// The kinds of events that are sent besides `outage`: those that someone may have to act on.
 pub const KINDS: [&str; 7] = [
     "problem",
     "failover",
@@ -103,18 +102,21 @@ struct Endpoint {
     url: Url,
     client: reqwest::Client,
     key: Option<hmac::Key>,
+    /// Identifies the webhook in the database.
+    hash: String,
+    queue: Queue,
 }
 
 /// The console's webhooks, each with a queue of its own.
 #[derive(Default)]
 pub struct Hooks {
-    queues: Vec<(Arc<Endpoint>, mpsc::Sender<Arc<Payload>>)>,
+    endpoints: Vec<Arc<Endpoint>>,
     /// Held during a test.
     testing: Mutex<()>,
 }
 
 impl Hooks {
-    /// Starts delivery on the current runtime. The signing secret is generated in the console's
+    /// Prepares the webhooks for a console. The signing secret is generated in the console's
     /// directory `dir`, unless `options` names a file.
     ///
     /// # Errors
@@ -125,7 +127,7 @@ impl Hooks {
             None if !targets.is_empty() => Some(options::generate_secret(dir)?),
             secret => secret,
         };
-        Hooks::spawn(targets, secret.as_deref())
+        Hooks::new(targets, secret.as_deref())
     }
 
     /// Like [`Hooks::start`], but the requests are not signed.
@@ -137,10 +139,10 @@ impl Hooks {
             urls: urls.to_vec(),
             ..Options::default()
         };
-        Hooks::spawn(options.targets()?, None)
+        Hooks::new(options.targets()?, None)
     }
 
-    fn spawn(targets: Vec<(Webhook, Url)>, secret: Option<&str>) -> anyhow::Result<Hooks> {
+    fn new(targets: Vec<(Webhook, Url)>, secret: Option<&str>) -> anyhow::Result<Hooks> {
         let mut hooks = Hooks::default();
         if targets.is_empty() {
             return Ok(hooks);
@@ -151,25 +153,22 @@ impl Hooks {
             .redirect(reqwest::redirect::Policy::none())
             .build()?;
         for (webhook, url) in targets {
+            let identity = format!("{} {url}", webhook.format.name());
             let endpoint = Arc::new(Endpoint {
                 webhook,
                 url,
                 client: client.clone(),
                 key: secret.map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())),
+                hash: hex::encode(Sha256::digest(identity)),
+                queue: Queue::default(),
             });
-            let (sender, mut queue) = mpsc::channel::<Arc<Payload>>(HOOKS_QUEUED_MAX);
-            hooks.queues.push((endpoint.clone(), sender));
-            tokio::spawn(async move {
-                while let Some(payload) = queue.recv().await {
-                    endpoint.deliver(&payload).await;
-                }
-            });
+            hooks.endpoints.push(endpoint);
         }
         Ok(hooks)
     }
 
     pub(crate) fn list(&self) -> Vec<Webhook> {
-        self.queues.iter().map(|(e, _)| e.webhook.clone()).collect()
+        self.endpoints.iter().map(|e| e.webhook.clone()).collect()
     }
 
     /// Sends a test event to all webhooks at once, ahead of their queues and without retries.
@@ -178,55 +177,66 @@ impl Hooks {
             Error::Conflict("another webhook test is running; try again in a few seconds".into())
         })?;
         let payload = Payload::test(now_ms(), who);
-        let requests: Vec<_> = self.queues.iter().map(|(e, _)| e.post(&payload)).collect();
+        let requests: Vec<_> = self
+            .endpoints
+            .iter()
+            .map(|e| e.post(payload.body(e.webhook.format)))
+            .collect();
         Ok(join_all(requests).await)
+    }
+
+    /// One request for each webhook, or none if webhooks do not receive this kind of event.
+    pub(crate) fn deliveries(
+        &self,
+        at_ms: i64,
+        event: &NewEvent<'_>,
+        details: &Details,
+        service_name: Option<&str>,
+    ) -> Vec<Delivery> {
+        let Some(payload) = Payload::of(at_ms, event, details, service_name) else {
+            return Vec::new();
+        };
+
+        let deliveries = self.endpoints.iter().map(|endpoint| Delivery {
+            webhook: endpoint.hash.clone(),
+            id: payload.id.clone(),
+            queued_ms: now_ms(),
+            body: payload.body(endpoint.webhook.format),
+        });
+        deliveries.collect()
+    }
+
+    /// Passes deliveries to their webhooks. Those of a webhook that is no longer configured stay in
+    /// the database until they expire, in case it was left out by mistake.
+    pub(crate) fn enqueue(&self, store: &Store, deliveries: Vec<Delivery>) {
+        for delivery in deliveries {
+            if let Some(endpoint) = self.endpoints.iter().find(|e| e.hash == delivery.webhook) {
+                endpoint.enqueue(store, delivery);
+            } else if now_ms() - delivery.queued_ms >= queue::RETRY_PERIOD_MS {
+                tracing::warn!("webhook is no longer configured; event dropped");
+                queue::forget(store, &delivery);
+            }
+        }
     }
 }
 
 impl Console {
-    /// Queues an event for the webhooks, if it is of a kind that they receive.
-    pub(crate) fn notify(&self, at_ms: i64, event: &NewEvent<'_>, service: Option<&Service>) {
-        if self.hooks.queues.is_empty() {
-            return;
+    /// Starts delivery with the events that the previous run left. Call it before recording any.
+    pub(crate) fn start_webhooks(self: &Arc<Self>) -> anyhow::Result<()> {
+        self.hooks.enqueue(&self.store, self.store.deliveries()?);
+
+        for endpoint in &self.hooks.endpoints {
+            let endpoint = endpoint.clone();
+            let console = self.clone();
+            tokio::spawn(async move { endpoint.deliver_all(&console.store).await });
         }
-        let overview = service.and_then(|service| self.board.overview(&service.id));
-        let is_down = overview.is_some_and(|overview| overview.health == Health::Down);
-        let name = service.map(|service| service.name.as_str());
-        let Some(payload) = Payload::of(at_ms, event, name, is_down).map(Arc::new) else {
-            return;
-        };
-        for (endpoint, queue) in &self.hooks.queues {
-            if queue.try_send(payload.clone()).is_err() {
-                let webhook = endpoint.webhook.number;
-                tracing::warn!(webhook, "webhook queue is full; event dropped");
-            }
-        }
+        Ok(())
     }
 }
 
 impl Endpoint {
-    async fn deliver(&self, payload: &Payload) {
-        for attempt in 1..=DELIVERY_ATTEMPTS {
-            let result = self.post(payload).await;
-            if result.delivered {
-                return;
-            }
-            if attempt < DELIVERY_ATTEMPTS {
-                tokio::time::sleep(RETRY_DELAY).await;
-            } else {
-                tracing::warn!(
-                    webhook = result.number,
-                    why = result.message,
-                    kind = payload.kind,
-                    "webhook delivery failed; event dropped"
-                );
-            }
-        }
-    }
-
     /// Makes one attempt. Each has its own timestamp, so that a receiver can refuse old requests.
-    async fn post(&self, payload: &Payload) -> TestResult {
-        let body = payload.body(self.webhook.format);
+    async fn post(&self, body: String) -> TestResult {
         let mut request = self.client.post(self.url.clone());
         if let Some(key) = &self.key {
             let timestamp = now_ms() / 1000;

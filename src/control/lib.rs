@@ -4,6 +4,7 @@
 //! This crate uses no database, web server or process, so any controller can share it.
 
 pub mod colocation;
+pub mod events;
 pub mod model;
 pub mod plan;
 pub mod planner;

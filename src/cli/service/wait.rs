@@ -8,9 +8,11 @@
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
+use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
+use pontoon_control::events::{Details, PROBLEM, Reason};
 use pontoon_term::progress::NOTICE_DELAY;
 
 use super::client::{UNREACHABLE, encoded};
@@ -33,12 +35,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 const CHANGE_STALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// How many states are remembered in order to tell progress from a loop.
 const STATES_MAX: usize = 1024;
-/// How the problems begin with which a restore in Kubernetes is abandoned after it has started.
-const RESTORE_FAILURES: [&str; 3] = [
-    "the restore failed,",
-    "the restore was not carried out",
-    "cannot carry out spec.restoreInPlace",
-];
 
 #[derive(Debug, clap::Args)]
 pub struct Wait {
@@ -212,8 +208,15 @@ fn is_restoring(seen: &Json) -> bool {
     !word(&seen["service"], "restore").is_empty()
 }
 
+/// An event's classification, which a console of an earlier release does not send.
+fn details_of(event: &Json) -> Details {
+    Details::deserialize(event).unwrap_or_else(|_| {
+        Details::of_earlier_release(word(event, "kind"), word(event, "by"), word(event, "text"))
+    })
+}
+
 fn is_problem(event: &Json) -> bool {
-    word(event, "kind") == "problem" && !word(event, "text").contains("resolved: ")
+    details_of(event).event == PROBLEM
 }
 
 /// Why the restore after the event `mark` failed. The service then runs with its previous data.
@@ -224,10 +227,13 @@ fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
         .take_while(|event| event["id"].as_i64() > Some(mark) && !is_request(event))
         .collect();
     let was_performed = since_request.iter().any(|event| is_restore(event));
-    let is_failure = |text: &&str| RESTORE_FAILURES.iter().any(|start| text.starts_with(start));
-    let problems = since_request.into_iter().filter(|event| is_problem(event));
-    let mut texts = problems.map(|event| word(event, "text"));
-    texts.rfind(|text| !was_performed || is_failure(text))
+
+    let failure = since_request.into_iter().rfind(|event| {
+        // An earlier console reports a failed local restore like any other problem.
+        let is_implied = event.get("reason").is_none() && !was_performed && is_problem(event);
+        is_implied || details_of(event).reason == Some(Reason::RestoreFailed)
+    });
+    failure.map(|event| word(event, "text"))
 }
 
 /// What has been observed during a wait, and when.
@@ -290,15 +296,19 @@ impl Watch {
         self.events_read = Some(now);
         // Alerts about nodes that respond, such as high memory usage, block nothing.
         let responsive = items(&self.seen["nodes"]).filter(|node| node["answers"] == true);
-        let troubles = responsive.flat_map(|node| items(&node["troubles"]));
-        let alerts: Vec<&str> = troubles.filter_map(Json::as_str).collect();
+        let responsive: Vec<u64> = responsive.filter_map(|node| node["id"].as_u64()).collect();
+        let may_block = |event: &Json| {
+            let node = details_of(event).node;
+            is_problem(event) && node.is_none_or(|id| !responsive.contains(&id))
+        };
+
         // A problem from before the change counts if the service is still blocked by it.
         let doing = word(&self.seen, "doing");
         let text = items(events)
-            .filter(|event| is_problem(event))
-            .filter(|event| event["id"].as_i64() > Some(mark) || word(event, "text") == doing)
-            .map(|event| word(event, "text"))
-            .find(|text| !alerts.iter().any(|alert| text.ends_with(alert)))?;
+            .filter(|event| may_block(event))
+            .find(|event| event["id"].as_i64() > Some(mark) || word(event, "text") == doing)
+            .map(|event| word(event, "text"))?;
+
         let is_known = self.problem.as_ref().is_some_and(|(t, _)| t == text);
         if is_known && self.blocked_since().is_some() {
             return None;
@@ -463,5 +473,23 @@ mod tests {
         let returned = "the restore failed, so the cache returns to its previous data";
         let failed = of(&[performed, ("problem", returned, "")]);
         assert_eq!(failed.as_deref(), Some(returned));
+    }
+
+    #[test]
+    fn fields_take_precedence_over_the_text() {
+        let events = |text: &str, reason: Option<&str>| {
+            json!([{
+                "id": 1, "kind": "problem", "event": "problem", "severity": "warning",
+                "text": text, "reason": reason,
+            }])
+        };
+
+        let failed = events("resolved: x", Some("restore-failed"));
+        assert!(is_problem(&failed[0]));
+        assert_eq!(restore_failure(&failed, 0), Some("resolved: x"));
+        assert_eq!(
+            restore_failure(&events("the restore failed,", None), 0),
+            None
+        );
     }
 }

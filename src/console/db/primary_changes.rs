@@ -3,8 +3,8 @@
 use rusqlite::params;
 
 use super::Store;
+use super::events::read_event;
 use crate::metrics_history::Marker;
-use crate::reconciler::PrimaryChange;
 
 /// Changes of primary that are returned at once. Older ones are left out.
 const MARKERS_MAX: usize = 100;
@@ -14,7 +14,7 @@ impl Store {
     pub(crate) fn primary_changes(&self, id: &str, since_ms: i64) -> anyhow::Result<Vec<Marker>> {
         let db = self.0.lock();
         let mut query = db.prepare(
-            "SELECT at_ms, kind, by, text FROM events
+            "SELECT * FROM events
              WHERE service = ? AND at_ms >= ? AND kind IN ('failover', 'hand-over')
              ORDER BY id DESC",
         )?;
@@ -23,11 +23,13 @@ impl Store {
         while markers.len() < MARKERS_MAX
             && let Some(row) = rows.next()?
         {
-            let (kind, by, text): (String, String, String) =
-                (row.get(1)?, row.get(2)?, row.get(3)?);
-            if let Some(change) = PrimaryChange::of(&kind, &by, &text) {
-                let (at_ms, event) = (row.get(0)?, change.name().into());
-                markers.push(Marker { at_ms, event, text });
+            let event = read_event(row)?;
+            if event.details.is_primary_change() {
+                markers.push(Marker {
+                    at_ms: event.entry.at_ms,
+                    event: event.details.event,
+                    text: event.entry.text,
+                });
             }
         }
         markers.sort_by_key(|marker| marker.at_ms);

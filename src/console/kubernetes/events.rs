@@ -8,13 +8,16 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use pontoon_common::time::millis;
+use pontoon_control::events::{Cause, Details, OUTAGE, Outage, PROBLEM, RESOLVED, SWITCHOVER};
 use pontoon_kube::names::reason;
 
-use crate::db::NewEvent;
-use crate::{Console, auth, now_ms};
+use crate::events::automatic;
+use crate::{Console, now_ms};
 
 /// The setting, of each service, that lists the events that were copied.
 const COPIED: &str = "kubernetes-events";
+/// The setting, of each service, with the outage whose end has not been copied yet.
+const OPEN_OUTAGE: &str = "kubernetes-outage";
 
 /// An event about a `Cache`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +30,7 @@ pub struct CacheEvent {
     version: u64,
     kind: &'static str,
     text: String,
+    details: Details,
 }
 
 impl CacheEvent {
@@ -51,13 +55,36 @@ pub fn parse(object: &Value) -> Option<(String, CacheEvent)> {
     let at_ms = times.into_iter().find_map(|time| millis(text(time)?).ok());
     let count = object["series"]["count"].as_u64();
     let version = text("/metadata/resourceVersion").and_then(|version| version.parse().ok());
+    let at_ms = at_ms.map_or_else(now_ms, u64::cast_signed);
+
+    let reason = text("/reason")?;
+    let message = text("/message")?;
+    let kind = kind_of(reason, text("/type") == Some("Warning"));
+    let details = match reason {
+        reason::OUTAGE => {
+            let cause = text("/action").and_then(|action| action.parse().ok());
+            let outage = Outage::since(at_ms, cause.unwrap_or(Cause::NoPrimary));
+            Details::of(OUTAGE).with_outage(outage)
+        }
+        reason::OUTAGE_ENDED => Details::of(RESOLVED),
+        reason::SWITCHOVER => Details::of(SWITCHOVER),
+        reason::RESTORE_FAILED => Details::of_failed_restore(),
+        // An earlier operator gives this reason for a failed restore too.
+        reason::PROBLEM => Details {
+            reason: Details::of_earlier_release(PROBLEM, "", message).reason,
+            ..Details::of(PROBLEM)
+        },
+        _ => Details::of(kind),
+    };
+
     let event = CacheEvent {
         uid: text("/metadata/uid")?.into(),
         count: count.or(object["count"].as_u64()).unwrap_or(1),
-        at_ms: at_ms.map_or_else(now_ms, u64::cast_signed),
+        at_ms,
         version: version.unwrap_or(0),
-        kind: kind_of(text("/reason")?, text("/type") == Some("Warning")),
-        text: text("/message")?.into(),
+        kind,
+        text: message.into(),
+        details,
     };
     Some((text("/involvedObject/name")?.into(), event))
 }
@@ -78,7 +105,8 @@ fn kind_of(reason: &str, is_warning: bool) -> &'static str {
         reason::BACKUP => "backup",
         reason::VERIFIED => "proof",
         reason::RESTORING | reason::RESTORED => "restore",
-        reason::BACKUP_FAILED | reason::PROBLEM => "problem",
+        reason::OUTAGE | reason::OUTAGE_ENDED => OUTAGE,
+        reason::BACKUP_FAILED | reason::RESTORE_FAILED | reason::PROBLEM => "problem",
         _ if is_warning => "problem",
         _ => "kubernetes",
     }
@@ -93,18 +121,27 @@ pub fn copy(console: &Console, id: &str, events: &[CacheEvent]) -> anyhow::Resul
     let (old, new): (Vec<_>, Vec<_>) = events.iter().partition(is_copied);
     let mut keys: Vec<String> = old.into_iter().map(CacheEvent::key).collect();
     for event in &new {
-        let note = NewEvent {
-            service: Some(id),
-            org: auth::MAIN,
-            by: "",
-            kind: event.kind,
-            text: &event.text,
-        };
-        console.noted_at(event.at_ms, note);
+        let note = automatic(Some(id), event.kind, &event.text);
+        console.record_event(event.at_ms, note, track_outage(console, id, event)?);
         keys.push(event.key());
         console.store.set(&setting, &keys.join(" "))?;
     }
     Ok(!new.is_empty())
+}
+
+/// Returns an event's details, in which the end of an outage repeats its start and cause.
+fn track_outage(console: &Console, id: &str, event: &CacheEvent) -> anyhow::Result<Details> {
+    let mut details = event.details.clone();
+    let setting = format!("{OPEN_OUTAGE}/{id}");
+
+    if let Some(outage) = &details.outage {
+        console.store.set_json(&setting, outage)?;
+    } else if event.kind == OUTAGE {
+        let open = console.store.json::<Outage>(&setting)?;
+        details.outage = open.map(|outage| outage.until(event.at_ms));
+        console.store.unset(&setting)?;
+    }
+    Ok(details)
 }
 
 #[cfg(test)]
@@ -147,5 +184,34 @@ mod tests {
             log,
             [("failover", 2000), ("problem", 1000), ("failover", 1000)]
         );
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn reasons_become_fields() {
+        let dir = tempfile::tempdir().unwrap();
+        let console = console_with_one(dir.path());
+        let copied = |second: u32, reason: &str| {
+            let object = json!({
+                "metadata": { "uid": reason },
+                "involvedObject": { "name": "s-1" },
+                "reason": reason,
+                "action": "no-majority",
+                "message": "any text",
+                "eventTime": format!("1970-01-01T00:00:0{second}.000000Z"),
+            });
+            copy(&console, "s-1", &[parse(&object).unwrap().1]).unwrap();
+            let newest = console.store.detailed_events("o-1", None, None, 1);
+            newest.unwrap().remove(0).details
+        };
+
+        let outage = Outage::since(1000, Cause::NoMajority);
+        let ended = Details::of(RESOLVED).with_outage(outage.until(3000));
+        assert_eq!(copied(1, reason::OUTAGE).outage, Some(outage));
+        assert_eq!(
+            copied(2, reason::RESTORE_FAILED),
+            Details::of_failed_restore()
+        );
+        assert_eq!(copied(3, reason::OUTAGE_ENDED), ended);
+        assert_eq!(copied(4, reason::SWITCHOVER).event, SWITCHOVER);
     }
 }

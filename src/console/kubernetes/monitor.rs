@@ -15,6 +15,7 @@ use pontoon_admin_client::Topology;
 use pontoon_backup::schedule::gist;
 use pontoon_common::backoff::doubling;
 use pontoon_common::time::millis;
+use pontoon_control::events::{Details, PROBLEM, RESOLVED};
 use pontoon_control::model::{DesiredState, Health, Node, Overview, Service};
 use pontoon_control::planner::ServiceStatus;
 
@@ -23,8 +24,10 @@ use super::manifest::{self, Resource};
 use super::nodes::Nodes;
 use super::{Observed, Remote, events, health, restore};
 use crate::alerts::{self, Kind};
+use crate::availability::{self, Expectation, Scope};
 use crate::backups::GRACE_MS;
 use crate::db::ARCHIVED;
+use crate::events::Report;
 use crate::metrics_history::Sampler;
 use crate::provider::{DeployedNode, Deployment};
 use crate::reconciler::observe::{committed, node_of, observe, role_of, sick};
@@ -72,6 +75,7 @@ pub struct Monitor {
     /// Since when the status has been behind the spec.
     unobserved_since: Option<Instant>,
     alerts: alerts::Record,
+    availability: availability::Monitor,
     sampler: Sampler,
     /// The import that ran when the last console stopped has been dealt with.
     has_resumed_import: bool,
@@ -82,6 +86,11 @@ impl Monitor {
         Monitor {
             bell: console.board.register(&service.id),
             nodes: Nodes::new(console.kubernetes.dir.join(&service.id)),
+            availability: availability::Monitor::start(
+                console.clone(),
+                service.id.clone(),
+                Scope::ClosedEpochs,
+            ),
             console,
             remote,
             service,
@@ -130,6 +139,10 @@ impl Monitor {
             let _ = console.stop_import(&id);
         }
         self.service = stored;
+        self.availability.expect(match self.service.wanted {
+            DesiredState::On => Expectation::running(self.nodes.watcher()),
+            _ => Expectation::Off,
+        });
         if self.service.wanted == DesiredState::Gone {
             return self.delete().await.map(|()| true);
         }
@@ -292,7 +305,9 @@ impl Monitor {
         let (before, now) = (self.problem.take(), Instant::now());
         let Some(error) = error else {
             if let Some(problem) = before.filter(|problem| problem.reported.is_some()) {
-                self.note("problem", &format!("resolved: {}", problem.text));
+                let text = format!("resolved: {}", problem.text);
+                let report = Report::new(text, Details::of(RESOLVED));
+                self.console.note_report(&self.service.id, PROBLEM, report);
             }
             return;
         };
@@ -330,8 +345,8 @@ impl Monitor {
         let troubles = self.troubles(&view, &live, &sharing);
         // Nodes that are hidden behind an unreachable API server may be healthy.
         if self.problem.is_none() || live.nodes.iter().any(|node| node.answers) {
-            for text in self.alerts.update(Instant::now(), &troubles) {
-                self.note("problem", &text);
+            for report in self.alerts.take_reports(Instant::now(), &troubles) {
+                self.console.note_report(&self.service.id, PROBLEM, report);
             }
         }
         let mut overview = self.overview_without_cache();

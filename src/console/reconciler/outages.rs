@@ -17,12 +17,14 @@ use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::task::JoinHandle;
 
 use pontoon_admin_client::Topology;
+use pontoon_control::events::{Cause, Details, Outage, PROBLEM, RESOLVED};
 use pontoon_control::model::DesiredState;
 use pontoon_control::planner::Action;
 use pontoon_supervisor::{Liveness, ProcessIdentity, SupervisorState};
 
 use super::Reconciler;
-use crate::Error;
+use crate::events::Report;
+use crate::{Error, now_ms};
 
 /// How often the service endpoint is probed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,6 +58,10 @@ struct Record {
     supervisor_down: bool,
     /// The same for the gateway.
     gateway_down: bool,
+    /// The supervisor's outage, if it took the service endpoint down.
+    supervisor_outage: Option<Outage>,
+    /// The gateway's outage, unless an earlier release reported it.
+    gateway_outage: Option<Outage>,
 }
 
 /// Turns observations into events. It uses no clock and no network.
@@ -73,6 +79,12 @@ fn lasted(since: &mut Option<Instant>, holds: bool, now: Instant) -> Duration {
     since.map_or(Duration::ZERO, |since| now.duration_since(since))
 }
 
+/// The event that an outage has been over for the time `healthy`.
+fn resolved(text: &str, outage: Option<Outage>, healthy: Duration, now_ms: i64) -> Report {
+    let outage = outage.map(|outage| outage.until(now_ms - healthy.as_millis() as i64));
+    Report::new(text, Details::of(RESOLVED).with_outage(outage))
+}
+
 impl Detector {
     /// The console is stopping the service. Reported outages stay open until it runs again.
     fn expect_stop(&mut self) {
@@ -84,24 +96,27 @@ impl Detector {
         ) = (None, None, None);
     }
 
-    /// Returns the texts of the events that are due.
-    fn update(&mut self, seen: &Liveness, probe: Probe, now: Instant) -> Vec<String> {
-        let mut events = self.check_supervisor(seen, now);
+    /// Returns the events that are due.
+    fn update(&mut self, seen: &Liveness, probe: Probe, now: Instant, now_ms: i64) -> Vec<Report> {
+        let mut events = self.check_supervisor(seen, now, now_ms);
         if self.record.supervisor.is_some() && seen.supervisor != SupervisorState::Changing {
-            events.extend(self.check_gateways(seen, probe, now));
+            events.extend(self.check_gateways(seen, probe, now, now_ms));
         }
         events
     }
 
-    fn check_supervisor(&mut self, seen: &Liveness, now: Instant) -> Vec<String> {
+    fn check_supervisor(&mut self, seen: &Liveness, now: Instant, now_ms: i64) -> Vec<Report> {
         const CRASHED: &str = "the supervisor exited unexpectedly";
         let known = self.record.supervisor.clone();
-        let (mut events, mut problem) = (Vec::new(), None);
+        let has_gateway = seen.gateways.iter().any(Option::is_some);
+        let mut events = Vec::new();
+        let mut problem = None;
+
         match &seen.supervisor {
             SupervisorState::Changing => {}
             SupervisorState::Crashed => {
                 self.expect_stop();
-                problem = Some(if seen.gateways.iter().any(Option::is_some) {
+                problem = Some(if has_gateway {
                     format!("{CRASHED}; the service keeps running, and a new one is being started")
                 } else {
                     format!(
@@ -128,20 +143,32 @@ impl Detector {
                     let was_missed = known.is_some() && *after_crash;
                     problem = was_missed.then(|| format!("{CRASHED} and was started again"));
                 }
-                if lasted(&mut self.supervised_since, true, now) >= RESOLVE_DELAY
-                    && std::mem::take(&mut self.record.supervisor_down)
-                {
-                    events.push("resolved: the supervisor is running again".into());
+                let healthy = lasted(&mut self.supervised_since, true, now);
+                if healthy >= RESOLVE_DELAY && std::mem::take(&mut self.record.supervisor_down) {
+                    let text = "resolved: the supervisor is running again";
+                    let outage = self.record.supervisor_outage.take();
+                    events.push(resolved(text, outage, healthy, now_ms));
                 }
             }
         }
-        if problem.is_some() && !std::mem::replace(&mut self.record.supervisor_down, true) {
-            events.extend(problem);
+
+        if let Some(text) = problem
+            && !std::mem::replace(&mut self.record.supervisor_down, true)
+        {
+            let outage = (!has_gateway).then(|| Outage::since(now_ms, Cause::Supervisor));
+            self.record.supervisor_outage = outage;
+            events.push(Report::new(text, Details::of(PROBLEM).with_outage(outage)));
         }
         events
     }
 
-    fn check_gateways(&mut self, seen: &Liveness, probe: Probe, now: Instant) -> Option<String> {
+    fn check_gateways(
+        &mut self,
+        seen: &Liveness,
+        probe: Probe,
+        now: Instant,
+        now_ms: i64,
+    ) -> Option<Report> {
         let record = &mut self.record;
         // A supervisor never restarts a gateway that is running. A new one replaces outdated
         // gateways, which is part of the outage that was already reported.
@@ -161,8 +188,10 @@ impl Detector {
         if record.gateway_down {
             record.gateway_down = answering < RESOLVE_DELAY;
             let text = "resolved: the gateway is running, and the service endpoint answers again";
-            return (!record.gateway_down).then(|| text.into());
+            return (!record.gateway_down)
+                .then(|| resolved(text, record.gateway_outage.take(), answering, now_ms));
         }
+
         let text = if restarted {
             "the gateway exited unexpectedly and was restarted; clients may have been disconnected"
         } else if failing < ALERT_DELAY {
@@ -174,8 +203,11 @@ impl Detector {
             "the service endpoint does not answer, although the primary does; kill the gateway, \
              which the supervisor then restarts, or power the service off and on"
         };
+
+        let outage = Outage::since(now_ms - failing.as_millis() as i64, Cause::Gateway);
         record.gateway_down = true;
-        Some(text.into())
+        record.gateway_outage = Some(outage);
+        Some(Report::new(text, Details::of(PROBLEM).with_outage(outage)))
     }
 }
 
@@ -271,8 +303,9 @@ impl Reconciler {
                 monitor.prober = Prober::default();
                 Probe::Unknown
             };
-            for text in monitor.detector.update(&seen, probe, Instant::now()) {
-                console.note(Some(id), "problem", &text);
+            let detector = &mut monitor.detector;
+            for report in detector.update(&seen, probe, Instant::now(), now_ms()) {
+                console.note_report(id, PROBLEM, report);
             }
         }
         let record = &monitor.detector.record;
@@ -330,7 +363,8 @@ mod tests {
                 gateways: vec![gateway.map(process)],
                 endpoint: ([127, 0, 0, 1], 7100).into(),
             };
-            self.0.update(&seen, probe, self.1)
+            let reports = self.0.update(&seen, probe, self.1, 0);
+            reports.into_iter().map(|report| report.text).collect()
         }
 
         /// Observes the same state for ten seconds, and checks how the events start.

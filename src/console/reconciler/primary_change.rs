@@ -1,72 +1,49 @@
 //! Tells a switchover, which is planned, from a failover.
 //!
 //! Invariant: the stored kind of a local service's change of primary is `failover` in both cases,
-//! as API clients expect. The event's text records the difference.
+//! as API clients expect. The field `event` records the difference.
 
 use std::time::{Duration, Instant};
 
 use pontoon_admin_client::{Topology, grpc};
+use pontoon_control::events::{Details, FAILOVER, Outage, SWITCHOVER};
 use pontoon_proto::{ChangeReply, NodeRequest};
 
 use super::answer;
 use super::reasons::{STEPPED_DOWN, why_succeeded};
 use crate::Console;
+use crate::events::Report;
 use crate::provider::Deployment;
 
 /// How long after a request a change of primary is attributed to it.
 const SWITCHOVER_WINDOW: Duration = Duration::from_secs(10);
-/// Marks the event of a local service's switchover.
-const IN_A_SWITCHOVER: &str = "promoted to primary in a switchover";
 
-/// How a service got another primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PrimaryChange {
-    Failover,
-    Switchover,
-}
-
-impl PrimaryChange {
-    /// The change that an event reports. A request for a switchover is not a change.
-    pub fn of(kind: &str, by: &str, text: &str) -> Option<PrimaryChange> {
-        match kind {
-            "failover" if text.contains(IN_A_SWITCHOVER) => Some(PrimaryChange::Switchover),
-            "failover" => Some(PrimaryChange::Failover),
-            // The Kubernetes operator's Switchover event.
-            "hand-over" if by.is_empty() && text.starts_with("switchover from") => {
-                Some(PrimaryChange::Switchover)
-            }
-            _ => None,
-        }
-    }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            PrimaryChange::Failover => "failover",
-            PrimaryChange::Switchover => "switchover",
-        }
-    }
-}
-
-/// The text of the event that node `new` has succeeded node `old`.
+/// The event that node `new` has succeeded node `old`. Only a failover reports the `outage`.
 pub fn describe(
     old: u64,
     new: u64,
     was_requested: bool,
+    outage: Outage,
     place: Option<&Deployment>,
     view: &Topology,
-) -> String {
+) -> Report {
     let why = why_succeeded(old, place, view);
     let term = |id: u64| Some(view.nodes.get(&id)?.status.as_ref()?.term);
     // `pontoon admin switchover` bypasses the console. A primary that hangs or is cut off from its
     // peers can look healthy too, but it has not heard of the election.
     if was_requested || why == STEPPED_DOWN && term(old) >= term(new) {
-        return format!("node {new} was {IN_A_SWITCHOVER}: node {old} {STEPPED_DOWN}");
+        let text = format!(
+            "node {new} was promoted to primary in a switchover: node {old} {STEPPED_DOWN}"
+        );
+        return Report::new(text, Details::of(SWITCHOVER));
     }
+
     let why = match why {
         STEPPED_DOWN => "is unreachable for the other nodes",
         why => why,
     };
-    format!("node {new} was promoted to primary: node {old} {why}")
+    let text = format!("node {new} was promoted to primary: node {old} {why}");
+    Report::new(text, Details::of(FAILOVER).with_outage(outage))
 }
 
 impl Console {
@@ -97,32 +74,28 @@ impl Console {
 
 #[cfg(test)]
 mod tests {
-    use super::PrimaryChange::{Failover, Switchover};
+    use pontoon_control::events::Cause;
+
     use super::*;
     use crate::reconciler::reasons::tests::{deployment, observed};
 
     #[test]
     fn a_switchover_was_requested_or_the_old_primary_took_part_in_it() {
         for (was_requested, uptime_s, term, expected) in [
-            (true, 1, 4, Switchover),
-            (false, 3600, 5, Switchover),
-            (false, 3600, 4, Failover),
-            (false, 1, 5, Failover),
+            (true, 1, 4, SWITCHOVER),
+            (false, 3600, 5, SWITCHOVER),
+            (false, 3600, 4, FAILOVER),
+            (false, 1, 5, FAILOVER),
         ] {
             let mut view = Topology::default();
             view.nodes.insert(1, observed(uptime_s, term));
             view.nodes.insert(2, observed(3600, 5));
-            let text = describe(1, 2, was_requested, Some(&deployment()), &view);
-            assert_eq!(PrimaryChange::of("failover", "", &text), Some(expected));
-            assert_eq!(text.contains("healthy"), expected == Switchover, "{text}");
+            let outage = Outage::since(1, Cause::Failover).until(2);
+            let Report { text, details } =
+                describe(1, 2, was_requested, outage, Some(&deployment()), &view);
+            assert_eq!(details.event, expected);
+            assert_eq!(details.outage.is_some(), expected == FAILOVER);
+            assert_eq!(text.contains("healthy"), expected == SWITCHOVER, "{text}");
         }
-    }
-
-    #[test]
-    fn a_request_is_not_a_change() {
-        let of = |by, text| PrimaryChange::of("hand-over", by, text);
-        assert_eq!(of("", "switchover from node 1 to node 2"), Some(Switchover));
-        assert_eq!(of("ada", "switchover from node 1 to node 2"), None);
-        assert_eq!(of("", "requested a switchover so that"), None);
     }
 }

@@ -8,13 +8,13 @@ use axum::extract::Query;
 use axum::response::IntoResponse;
 use maud::{Markup, html};
 
-use pontoon_control::model::Event;
+use pontoon_control::events::{Details, Severity};
 
 use super::layout::{Answer, Fields, failed, field, link, page, time};
 use super::service::Tab;
 use super::user::SessionUser;
 use crate::Error;
-use crate::reconciler::PrimaryChange;
+use crate::events::DetailedEvent;
 
 /// Events per page.
 const PAGE_LEN: usize = 100;
@@ -48,7 +48,7 @@ pub async fn show(person: SessionUser, Query(query): Query<Fields>) -> Answer {
 /// The newest events with ids below `before`, of one service or (if empty) of all.
 pub fn one_page(person: &SessionUser, service: &str, before: Option<i64>) -> Result<Markup, Error> {
     let of = Some(service).filter(|id| !id.is_empty());
-    let mut events = person.desk.events_before(of, before, PAGE_LEN + 1)?;
+    let mut events = person.desk.detailed_events(of, before, PAGE_LEN + 1)?;
     let has_older = events.len() > PAGE_LEN;
     events.truncate(PAGE_LEN);
     let services = person
@@ -70,7 +70,7 @@ pub fn one_page(person: &SessionUser, service: &str, before: Option<i64>) -> Res
             nav.pager aria-label="Pages" {
                 @if before.is_some() { a.button.plain.small href=(to("")) { "Newest events" } }
                 @if let Some(last) = events.last().filter(|_| has_older) {
-                    a.button.plain.small href=(to(&last.id.to_string())) { "Older events" }
+                    a.button.plain.small href=(to(&last.entry.id.to_string())) { "Older events" }
                 }
             }
         }
@@ -78,14 +78,14 @@ pub fn one_page(person: &SessionUser, service: &str, before: Option<i64>) -> Res
 }
 
 /// Lists events. `prefix` renders what precedes the text, given the id of an event's service.
-pub fn list(events: &[Event], prefix: impl Fn(&str) -> Markup) -> Markup {
+pub fn list(events: &[DetailedEvent], prefix: impl Fn(&str) -> Markup) -> Markup {
     html! {
         @if events.is_empty() { p.empty.hint { "No events." } }
         ol.events {
-            @for event in events {
+            @for DetailedEvent { entry: event, details } in events {
                 li id={ "event-" (event.id) } {
                     (time(event.at_ms))
-                    (kind_badge(event))
+                    (badge(details))
                     span {
                         @if let Some(id) = &event.service { (prefix(id)) }
                         (event.text)
@@ -97,14 +97,15 @@ pub fn list(events: &[Event], prefix: impl Fn(&str) -> Markup) -> Markup {
     }
 }
 
-fn kind_badge(event: &Event) -> Markup {
+fn badge(details: &Details) -> Markup {
     // Stored kinds never change, so some get their usual names only here.
-    let change = PrimaryChange::of(&event.kind, &event.by, &event.text);
-    let label = match change.map_or(event.kind.as_str(), |change| change.name()) {
+    let label = match details.event.as_str() {
         "hand-over" => "switchover",
         "proof" => "verification",
         other => other,
     };
-    let is_warning = ["failover", "replacement", "problem", "alert"].contains(&label);
-    html! { span.badge.warn[is_warning] { (label) } }
+    let is_warning = details.severity == Severity::Warning;
+    let is_critical = details.severity == Severity::Critical;
+    let severity: &str = details.severity.into();
+    html! { span.badge.warn[is_warning].bad[is_critical] title=(severity) { (label) } }
 }

@@ -63,8 +63,9 @@ async fn metrics(
         });
     }
     let mut events = console.noted_kinds(&desk.who.org);
-    // An alert watches this series, and Prometheus sees no increase in one that first appears at 1.
+    // Alerts watch these series, and Prometheus sees no increase in one that first appears at 1.
     events.entry("problem".into()).or_default();
+    events.entry("outage".into()).or_default();
     let text = Scrape { services, events }.into_text();
     let text = text.map_err(anyhow::Error::from)?;
     Ok((

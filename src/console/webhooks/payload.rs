@@ -1,4 +1,4 @@
-//! What webhooks receive: which events, their severity, and the two formats.
+//! What webhooks receive: which events, and the two formats.
 //!
 //! Invariants:
 //! - The fields `at_ms`, `service`, `organization`, `kind`, `text` and `by` keep their meaning.
@@ -7,12 +7,12 @@
 use serde::Serialize;
 use serde_json::json;
 
+use pontoon_control::events::{Details, FAILOVER, OUTAGE};
 use pontoon_control::model::Principal;
 
 use super::{Format, KINDS};
 use crate::db::NewEvent;
 use crate::limits::EVENT_LEN_MAX;
-use crate::reconciler::PrimaryChange;
 
 /// Bytes of an event's text in a Slack message. The rest is left out.
 const SLACK_TEXT_LEN_MAX: usize = 2000;
@@ -23,35 +23,28 @@ pub struct Payload {
     at_ms: i64,
     service: Option<String>,
     organization: String,
-    pub kind: String,
+    kind: String,
     text: String,
     by: String,
     /// The same in every attempt, so that a receiver can drop duplicates.
-    id: String,
+    pub id: String,
     service_name: Option<String>,
-    /// The kind, except for switchovers and resolved problems.
-    event: String,
-    severity: &'static str,
+    #[serde(flatten)]
+    details: Details,
 }
 
 impl Payload {
-    /// None if webhooks do not receive this event. `is_down` is the state of its service.
+    /// None if webhooks do not receive this event.
     pub fn of(
         at_ms: i64,
         note: &NewEvent<'_>,
+        details: &Details,
         service_name: Option<&str>,
-        is_down: bool,
     ) -> Option<Payload> {
-        let (kind, event) = match PrimaryChange::of(note.kind, note.by, note.text) {
-            Some(change) => ("failover", change.name()),
-            None if note.kind == "problem" && is_resolution(note.text) => (note.kind, "resolved"),
-            None if KINDS.contains(&note.kind) => (note.kind, note.kind),
-            None => return None,
-        };
-        let severity = match event {
-            "problem" if is_down => "critical",
-            "problem" | "failover" | "replacement" | "restore" | "delete" => "warning",
-            _ => "info",
+        let kind = match note.kind {
+            _ if details.is_primary_change() => FAILOVER,
+            kind if kind == OUTAGE || KINDS.contains(&kind) => kind,
+            _ => return None,
         };
         Some(Payload {
             at_ms,
@@ -62,8 +55,7 @@ impl Payload {
             by: note.by.into(),
             id: new_id(),
             service_name: service_name.map(str::to_string),
-            event: event.into(),
-            severity,
+            details: details.clone(),
         })
     }
 
@@ -77,8 +69,7 @@ impl Payload {
             by: who.name.clone(),
             id: new_id(),
             service_name: None,
-            event: "test".into(),
-            severity: "info",
+            details: Details::of("test"),
         }
     }
 
@@ -107,7 +98,8 @@ impl Payload {
             by => format!(" (by {by})"),
         };
         let text = truncated(&self.text, SLACK_TEXT_LEN_MAX);
-        format!("[{}] {subject}: {}\n{text}{by}", self.severity, self.event)
+        let severity: &str = self.details.severity.into();
+        format!("[{severity}] {subject}: {}\n{text}{by}", self.details.event)
     }
 }
 
@@ -117,15 +109,6 @@ fn new_id() -> String {
 
 fn truncated(text: &str, len_max: usize) -> &str {
     &text[..text.floor_char_boundary(len_max)]
-}
-
-/// Whether a problem event reports the end of a problem, of the service or of one node.
-fn is_resolution(text: &str) -> bool {
-    let of_node = text.strip_prefix("node ").and_then(|rest| {
-        let rest = rest.trim_start_matches(|c: char| c.is_ascii_digit());
-        rest.strip_prefix(": ")
-    });
-    of_node.unwrap_or(text).starts_with("resolved: ")
 }
 
 /// Escapes Slack's control characters. Compatible receivers such as Mattermost also act on a bare
@@ -161,46 +144,24 @@ mod tests {
     }
 
     #[test]
-    fn events_are_classified() {
-        let classify = |kind, text, is_down| {
-            let p = Payload::of(7, &note(kind, text), None, is_down)?;
-            Some(format!("{} {} {}", p.kind, p.event, p.severity))
-        };
-        let failover = "node 2 was promoted to primary: node 1 restarted";
-        let in_kubernetes = "switchover from node 1 to node 2";
-        for (kind, text, is_down, expected) in [
-            ("failover", failover, true, "failover failover warning"),
-            (
-                "hand-over",
-                in_kubernetes,
-                false,
-                "failover switchover info",
-            ),
-            ("problem", "node 1: slow", false, "problem problem warning"),
-            (
-                "problem",
-                "x: resolved: y",
-                true,
-                "problem problem critical",
-            ),
-            ("problem", "resolved: x", true, "problem resolved info"),
-            (
-                "problem",
-                "node 12: resolved: x",
-                false,
-                "problem resolved info",
-            ),
-            ("setting", "resolved: x", false, "setting setting info"),
+    fn only_events_that_may_need_action_are_sent() {
+        for (kind, event, expected) in [
+            ("hand-over", "switchover", Some("failover")),
+            ("hand-over", "hand-over", None),
+            ("problem", "resolved", Some("problem")),
+            ("outage", "interruption", Some("outage")),
+            ("sign-in", "sign-in", None),
         ] {
-            assert_eq!(classify(kind, text, is_down).as_deref(), Some(expected));
+            let payload = Payload::of(7, &note(kind, ""), &Details::of(event), None);
+            assert_eq!(payload.map(|p| p.kind).as_deref(), expected);
         }
-        assert_eq!(classify("sign-in", "", false), None);
     }
 
     #[test]
     fn a_hostile_name_stays_text() {
         let name = "<!channel> @here [a](b) & \"a@b\"";
-        let payload = Payload::of(7, &note("delete", "<b>"), Some(name), false).unwrap();
+        let details = Details::of("delete");
+        let payload = Payload::of(7, &note("delete", "<b>"), &details, Some(name)).unwrap();
         let body = |format| serde_json::from_str::<serde_json::Value>(&payload.body(format));
         assert_eq!(body(Format::Json).unwrap()["service_name"], name);
         assert_eq!(

@@ -229,6 +229,8 @@ def test_wait_fails_with_the_cause(new_console):
             path.write_bytes(bytes(largest))
     error = failure(console, "restore", "test", "--yes", "--wait")
     assert f"({service_id}) is not restored: " in error["message"]
+    [failed] = [e for e in console.events(service_id) if e["reason"] == "restore-failed"]
+    assert failed["text"] in error["message"]
 
 
 def test_webhooks_that_fail_give_a_negative_result(new_console):

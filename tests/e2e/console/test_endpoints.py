@@ -125,6 +125,9 @@ def test_outages_of_the_gateway_and_the_supervisor_raise_events(new_console, web
     finally:
         signal_gateways(service, signal.SIGCONT)
     expect("resolved: the gateway")
+    end, start, *_ = [e["outage"] for e in console.events(service_id) if e["kind"] == "problem"]
+    assert start == {**end, "cause": "gateway", "ended_ms": None}
+    assert end["ended_ms"] > end["started_ms"]
 
     # What the loss of the console's machine does, except that the standby survives.
     primary = service.primary()

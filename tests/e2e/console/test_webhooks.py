@@ -1,4 +1,4 @@
-"""Webhooks are signed, name their service, tell switchovers from failovers, and can be tested."""
+"""Webhooks are signed, classify their events, survive downtime, and can be tested."""
 
 import hmac
 import http.server
@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from harness import wait_for
+from harness import pontoon, wait_for
 from ports import free_port
 
 NAME = "<!channel> & <b>"
@@ -19,6 +19,11 @@ NAME = "<!channel> & <b>"
 class Receiver(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
+        if self.server.is_down:
+            self.server.refused.append(json.loads(body))
+            self.send_error(503)
+            return
+
         self.server.requests.append((self.path, self.headers, body))
         self.send_response(404 if self.path.startswith("/missing") else 204)
         self.end_headers()
@@ -28,6 +33,8 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 def receiver():
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
         server.url, server.requests = f"http://127.0.0.1:{server.server_port}", []
+        server.is_down = False
+        server.refused = []
         threading.Thread(target=server.serve_forever).start()
         yield server
         server.shutdown()
@@ -71,6 +78,8 @@ def test_a_switchover_is_told_from_a_failover(new_console, receiver):
         ("switchover", "info", service_id, NAME),
         ("failover", "warning", service_id, NAME),
     ]
+    outage = changes()[1]["outage"]
+    assert outage["cause"] == "failover" and outage["started_ms"] <= outage["ended_ms"]
 
     def markers():
         return [marker["event"] for marker in console.api("GET", path + "/metrics")[1]["markers"]]
@@ -81,6 +90,38 @@ def test_a_switchover_is_told_from_a_failover(new_console, receiver):
         "the Slack message",
         lambda: any(m["text"].startswith(title) for m in received(receiver, "/slack", secret)),
     )
+
+
+@pytest.mark.parametrize(
+    "downtime", [0, pytest.param(600, marks=[pytest.mark.long, pytest.mark.timeout(900)])]
+)
+def test_events_wait_for_a_receiver_across_a_restart(downtime, new_console, receiver):
+    receiver.is_down = True
+    console = new_console("--webhook", receiver.url + "/hidden")
+    secret = (console.dir / "webhook-secret").read_bytes().strip()
+    service_id = console.create("hobbyist")
+    for value in 11, 12, 13:
+        pontoon("service", "settings", service_id, f"--set=timeout={value}", "--dir", console.dir)
+
+    def settings(events):
+        return [event["text"] for event in events if event["kind"] == "setting"]
+
+    expected = settings(reversed(console.events(service_id)))
+    assert len(expected) == 3
+    wait_for("a failed attempt", lambda: receiver.refused)
+
+    console.process.kill()
+    console.process.wait()
+    # The queue follows the URL, not its position.
+    console.flags = ("--webhook", receiver.url + "/added", *console.flags)
+    console.start()
+    time.sleep(downtime)
+    receiver.is_down = False
+
+    wait_for("the events", lambda: settings(received(receiver, "/hidden", secret)) == expected)
+    assert received(receiver, "/hidden", secret)[0] == receiver.refused[0]
+    assert not settings(received(receiver, "/added", secret))
+    assert all(b"/hidden" not in file.read_bytes() for file in console.dir.glob("console.db*"))
 
 
 def test_a_test_reports_each_result_without_the_url(new_console, receiver, tmp_path):

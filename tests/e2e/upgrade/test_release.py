@@ -108,6 +108,7 @@ def test_a_console_database_opens(release, new_console, tmp_path):
     recorded = {event["id"] for event in expected["events"]}
     found["events"] = [event for event in found["events"] if event["id"] in recorded]
     assert contains(found, expected), found
+    assert {e["severity"] for e in found["events"] if e["kind"] == "create"} == {"info"}
 
 
 @pytest.mark.parametrize(

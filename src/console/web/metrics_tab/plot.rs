@@ -8,9 +8,10 @@ use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 use time::OffsetDateTime;
 
+use pontoon_control::events;
+
 use super::units;
 use crate::metrics_history::{Metric, Metrics, Range};
-use crate::reconciler::PrimaryChange;
 
 /// About the size on a phone, so that labels are not scaled down there.
 const SIZE: (u32, u32) = (330, 170);
@@ -75,10 +76,10 @@ pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::R
         // Where letters would overlap, a failover's is kept.
         let mut lettered: Vec<i64> = Vec::new();
         for (change, letter, color) in [
-            (PrimaryChange::Failover, "F", FAILOVER),
-            (PrimaryChange::Switchover, "S", SWITCHOVER),
+            (events::FAILOVER, "F", FAILOVER),
+            (events::SWITCHOVER, "S", SWITCHOVER),
         ] {
-            for marker in metrics.markers.iter().filter(|m| m.event == change.name()) {
+            for marker in metrics.markers.iter().filter(|m| m.event == change) {
                 let at_ms = marker.at_ms.min(end_ms);
                 chart.draw_series([PathElement::new([(at_ms, 0), (at_ms, top)], color)])?;
                 let letter_ms = metrics.range.span_ms() / LETTERS_MAX;

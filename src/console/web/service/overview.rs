@@ -71,7 +71,8 @@ fn parts(
     form: &FormState,
     is_revealed: bool,
 ) -> Result<[live::Part; 5], Error> {
-    let recent = person.desk.events(Some(&seen.service.id), EVENTS_SHOWN)?;
+    let service = Some(seen.service.id.as_str());
+    let recent = person.desk.detailed_events(service, None, EVENTS_SHOWN)?;
     Ok([
         ("recover", recover_form(person, seen, form)),
         ("connection", connect::card(person, seen, is_revealed)),

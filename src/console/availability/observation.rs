@@ -1,0 +1,69 @@
+//! Extracts from the nodes' statuses what the detector needs. It uses no clock and no network.
+
+use std::time::Instant;
+
+use pontoon_admin_client::Topology;
+use pontoon_control::events::Cause;
+
+/// How far a primary has committed. Even an idle one commits about twice a second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    pub node: u64,
+    pub epoch: u64,
+    pub committed: u64,
+}
+
+/// The state of a service's nodes at one moment.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    /// The node that claims to be the primary, which it may do long after losing its majority.
+    pub primary: Option<Position>,
+    pub primary_uptime_s: u64,
+    /// The number of voters; 0 if no node responds.
+    pub voters: usize,
+    /// The voters that the console or Raft's leader cannot reach.
+    pub unreachable: Vec<u64>,
+}
+
+impl Observation {
+    pub fn of(view: &Topology, now: Instant) -> Observation {
+        let status_of = |id: u64| {
+            let node = view.nodes.get(&id).filter(|node| node.answers(now))?;
+            node.status.as_ref()
+        };
+        let primary = view.primary.and_then(|(id, _)| status_of(id));
+
+        // Only a leader knows which members it reaches.
+        let statuses = view.nodes.keys().filter_map(|id| status_of(*id));
+        let newest = statuses.max_by_key(|s| (s.term, s.leader == s.id, s.last_log));
+        let members = newest.iter().flat_map(|status| &status.members);
+        let voters: Vec<_> = members.filter(|member| member.voter).collect();
+        let unreachable = voters
+            .iter()
+            .filter(|voter| !voter.reachable || status_of(voter.id).is_none());
+
+        Observation {
+            primary: primary.map(|status| Position {
+                node: status.id,
+                epoch: status.epoch,
+                committed: status.committed,
+            }),
+            primary_uptime_s: primary.map_or(0, |status| status.uptime_s),
+            voters: voters.len(),
+            unreachable: unreachable.map(|voter| voter.id).collect(),
+        }
+    }
+
+    /// The cause, given that the service commits nothing.
+    pub fn cause(&self) -> Cause {
+        if self.voters == 0 {
+            Cause::Unreachable
+        } else if self.unreachable.len() * 2 >= self.voters {
+            Cause::NoMajority
+        } else if self.primary.is_none() {
+            Cause::NoPrimary
+        } else {
+            Cause::Stalled
+        }
+    }
+}

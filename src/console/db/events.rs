@@ -1,0 +1,197 @@
+//! The event log, and the events that wait for delivery to webhooks.
+//!
+//! Invariants:
+//! - An event and its deliveries are stored in one transaction.
+//! - Earlier releases can still use the file: they ignore the column `details` and the table
+//!   `deliveries`. The rows that they write are classified when they are read.
+
+use rusqlite::{Connection, Row, params};
+
+use pontoon_control::events::Details;
+use pontoon_control::model::Event;
+
+use super::{ARCHIVED, NewEvent, SIGN_IN, Store};
+use crate::events::DetailedEvent;
+use crate::limits;
+
+// Each page of events reads only its own rows. SQLite has no statistics to choose the index by.
+const EVENTS_OF_SERVICE: &str = "
+    SELECT * FROM events INDEXED BY events_of_service
+    WHERE service = ?1 AND org = ?2 AND id < ?3 ORDER BY id DESC LIMIT ?4";
+const EVENTS_OF_ORG: &str = "
+    SELECT * FROM events INDEXED BY events_of_org
+    WHERE org = ?2 AND id < ?3 ORDER BY id DESC LIMIT ?4";
+
+/// A request that one webhook has not accepted yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Delivery {
+    /// A hash of the webhook's format and URL. The URL itself is often a secret.
+    pub webhook: String,
+    /// The ID in the payload.
+    pub id: String,
+    pub queued_ms: i64,
+    pub body: String,
+}
+
+/// Adds what this module needs, without raising the schema version.
+pub(super) fn extend_schema(db: &Connection) -> rusqlite::Result<()> {
+    let sql = "SELECT 1 FROM pragma_table_info('events') WHERE name = 'details'";
+    if !db.prepare(sql)?.exists([])? {
+        db.execute_batch("ALTER TABLE events ADD COLUMN details TEXT")?;
+    }
+
+    db.execute_batch(
+        "CREATE TABLE IF NOT EXISTS deliveries (
+            position INTEGER PRIMARY KEY, webhook TEXT NOT NULL, id TEXT NOT NULL,
+            queued_ms INTEGER NOT NULL, body TEXT NOT NULL, UNIQUE (webhook, id)
+        ) STRICT",
+    )
+}
+
+impl Store {
+    /// Stores an event, and deletes its organization's oldest events beyond the limit.
+    pub fn note(&self, at_ms: i64, note: NewEvent<'_>) -> anyhow::Result<()> {
+        self.add_event(at_ms, note, None, &[])
+    }
+
+    /// The same, with the event's classification and its requests to webhooks.
+    pub(crate) fn add_event(
+        &self,
+        at_ms: i64,
+        event: NewEvent<'_>,
+        details: Option<&Details>,
+        deliveries: &[Delivery],
+    ) -> anyhow::Result<()> {
+        // A text can quote a value that is as long as a request.
+        let text = &event.text[..event.text.floor_char_boundary(limits::EVENT_LEN_MAX)];
+        let details = details.map(serde_json::to_string).transpose()?;
+
+        let mut db = self.0.lock();
+        let step = db.transaction()?;
+        step.execute(
+            "INSERT INTO events (at_ms, service, kind, text, by, org, details) VALUES
+             (?1, ?2, ?3, ?4, ?5, COALESCE((SELECT org FROM services WHERE id = ?2), ?6), ?7)",
+            params![
+                at_ms,
+                event.service,
+                event.kind,
+                text,
+                event.by,
+                event.org,
+                details
+            ],
+        )?;
+        prune(&step, step.last_insert_rowid(), event)?;
+
+        for delivery in deliveries {
+            // The same URL may be configured twice.
+            step.execute(
+                "INSERT OR IGNORE INTO deliveries VALUES (NULL, ?, ?, ?, ?)",
+                params![
+                    delivery.webhook,
+                    delivery.id,
+                    delivery.queued_ms,
+                    delivery.body
+                ],
+            )?;
+        }
+        Ok(step.commit()?)
+    }
+
+    /// An organization's newest events first, of one service or of all.
+    pub fn events(&self, org: &str, of: Option<&str>, count: usize) -> anyhow::Result<Vec<Event>> {
+        self.events_before(org, of, None, count)
+    }
+
+    /// The same, of the events whose IDs are below `before`.
+    pub fn events_before(
+        &self,
+        org: &str,
+        of: Option<&str>,
+        before: Option<i64>,
+        count: usize,
+    ) -> anyhow::Result<Vec<Event>> {
+        let events = self.detailed_events(org, of, before, count)?;
+        Ok(events.into_iter().map(|event| event.entry).collect())
+    }
+
+    /// The same, with their classification.
+    pub(crate) fn detailed_events(
+        &self,
+        org: &str,
+        of: Option<&str>,
+        before: Option<i64>,
+        count: usize,
+    ) -> anyhow::Result<Vec<DetailedEvent>> {
+        let before = before.unwrap_or(i64::MAX);
+        let count = i64::try_from(count)?;
+
+        let db = self.1.lock();
+        let mut query = db.prepare(of.map_or(EVENTS_OF_ORG, |_| EVENTS_OF_SERVICE))?;
+        let events = query.query_map(params![of, org, before, count], read_event)?;
+        Ok(events.collect::<Result<_, _>>()?)
+    }
+
+    /// The deliveries of all webhooks, oldest first.
+    pub(crate) fn deliveries(&self) -> anyhow::Result<Vec<Delivery>> {
+        let db = self.1.lock();
+        let mut query = db.prepare("SELECT * FROM deliveries ORDER BY position")?;
+        let deliveries = query.query_map([], |row| {
+            Ok(Delivery {
+                webhook: row.get("webhook")?,
+                id: row.get("id")?,
+                queued_ms: row.get("queued_ms")?,
+                body: row.get("body")?,
+            })
+        })?;
+        Ok(deliveries.collect::<Result<_, _>>()?)
+    }
+
+    pub(crate) fn remove_delivery(&self, delivery: &Delivery) -> anyhow::Result<()> {
+        let sql = "DELETE FROM deliveries WHERE webhook = ? AND id = ?";
+        self.0
+            .lock()
+            .execute(sql, [&delivery.webhook, &delivery.id])?;
+        Ok(())
+    }
+}
+
+/// Deletes the events that the new one, whose ID is `id`, pushes out.
+fn prune(db: &Connection, id: i64, event: NewEvent<'_>) -> rusqlite::Result<()> {
+    if event.kind == ARCHIVED {
+        let sql = "DELETE FROM events WHERE service = ? AND kind = ? AND id < ?";
+        db.execute(sql, params![event.service, ARCHIVED, id])?;
+        return Ok(());
+    }
+
+    let sql = "SELECT org FROM events WHERE id = ?";
+    let org: String = db.query_row(sql, [id], |row| row.get(0))?;
+    if event.kind == SIGN_IN {
+        let sql = "DELETE FROM events WHERE org = ?1 AND kind = ?2 AND id <= (SELECT id FROM events
+                   WHERE org = ?1 AND kind = ?2 ORDER BY id DESC LIMIT 1 OFFSET ?3)";
+        db.execute(sql, params![org, SIGN_IN, limits::SIGN_INS_NOTED_MAX])?;
+    }
+
+    // Rows are counted, because archive events leave large gaps in the IDs.
+    let sql = "DELETE FROM events WHERE org = ?1 AND id <=
+               (SELECT id FROM events WHERE org = ?1 ORDER BY id DESC LIMIT 1 OFFSET ?2)";
+    db.execute(sql, params![org, limits::EVENTS_MAX])?;
+    Ok(())
+}
+
+pub(super) fn read_event(row: &Row<'_>) -> rusqlite::Result<DetailedEvent> {
+    let entry = Event {
+        id: row.get("id")?,
+        at_ms: row.get("at_ms")?,
+        service: row.get("service")?,
+        kind: row.get("kind")?,
+        text: row.get("text")?,
+        by: row.get("by")?,
+    };
+
+    let stored: Option<String> = row.get("details")?;
+    let details = stored
+        .and_then(|json| serde_json::from_str(&json).ok())
+        .unwrap_or_else(|| Details::of_earlier_release(&entry.kind, &entry.by, &entry.text));
+    Ok(DetailedEvent { entry, details })
+}
