@@ -6,6 +6,7 @@
 pub mod blob;
 mod database;
 pub mod edit;
+mod field_expiry;
 pub mod keys;
 pub mod memory;
 pub mod values;

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from harness import Console
+from harness import Console, wait_for
 
 HOSTILE = b'</textarea><script>alert("x")</script>'
 NAMES = [b"", b"\xff\x00\r\n", b" a&b=%41+ ", HOSTILE]
@@ -241,6 +241,149 @@ def test_every_type_is_created_edited_and_emptied_on_the_pages(tab):
     assert not redis.exists("Set")
 
 
+def field_deadlines(redis, key):
+    fields = redis.hkeys(key)
+    return dict(zip(fields, redis.hpexpiretime(key, *fields), strict=True))
+
+
+def test_saving_a_field_keeps_every_expiry(tab):
+    browser, redis = tab.browser, tab.redis
+    redis.hset("h", mapping={"a": b"\xff\r\n", "large": "x" * 9000, "lasting": "1"})
+    redis.hpexpire("h", 5_000_123, "a", "large")
+    redis.expire("h", 9000)
+    before = redis.pexpiretime("h"), field_deadlines(redis, "h")
+
+    page = browser.follow(tab.page(b"h"), "Edit")
+    browser.press(page, "Save", value=page.form("Save")[1]["value"] + "!")
+    browser.press(browser.get(tab.path + "/edit?key=h&element=large"), "Save", value="-")
+    assert tab.edit("update", "h", name="lasting", value="2")[0] == 200
+
+    assert redis.hmget("h", "a", "large", "lasting") == [b"\xff\r\n!", b"-" + b"x" * 808, b"2"]
+    assert (redis.pexpiretime("h"), field_deadlines(redis, "h")) == before
+
+
+def test_field_expiry_in_the_api(tab):
+    redis = tab.redis
+    new = {"name": "a", "value": "1", "field_ttl": "1h"}
+    assert tab.edit("create", "h", kind="hash", ttl="1d", **new)[0] == 200
+    assert tab.edit("add", "h", name="b", value="2")[0] == 200
+    deadline = redis.pexpiretime("h")
+
+    a, b = tab.read("key", key="h")[1]["elements"]
+    assert 3_000_000 < a["ttl_ms"] <= 3_600_000 and b["ttl_ms"] is None
+
+    assert tab.edit("expire", "h", name="b", ttl="2h")[1]["outcome"] == "field expiry set"
+    assert tab.read("key", key="h", element="b")[1]["elements"][0]["ttl_ms"] > 3_600_000
+    for _ in range(2):
+        assert tab.edit("persist", "h", name="a")[0] == 200
+
+    assert tab.edit("expire", "h", name="missing", ttl="1h")[0] == 404
+    assert tab.edit("expire", "h", name="a", ttl="0")[0] == 422
+    assert tab.edit("add", "h", name="c", value="3", field_ttl="soon")[0] == 422
+    assert (redis.httl("h", "a", "c"), redis.pexpiretime("h")) == ([-1, -2], deadline)
+
+
+def test_field_expiry_on_the_pages(tab):
+    browser, redis = tab.browser, tab.redis
+    redis.hset("h", "lasting", "1")
+    key = browser.press(tab.page(b"h"), "Add field", name="a", value="1", field_ttl="2d 30m")
+    assert "<td>in 2 d</td>" in key.text and "<td>with the key</td>" in key.text
+
+    page = browser.follow(key, "Edit")
+    assert "This field expires in 2 d." in page.text
+    refused = browser.press(page, "Set expiry", ttl="soon")
+    assert (refused.status, refused.invalid) == (422, ["ttl"])
+    assert browser.press(refused, "Set expiry", ttl="1H").message() == "Field expiry set."
+    assert 3000 < redis.httl("h", "a")[0] <= 3600
+    assert browser.press(page, "Remove expiry").message() == "Field expiry removed."
+    assert redis.httl("h", "a") == [-1]
+
+    redis.hpexpire("h", 1, "a")
+    wait_for("the field to expire", lambda: not redis.hexists("h", "a"))
+    assert browser.press(page, "Save", value="2").status == 404
+    assert browser.press(page, "Set expiry", ttl="1h").status == 404
+    assert (field_deadlines(redis, "h"), redis.ttl("h")) == ({b"lasting": -1}, -1)
+
+
+def test_renaming_a_member_keeps_its_current_score(tab):
+    for score in (0.1 + 0.2, 5e-324, 2.0**63, float("-inf")):
+        tab.redis.delete("z")
+        tab.redis.zadd("z", {"old": 1})
+        page = tab.browser.follow(tab.page(b"z"), "Edit")
+        tab.redis.zadd("z", {"old": score})
+
+        assert tab.browser.press(page, "Save", value="2").status == 409
+        assert tab.browser.press(page, "Save", new_name="new").message() == "Member saved."
+        assert tab.redis.zrange("z", 0, -1, withscores=True) == [(b"new", score)]
+
+
+def test_a_score_is_edited_as_it_was_read(tab):
+    tab.redis.zadd("z", {"m": 1234, "x" * 100: 3.1})
+
+    score = tab.read("key", key="z", element="m", length=2)[1]["elements"][0]["value"]
+    part = {"version": score["version"], "offset": 0, "length": 2}
+    assert tab.edit("update", "z", name="m", value="99", **part)[0] == 200
+    assert tab.redis.zscore("z", "m") == 9934
+
+    [found] = tab.read("key", key="z", pattern="x*")[1]["elements"]
+    assert tab.edit("remove", "z", name=found["name"], version=found["value"]["version"])[0] == 200
+
+
+def test_saving_twice_does_not_replace_another_list_element(tab):
+    tab.redis.rpush("list", "a", "b")
+    page = tab.browser.follow(tab.page(b"list"), "Edit")
+    tab.redis.lpush("list", "theirs")
+
+    refused = tab.browser.press(page, "Save", value="mine")
+    assert tab.browser.press(refused, "Save").status == 409
+    assert tab.redis.lrange("list", 0, -1) == [b"theirs", b"a", b"b"]
+
+
+def test_an_edit_and_its_reverse_leave_the_key_as_it_was(tab):
+    redis = tab.redis
+    redis.set("string", "a")
+    redis.hset("hash", "a", "a")
+    redis.hexpire("hash", 5000, "a")
+    redis.rpush("list", "b", "a")
+    redis.sadd("set", "a")
+    redis.zadd("zset", {"a": 0.1})
+
+    def update(**name):
+        return [("update", {**name, "value": value}) for value in "ba"]
+
+    def add_and_remove(added, **fields):
+        return [("add", fields), ("remove", {"name": added})]
+
+    rename = [("update", {"name": old, "new_name": new}) for old, new in ("ab", "ba")]
+    for key, edits in {
+        "string": update(),
+        "list": update(name="1") + add_and_remove("2", value="b"),
+        "set": rename + add_and_remove("b", name="b"),
+        "zset": rename + add_and_remove("b", name="b", value="1"),
+        "hash": update(name="a") + add_and_remove("b", name="b", value="1"),
+    }.items():
+        redis.expire(key, 9000)
+        before = redis.dump(key), redis.pexpiretime(key)
+        for action, fields in edits:
+            assert tab.edit(action, key, **fields)[0] == 200
+        assert (redis.dump(key), redis.pexpiretime(key)) == before, key
+
+
+def test_an_emptied_stream_keeps_its_groups_and_expiry(tab):
+    redis = tab.redis
+    redis.xadd("s", {"f": "v"}, "1-1")
+    redis.xgroup_create("s", "g", 0)
+    redis.xreadgroup("g", "c", {"s": ">"})
+    redis.expire("s", 9000)
+    before = redis.xpending("s", "g"), redis.pexpiretime("s")
+
+    assert tab.edit("remove", "s", name="1-1")[1]["exists"]
+    assert tab.edit("add", "s", name="2-1", fields=["f", "w"])[0] == 200
+
+    assert (redis.xpending("s", "g"), redis.pexpiretime("s")) == before
+    assert redis.xreadgroup("g", "c", {"s": ">"}) == [[b"s", [(b"2-1", {b"f": b"w"})]]]
+
+
 def test_a_refused_form_comes_back_filled_in(tab):
     browser = tab.browser
     tab.redis.zadd("z", {"taken": 1})
@@ -301,6 +444,25 @@ def test_a_busy_key_can_be_expired_and_extended(tab):
         stop.set()
         writer.join()
     assert tab.redis.lrange("queue", 0, -1) == [b"x", b"y"]
+
+
+def test_a_full_service_can_be_cleaned_up(tab):
+    service = tab.console.service(tab.id)
+    tab.redis.hset("h", mapping={"a": "1", "b": "2"})
+    info = tab.redis.info("memory")
+
+    def limit(size, policy):
+        service.command("CONFIG", "SET", "maxmemory-policy", policy, "maxmemory", size)
+
+    limit(1, "noeviction")
+    try:
+        assert tab.edit("add", "h", name="c", value="3")[0] == 409
+        question = tab.browser.follow(tab.page(b"h"), "Remove")
+        assert tab.browser.press(question, "Remove field").status == 200
+        assert tab.edit("expire", "h", ttl="1h")[0] == 200
+        assert tab.edit("delete", "h")[1]["exists"] is False
+    finally:
+        limit(info["maxmemory"], info["maxmemory_policy"])
 
 
 def test_a_large_value_is_edited_in_parts(tab):

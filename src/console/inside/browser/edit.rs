@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - An edit is checked under WATCH and applied in one transaction, or not at all.
-//! - Only `expire` and `persist` change the expiry of an existing key.
+//! - Only `expire` and `persist` change the expiry of an existing key or hash field.
 //! - `create` and `add` never replace anything, and `update` never creates anything.
 //! - An edit with a version replaces exactly the bytes that the version identifies.
 
@@ -17,6 +17,7 @@ use pontoon_resp::number::parse_f64;
 
 use super::blob::{Blob, quoted};
 use super::database::{Command, Database, bytes, command, count};
+use super::field_expiry::{self, FieldExpiry, NO_FIELD, field_command};
 use super::keys::DataType;
 use super::values::{no_element, version};
 use crate::{Console, Error};
@@ -31,7 +32,7 @@ const TTL_MAX_S: u64 = 100 * 365 * 86400;
 
 /// What an edit does. `create` makes a key with its first element, and `delete` deletes a key.
 /// `add`, `update` and `remove` change one element; `update` also changes a string. `expire` sets
-/// the expiry, and `persist` removes it.
+/// the expiry of the key, or with `name` of a hash field, and `persist` removes it.
 #[derive(
     Debug,
     Clone,
@@ -80,6 +81,8 @@ pub struct KeyEdit {
     pub head: Option<bool>,
     /// For `create` and `expire`: the time to live, such as `90s`, `1h` or `7d`.
     pub ttl: Option<String>,
+    /// For `create` and `add` in a hash: the new field's own time to live.
+    pub field_ttl: Option<String>,
     /// For `update` and `remove`: the version that was read. The edit fails with status 409 if the
     /// value has changed since. Without a version, `update` replaces the whole value regardless.
     pub version: Option<String>,
@@ -147,6 +150,7 @@ impl KeyEdit {
             fields: None,
             head: None,
             ttl: None,
+            field_ttl: None,
             version: None,
             offset: None,
             length: None,
@@ -169,7 +173,12 @@ impl KeyEdit {
         let changes = matches!(self.action, A::Update | A::Remove);
         let updates = self.action == A::Update;
         let has_value = !matches!(kind, T::Set | T::Stream);
-        let is_named = kind != T::String && (changes || (inserts && kind != T::List));
+        let is_named = match kind {
+            T::String => false,
+            T::Hash => self.action != A::Delete,
+            T::List => changes,
+            T::Set | T::Zset | T::Stream => changes || inserts,
+        };
         let is_set = matches!(kind, T::Set | T::Zset);
         let expires = matches!(self.action, A::Create | A::Expire);
         let fields = [
@@ -187,6 +196,11 @@ impl KeyEdit {
             ),
             ("head", self.head.is_some(), inserts && kind == T::List),
             ("ttl", self.ttl.is_some(), expires),
+            (
+                "field_ttl",
+                self.field_ttl.is_some(),
+                inserts && kind == T::Hash,
+            ),
             ("version", self.version.is_some(), changes && has_value),
             ("offset", self.offset.is_some(), self.version.is_some()),
             ("length", self.length.is_some(), self.version.is_some()),
@@ -207,36 +221,10 @@ impl KeyEdit {
         }
     }
 
-    /// The command that sets the expiry to `ttl`.
+    /// The command that sets the key's expiry to `ttl`.
     fn expire(&self) -> Result<Command, Refusal> {
-        let text = self.ttl.as_deref().map(input::trim).unwrap_or_default();
-        if text.is_empty() {
-            return Err(Refusal::invalid(
-                "ttl",
-                "enter a time to live, such as 90s, 1h or 7d",
-            ));
-        }
-        let seconds = input::seconds(text).map_err(|e| Refusal::invalid("ttl", e))?;
-        // EXPIRE with 0 would delete the key without a confirmation.
-        if !(1..=TTL_MAX_S).contains(&seconds) {
-            let message = format!("invalid time to live {text:?}; use 1 second to 100 years");
-            return Err(Refusal::invalid("ttl", message));
-        }
-        Ok(command(&[
-            b"EXPIRE",
-            &self.key.0,
-            seconds.to_string().as_bytes(),
-        ]))
-    }
-
-    fn score(&self) -> Result<&[u8], Refusal> {
-        let score = required("value", &self.value)?.trim_ascii();
-        if parse_f64(score).is_none() {
-            let score = quoted(score);
-            let message = format!("invalid score {score}; use a number such as 1.5, -3 or inf");
-            return Err(Refusal::invalid("value", message));
-        }
-        Ok(score)
+        let seconds = ttl_seconds("ttl", self.ttl.as_deref())?;
+        Ok(command(&[b"EXPIRE", &self.key.0, seconds.as_bytes()]))
     }
 
     /// The command that stores a new element. With `creates`, it may create the key.
@@ -247,7 +235,7 @@ impl KeyEdit {
             DataType::String => command(&[b"SET", key, value?]),
             DataType::Hash => command(&[b"HSET", key, name?, value?]),
             DataType::Set => command(&[b"SADD", key, name?]),
-            DataType::Zset => command(&[b"ZADD", key, self.score()?, name?]),
+            DataType::Zset => command(&[b"ZADD", key, score(value?)?, name?]),
             DataType::List => {
                 let end = if self.head == Some(true) { "L" } else { "R" };
                 let verb = format!("{end}PUSH{}", if creates { "" } else { "X" });
@@ -313,6 +301,8 @@ impl KeyEdit {
             EditAction::Add => format!("{} added", kind.element()),
             EditAction::Update => format!("{} saved", kind.element()),
             EditAction::Remove => format!("{} removed", kind.element()),
+            EditAction::Expire if self.name.is_some() => "field expiry set".into(),
+            EditAction::Persist if self.name.is_some() => "field expiry removed".into(),
             EditAction::Expire => "expiry set".into(),
             EditAction::Persist => "expiry removed".into(),
             EditAction::Delete => "key deleted".into(),
@@ -323,6 +313,33 @@ impl KeyEdit {
 fn required<'a>(field: &'static str, blob: &'a Option<Blob>) -> Result<&'a [u8], Refusal> {
     let bytes = blob.as_ref().map(|blob| blob.0.as_slice());
     bytes.ok_or_else(|| Refusal::invalid(field, format!("this edit requires the field {field}")))
+}
+
+/// The time to live in the edit's `field`, as a command's argument in seconds.
+fn ttl_seconds(field: &'static str, ttl: Option<&str>) -> Result<String, Refusal> {
+    let text = ttl.map(input::trim).unwrap_or_default();
+    if text.is_empty() {
+        let message = "enter a time to live, such as 90s, 1h or 7d";
+        return Err(Refusal::invalid(field, message));
+    }
+
+    let seconds = input::seconds(text).map_err(|e| Refusal::invalid(field, e))?;
+    // With 0, the key or field would be deleted without a confirmation.
+    if !(1..=TTL_MAX_S).contains(&seconds) {
+        let message = format!("invalid time to live {text:?}; use 1 second to 100 years");
+        return Err(Refusal::invalid(field, message));
+    }
+    Ok(seconds.to_string())
+}
+
+fn score(text: &[u8]) -> Result<&[u8], Refusal> {
+    let score = text.trim_ascii();
+    if parse_f64(score).is_none() {
+        let score = quoted(score);
+        let message = format!("invalid score {score}; use a number such as 1.5, -3 or inf");
+        return Err(Refusal::invalid("value", message));
+    }
+    Ok(score)
 }
 
 fn check_rewritable(len: u64) -> Result<(), Refusal> {
@@ -392,15 +409,15 @@ impl Database {
         let key = edit.key.0.as_slice();
         Ok(match edit.action {
             EditAction::Create if edit.ttl.is_some() => {
-                vec![edit.insert(kind, true)?, edit.expire()?]
+                vec![self.plan_insert(edit, kind).await?, edit.expire()?]
             }
-            EditAction::Create => vec![edit.insert(kind, true)?],
+            EditAction::Create => vec![self.plan_insert(edit, kind).await?],
             EditAction::Add => {
                 if !matches!(kind, DataType::List | DataType::Stream) {
                     let name = required("name", &edit.name)?;
                     self.check_absent(kind, key, name, "name").await?;
                 }
-                vec![edit.insert(kind, false)?]
+                vec![self.plan_insert(edit, kind).await?]
             }
             EditAction::Update if kind == DataType::String => {
                 let mut current = Value::Null;
@@ -412,9 +429,65 @@ impl Database {
                 vec![command(&[b"SET", key, &value, b"KEEPTTL"])]
             }
             EditAction::Update | EditAction::Remove => self.plan_element(edit, kind).await?,
+            EditAction::Expire | EditAction::Persist if edit.name.is_some() => {
+                vec![self.plan_field_expiry(edit).await?]
+            }
             EditAction::Expire => vec![edit.expire()?],
             EditAction::Persist => vec![command(&[b"PERSIST", key])],
             EditAction::Delete => vec![command(&[b"UNLINK", key])],
+        })
+    }
+
+    /// The command that stores a new element, with its own expiry if it is a hash field.
+    async fn plan_insert(&mut self, edit: &KeyEdit, kind: DataType) -> Result<Command, Refusal> {
+        if edit.field_ttl.is_none() {
+            return edit.insert(kind, edit.action == EditAction::Create);
+        }
+
+        let key = edit.key.0.as_slice();
+        let name = required("name", &edit.name)?;
+        let value = required("value", &edit.value)?;
+        let seconds = ttl_seconds("field_ttl", edit.field_ttl.as_deref())?;
+        if self.field_expiry(key, name).await? == FieldExpiry::Unsupported {
+            return Err(Refusal::at("field_ttl", field_expiry::unsupported()));
+        }
+
+        // One command, so that the field is not stored if its expiry is refused.
+        let head: &[&[u8]] = &[b"HSETEX", key, b"EX", seconds.as_bytes()];
+        Ok(field_command(head, &[name, value]))
+    }
+
+    /// The command that sets or removes the expiry of a hash field.
+    async fn plan_field_expiry(&mut self, edit: &KeyEdit) -> Result<Command, Refusal> {
+        let key = edit.key.0.as_slice();
+        let name = required("name", &edit.name)?;
+
+        match self.field_expiry(key, name).await? {
+            FieldExpiry::Unsupported => Err(field_expiry::unsupported().into()),
+            FieldExpiry::Missing => Err(no_element(DataType::Hash, name).into()),
+            _ if edit.action == EditAction::Persist => {
+                Ok(field_command(&[b"HPERSIST", key], &[name]))
+            }
+            _ => {
+                let seconds = ttl_seconds("ttl", edit.ttl.as_deref())?;
+                Ok(field_command(
+                    &[b"HEXPIRE", key, seconds.as_bytes()],
+                    &[name],
+                ))
+            }
+        }
+    }
+
+    /// The command that replaces the value of a hash field and keeps its expiry.
+    async fn plan_field_update(
+        &mut self,
+        key: &[u8],
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<Command, Error> {
+        Ok(match self.field_expiry(key, name).await? {
+            FieldExpiry::Unsupported => command(&[b"HSET", key, name, value]),
+            _ => field_command(&[b"HSETEX", key, b"KEEPTTL"], &[name, value]),
         })
     }
 
@@ -448,12 +521,15 @@ impl Database {
         }
         let new_name = edit.new_name.as_ref().map_or(name, |new| new.0.as_slice());
         let mut commands = vec![match kind {
-            DataType::Hash => command(&[b"HSET", key, name, &edit.spliced(current)?]),
+            DataType::Hash => {
+                let value = edit.spliced(current)?;
+                self.plan_field_update(key, name, &value).await?
+            }
             DataType::Set => command(&[b"SADD", key, required("new_name", &edit.new_name)?]),
             DataType::Zset if edit.value.is_none() && edit.new_name.is_some() => {
                 command(&[b"ZADD", key, current, new_name])
             }
-            DataType::Zset => command(&[b"ZADD", key, edit.score()?, new_name]),
+            DataType::Zset => command(&[b"ZADD", key, score(&edit.spliced(current)?)?, new_name]),
             _ => command(&[b"LSET", key, name, &edit.spliced(current)?]),
         }];
         if new_name != name {
@@ -479,8 +555,8 @@ impl Database {
         Err(Refusal::at(field, Error::Conflict(message)))
     }
 
-    /// Runs the commands as a transaction. Returns whether the key exists afterwards, or `None` if
-    /// another client wrote to the key first.
+    /// Runs the commands atomically. Returns whether the key exists afterwards, or `None` if
+    /// another client wrote to the key first or the target of the edit has disappeared.
     async fn commit(
         &mut self,
         edit: &KeyEdit,
@@ -488,19 +564,22 @@ impl Database {
         commands: Vec<Command>,
     ) -> Result<Option<bool>, Refusal> {
         // These depend on nothing that was read, and must also succeed on a busy counter or queue.
-        // Each replies with 0 or null if its target has disappeared.
         let is_independent = match edit.action {
             EditAction::Expire | EditAction::Persist | EditAction::Delete => true,
             EditAction::Add => matches!(kind, DataType::List | DataType::Stream),
             EditAction::Remove => kind != DataType::List && edit.version.is_none(),
             EditAction::Create | EditAction::Update => false,
         };
-        let key = edit.key.0.as_slice();
-        let mut all = Vec::new();
-        all.extend(is_independent.then(|| command(&[b"UNWATCH"])));
-        all.push(command(&[b"MULTI"]));
-        all.extend(commands);
-        all.extend([command(&[b"EXISTS", key]), command(&[b"EXEC"])]);
+
+        // A full service queues only commands that free memory, so MULTI encloses no more than it
+        // must. An independent edit is a single command.
+        let mut all = commands;
+        if !is_independent {
+            all.insert(0, command(&[b"MULTI"]));
+            all.push(command(&[b"EXEC"]));
+        }
+        all.push(command(&[b"EXISTS", &edit.key.0]));
+
         let replies = self.pipeline(&all).await.map_err(|error| Refusal {
             field: "",
             error: Error::Conflict(format!(
@@ -508,8 +587,16 @@ impl Database {
             )),
             is_uncertain: true,
         })?;
-        let results = replies.last().and_then(Value::as_slice).unwrap_or_default();
-        if let Some(error) = replies.iter().chain(results).find_map(Value::as_error) {
+        let [.., outcome, exists] = &replies[..] else {
+            unreachable!("a pipeline has a reply for each command");
+        };
+
+        let results = outcome.as_slice().unwrap_or_default();
+        if let Some(error) = replies[..replies.len() - 1]
+            .iter()
+            .chain(results)
+            .find_map(Value::as_error)
+        {
             let reason = error.strip_prefix("ERR ").unwrap_or(error);
             return Err(if kind == DataType::Stream && reason.contains(" ID ") {
                 Refusal::invalid("name", reason)
@@ -517,14 +604,15 @@ impl Database {
                 Error::Conflict(format!("the service refused the change: {reason}")).into()
             });
         }
-        let [first, .., exists] = results else {
-            return Ok(None);
+
+        // If the target is missing, the next attempt reports it.
+        let is_applied = match outcome {
+            Value::Null | Value::NullArray => false,
+            // PERSIST also replies 0 for a key without an expiry.
+            Value::Int(0) => edit.action == EditAction::Persist,
+            _ => !matches!(results, [Value::Int(NO_FIELD)]),
         };
-        // The next attempt reports what is missing. PERSIST also replies 0 without an expiry.
-        let is_gone = is_independent
-            && matches!(first, Value::Null | Value::Int(0))
-            && edit.action != EditAction::Persist;
-        Ok((!is_gone).then(|| count(exists) > 0))
+        Ok(is_applied.then(|| exists.as_int() != Some(0)))
     }
 }
 
@@ -568,6 +656,13 @@ mod tests {
             ("add", DataType::List, json!({"name": "0"}), "name"),
             ("add", DataType::Set, json!({"value": "v"}), "value"),
             ("delete", DataType::Hash, json!({"name": "f"}), "name"),
+            ("expire", DataType::Set, json!({"name": "m"}), "name"),
+            (
+                "add",
+                DataType::Set,
+                json!({"field_ttl": "1h"}),
+                "field_ttl",
+            ),
             ("update", DataType::Stream, json!({}), "action"),
             ("remove", DataType::String, json!({}), "action"),
         ] {

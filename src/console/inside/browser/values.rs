@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 use xxhash_rust::xxh3::Xxh3;
 
 use pontoon_resp::Value;
+use pontoon_resp::number::{format_double, parse_f64};
 
 use super::blob::{Blob, quoted, whole_characters};
 use super::database::{Database, bytes, checked_glob, items, position};
@@ -70,7 +71,7 @@ impl Excerpt {
 }
 
 /// The version of the bytes `part` at `offset` in a value of `total` bytes.
-pub(super) fn version(part: &[u8], offset: u64, total: u64) -> String {
+pub fn version(part: &[u8], offset: u64, total: u64) -> String {
     let mut hash = Xxh3::new();
     hash.update(&offset.to_le_bytes());
     hash.update(&total.to_le_bytes());
@@ -98,6 +99,8 @@ pub struct Element {
     pub name_truncated: bool,
     /// The value, or the score in a sorted set. Null for sets and streams.
     pub value: Option<Excerpt>,
+    /// Milliseconds until a hash field expires, or null if it has no expiry of its own.
+    pub ttl_ms: Option<u64>,
     /// The first 200 fields of a stream entry, or the one that was requested.
     pub fields: Vec<EntryField>,
     /// The number of fields that a stream entry has.
@@ -117,6 +120,14 @@ impl Element {
 
     fn listed(name: &[u8], value: &Value) -> Element {
         Element::new(name, Some(Excerpt::of(bytes(value), 0, BROWSED_LEN)))
+    }
+
+    /// A member and its score. ZSCAN can print more digits than ZSCORE, with whose reply an edit
+    /// compares the version.
+    fn scored(pair: &[Value]) -> Element {
+        let score = parse_f64(bytes(&pair[1])).map(format_double);
+        let score = score.map(|score| Excerpt::of(score.as_str().as_bytes(), 0, BROWSED_LEN));
+        Element::new(bytes(&pair[0]), score)
     }
 
     /// An entry of XRANGE's reply, with the field that `selection` names, or else the first ones.
@@ -252,7 +263,11 @@ impl Database {
             }
             _ => {
                 let part = Excerpt::of(bytes(&found), selection.offset, selection.length);
-                Ok(Element::new(name, Some(part)))
+                let mut element = Element::new(name, Some(part));
+                if kind == DataType::Hash {
+                    element.ttl_ms = self.field_expiry(key, name).await?.ttl_ms();
+                }
+                Ok(element)
             }
         }
     }
@@ -289,12 +304,7 @@ impl Database {
     ) -> Result<(Vec<Element>, Option<String>), Error> {
         let (kind, wanted) = (key.kind, page_len(key));
         let is_filtered = !selection.pattern.is_empty();
-        let pairs = |found: Vec<Value>| -> Vec<Element> {
-            let pairs = found.chunks_exact(2);
-            pairs
-                .map(|p| Element::listed(bytes(&p[0]), &p[1]))
-                .collect()
-        };
+
         match kind {
             DataType::List | DataType::Stream if is_filtered => Err(Error::Invalid(format!(
                 "a {} cannot be searched; remove the pattern",
@@ -308,7 +318,8 @@ impl Database {
                 let (first, last) = (first.as_bytes(), last.as_bytes());
                 let elements = if kind == DataType::Zset {
                     let words: [&[u8]; 5] = [b"ZRANGE", name, first, last, b"WITHSCORES"];
-                    pairs(items(self.ask(&words).await?))
+                    let found = items(self.ask(&words).await?);
+                    found.chunks_exact(2).map(Element::scored).collect()
                 } else {
                     let found = items(self.ask(&[b"LRANGE", name, first, last]).await?);
                     let indexed = (start..).zip(&found);
@@ -334,12 +345,26 @@ impl Database {
                 let (found, cursor) = scan?;
                 let mut elements = match kind {
                     DataType::Set => found.iter().map(|m| Element::new(bytes(m), None)).collect(),
-                    _ => pairs(found),
+                    DataType::Zset => found.chunks_exact(2).map(Element::scored).collect(),
+                    _ => self.hash_fields(name, &found).await?,
                 };
                 elements.sort_unstable_by(|a, b| a.name.0.cmp(&b.name.0));
                 Ok((elements, cursor))
             }
         }
+    }
+
+    /// The fields in HSCAN's reply, with their expiry.
+    async fn hash_fields(&mut self, key: &[u8], found: &[Value]) -> Result<Vec<Element>, Error> {
+        let names: Vec<_> = found.iter().step_by(2).map(bytes).collect();
+        let expiries = self.field_expiries(key, &names).await?;
+
+        let pairs = found.chunks_exact(2).zip(expiries);
+        let fields = pairs.map(|(pair, expiry)| Element {
+            ttl_ms: expiry.ttl_ms(),
+            ..Element::listed(bytes(&pair[0]), &pair[1])
+        });
+        Ok(fields.collect())
     }
 
     /// Entries from the ID `cursor` on, and the ID of the entry after them.

@@ -108,10 +108,10 @@ async fn read_key(
     Ok(Json(desk.read_key(&id, db, &key.0, &selection).await?))
 }
 
-/// Creates, changes or deletes a key, or sets or removes its expiry.
+/// Creates, changes or deletes a key, or sets or removes the expiry of a key or hash field.
 ///
-/// The edit is atomic, and a change to the value keeps the expiry. It is recorded as an event of
-/// kind `data`, without names or values.
+/// The edit is atomic, and a change to a value keeps the expiry of its key and field. It is
+/// recorded as an event of kind `data`, without names or values.
 #[utoipa::path(post, path = "/api/v1/services/{id}/data/edit", security(("token" = [])),
     params(("id" = String, Path)), request_body = KeyEdit,
     responses((status = 200, body = EditResult), Reads, Bodies))]

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use super::address::Address;
 use super::tab;
-use super::text::{Format, type_label};
+use super::text::{Format, expiry, type_label};
 use crate::Error;
 use crate::inside::browser::keys::DataType;
 use crate::inside::browser::values::{Element, Excerpt};
@@ -137,6 +137,8 @@ fn new_element(kind: DataType, form: &FormState) -> Markup {
             DataType::Hash => {
                 (form.input("name", "name", "Field"))
                 (form.textarea("value", "value", "Value"))
+                (form.input("field-ttl", "field_ttl", "Time to live of the field")
+                    .placeholder("as long as the key").hint("Optional. For example 90s, 1h or 7d."))
             }
             DataType::Set | DataType::Zset => {
                 (form.textarea("name", "name", "Member"))
@@ -230,17 +232,31 @@ pub fn update_form(
     edit_form(person, at, &hidden, &content)
 }
 
-/// The form that sets or removes a key's expiry.
-pub fn expiry_form(person: &SessionUser, at: &Address, expires: bool, form: &FormState) -> Markup {
-    let (set, remove) = (form.of("expire"), form.of("persist"));
+/// The form that sets or removes the expiry of a key, or of the hash field that `at` names.
+pub fn expiry_form(
+    person: &SessionUser,
+    at: &Address,
+    ttl_ms: Option<u64>,
+    form: &FormState,
+) -> Markup {
+    let (title, noun) = match at.element {
+        Some(_) => ("Field expiry", "field"),
+        None => ("Expiry", "key"),
+    };
+    let hint = format!("From now, for example 90s, 1h 30m or 7d. Then the {noun} is deleted.");
+    let set = form.of("expire");
+    let remove = form.of("persist");
+
     let content = html! {
-        (set.input("ttl", "ttl", "Time to live").placeholder("1h")
-            .hint("From now, for example 90s, 1h 30m or 7d. Then the key is deleted."))
+        @if at.element.is_some() && ttl_ms.is_some() {
+            p { "This field expires " (expiry(ttl_ms)) "." }
+        }
+        (set.input("ttl", "ttl", "Time to live").placeholder("1h").hint(&hint))
         (set.error_at("")) (remove.error_at(""))
         div.actions {
             button.plain name="action" value="expire" { "Set expiry" }
-            @if expires { button.plain name="action" value="persist" { "Remove expiry" } }
+            @if ttl_ms.is_some() { button.plain name="action" value="persist" { "Remove expiry" } }
         }
     };
-    html! { section.card { h2 { "Expiry" } (edit_form(person, at, &[], &content)) } }
+    html! { section.card { h2 { (title) } (edit_form(person, at, &[], &content)) } }
 }

@@ -107,7 +107,7 @@ pub async fn view(
             @if key.kind != DataType::String {
                 (editor::add_form(person, at, key.kind, form.of("add")))
             }
-            (editor::expiry_form(person, at, key.ttl_ms.is_some(), form))
+            (editor::expiry_form(person, at, key.ttl_ms, form))
         }
     })
 }
@@ -122,15 +122,18 @@ fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Mark
         DataType::Stream => ("ID", Some("Fields")),
         DataType::List | DataType::String => ("Index", Some("Value")),
     };
+    let shows_expiry = contents.elements.iter().any(|e| e.ttl_ms.is_some());
+
     let rows = html! {
         thead {
             tr {
                 th { (name_heading) }
                 @if let Some(heading) = value_heading { th { (heading) } }
+                @if shows_expiry { th { "Expires" } }
                 th { span.hidden { "Actions" } }
             }
         }
-        tbody { @for element in &contents.elements { (row(at, kind, element)) } }
+        tbody { @for element in &contents.elements { (row(at, kind, element, shows_expiry)) } }
     };
     let (pattern, next) = (selection.pattern.as_str(), contents.cursor.as_deref());
     let is_one_page = next.is_none() && selection.cursor.is_empty() && pattern.is_empty();
@@ -160,7 +163,7 @@ fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Mark
     }
 }
 
-fn row(at: &Address, kind: DataType, element: &Element) -> Markup {
+fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> Markup {
     let (name, there) = (
         preview(&element.name.0),
         at.with_element(Some(&element.name)),
@@ -174,6 +177,11 @@ fn row(at: &Address, kind: DataType, element: &Element) -> Markup {
         tr {
             td.bytes.index[kind == DataType::List] { (name) }
             @if kind != DataType::Set { td.bytes { (summary(element)) } }
+            @if element.ttl_ms.is_some() {
+                td { (expiry(element.ttl_ms)) }
+            } @else if shows_expiry {
+                td { "with the key" }
+            }
             td {
                 @if element.name_truncated {
                     p.hint { "Too long to edit here" }
@@ -216,12 +224,26 @@ pub async fn element_page(
         Ok(at) => at,
         Err(error) => return tab(&person, &id, Err(error)),
     };
-    let read = read_element(&person, &at, &query).await;
-    let body = read.and_then(|(key, element)| {
-        let view = element_view(&person, &at, key.kind, &element, number(&query, "field")?);
-        Ok(element_card(&at, key.kind, &view))
-    });
+    let body = element_cards(&person, &at, &query, &FormState::default()).await;
     tab(&person, &id, body)
+}
+
+/// An element with its forms. `form` is the state of a hash field's expiry form.
+pub async fn element_cards(
+    person: &SessionUser,
+    at: &Address,
+    query: &Fields,
+    form: &FormState,
+) -> Result<Markup, Error> {
+    let (key, element) = read_element(person, at, query).await?;
+    let view = element_view(person, at, key.kind, &element, number(query, "field")?);
+
+    Ok(html! {
+        (element_card(at, key.kind, &view))
+        @if key.kind == DataType::Hash || form.is_refused() {
+            div.columns { (editor::expiry_form(person, at, element.ttl_ms, form)) }
+        }
+    })
 }
 
 /// A card about one element or string, with the way back to its key.

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A form that changes a value must carry the version that it showed.
 //! - A refused form gets a newer version only if the page shows the whole newer value.
+//! - A score that was left as it was shown is not written.
 
 use axum::extract::Form;
 use axum::response::Response;
@@ -15,6 +16,7 @@ use crate::Error;
 use crate::inside::browser::blob::Blob;
 use crate::inside::browser::edit::{EditAction, KeyEdit, Refusal};
 use crate::inside::browser::keys::DataType;
+use crate::inside::browser::values::version;
 use crate::web::forms::FormState;
 use crate::web::layout::{Answer, Fields, capitalized, done, field};
 use crate::web::problem::{Path, Query};
@@ -94,6 +96,21 @@ impl Submission<'_> {
         Ok(all)
     }
 
+    /// The text of an optional field, unless it was left empty.
+    fn optional(&self, name: &str) -> Option<String> {
+        let text = field(self.fields, name).trim();
+        (!text.is_empty()).then(|| text.into())
+    }
+
+    /// Whether the form changes a member of a sorted set, and has the score that it showed.
+    fn keeps_score(&self) -> bool {
+        let score = field(self.fields, "value").trim().as_bytes();
+
+        self.kind == Some(DataType::Zset)
+            && self.fields.contains_key("new_name")
+            && version(score, 0, score.len() as u64) == field(self.fields, "version")
+    }
+
     fn edit(&self) -> Result<KeyEdit, Rejection> {
         let (fields, at) = (self.fields, &self.at);
         let mut edit = if self.action == EditAction::Create {
@@ -104,10 +121,10 @@ impl Submission<'_> {
         };
         edit.kind = self.kind;
         // The expiry form sends its field with either of its buttons.
-        let ttl = Some(field(fields, "ttl").trim()).filter(|ttl| !ttl.is_empty());
-        edit.ttl = ttl
-            .filter(|_| self.action != EditAction::Persist)
-            .map(String::from);
+        if self.action != EditAction::Persist {
+            edit.ttl = self.optional("ttl");
+        }
+        edit.field_ttl = self.optional("field_ttl");
         edit.value = self.bytes("value")?;
         match self.action {
             EditAction::Create | EditAction::Add => {
@@ -121,13 +138,16 @@ impl Submission<'_> {
             EditAction::Update | EditAction::Remove => {
                 edit.name = at.element.clone();
                 edit.new_name = self.bytes("new_name")?;
-                if !matches!(self.kind, Some(DataType::Set | DataType::Stream)) {
+                if self.keeps_score() {
+                    edit.value = None;
+                } else if !matches!(self.kind, Some(DataType::Set | DataType::Stream)) {
                     edit.version = Some(field(fields, "version").into());
                     edit.offset = Some(number(fields, "offset")?);
                     edit.length = Some(number(fields, "length")?);
                 }
             }
-            EditAction::Expire | EditAction::Persist | EditAction::Delete => {}
+            EditAction::Expire | EditAction::Persist => edit.name = at.element.clone(),
+            EditAction::Delete => {}
         }
         Ok(edit)
     }
@@ -177,7 +197,11 @@ impl Submission<'_> {
             EditAction::Update => {
                 let mut fields = self.fields.clone();
                 let mut current = None;
-                if is_stale && let Ok(read) = key::read_element(person, at, &Fields::new()).await {
+                // After a push or pop, the same index names another element of a list.
+                if is_stale
+                    && kind != DataType::List
+                    && let Ok(read) = key::read_element(person, at, &Fields::new()).await
+                {
                     let was_whole = !fields.contains_key("part");
                     current = read.1.value.filter(|value| was_whole && value.is_whole());
                 }
@@ -200,12 +224,15 @@ impl Submission<'_> {
                 p.notice.error role="alert" { (error.to_string()) }
             },
             EditAction::Add | EditAction::Expire | EditAction::Persist => {
-                let view = key::view(person, at, &Fields::new(), &form).await;
+                let view = match at.element {
+                    Some(_) => key::element_cards(person, at, &Fields::new(), &form).await,
+                    None => key::view(person, at, &Fields::new(), &form).await,
+                };
                 // If the key is gone or has another type, its page would not have this form.
                 match (view, self.action) {
                     (Ok(view), _) if !is_hidden => view,
                     (_, EditAction::Add) => editor::add_form(person, at, kind, &form),
-                    _ => editor::expiry_form(person, at, false, &form),
+                    _ => editor::expiry_form(person, at, None, &form),
                 }
             }
         };

@@ -85,7 +85,7 @@ pub fn type_label(kind: DataType) -> &'static str {
     }
 }
 
-/// The time until a key expires, in its two largest units.
+/// The time until a key or field expires, in its two largest units.
 pub fn expiry(ttl_ms: Option<u64>) -> String {
     let Some(s) = ttl_ms.map(|ms| ms.div_ceil(1000)) else {
         return "never".into();
