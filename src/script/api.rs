@@ -1,4 +1,8 @@
-//! The table `redis` of scripts, and the random numbers of `math`.
+//! The table `redis` of scripts, which is also named `server`; `os.clock`; and the random numbers
+//! of `math`.
+
+use std::sync::LazyLock;
+use std::time::Instant;
 
 use smallvec::SmallVec;
 
@@ -14,8 +18,9 @@ use crate::lua::{Lua, Native, Value};
 use crate::values::integer;
 use crate::vm::sha1_hex;
 
-/// The Redis version that scripts see.
+/// The Redis and Valkey version that scripts see.
 const VERSION: &str = "7.2.6";
+const VERSION_NUMBER: u32 = 0x0007_0206;
 /// Bytes of a line that a script logs, as in Redis.
 const LOG_LINE_MAX: usize = 1024;
 /// Larger integer arguments are written with an exponent, as in Redis.
@@ -26,7 +31,8 @@ const CONSTANTS: &[(&str, u32)] = &[
     ("LOG_VERBOSE", 1),
     ("LOG_NOTICE", 2),
     ("LOG_WARNING", 3),
-    ("REDIS_VERSION_NUM", 0x0007_0206),
+    ("REDIS_VERSION_NUM", VERSION_NUMBER),
+    ("VALKEY_VERSION_NUM", VERSION_NUMBER),
 ];
 const REPLICATION_FLAGS: &[(&str, u32)] = &[
     ("REPL_NONE", 0),
@@ -63,11 +69,28 @@ pub fn push_loading_library(lua: &Lua) -> Result<()> {
     set_constants(lua, &[])
 }
 
+/// Pushes the table `os`, which has only `clock`.
+///
+/// The clock measures elapsed time. The process's CPU time would include the other threads' work,
+/// and a thread's own would jump, because scripts run on several threads.
+pub fn push_os_library(lua: &Lua) -> Result<()> {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    LazyLock::force(&START);
+
+    let clock: Native = |lua| lua.push_number(START.elapsed().as_secs_f64());
+    lua.push_library(&[("clock", clock)])
+}
+
 fn set_constants(lua: &Lua, more: &[(&str, u32)]) -> Result<()> {
     for &(name, value) in CONSTANTS.iter().chain(more) {
         lua.set_field(name, || lua.push_number(value.into()))?;
     }
-    lua.set_strings(&[("REDIS_VERSION", VERSION)])
+    lua.set_strings(&[
+        ("REDIS_VERSION", VERSION),
+        ("VALKEY_VERSION", VERSION),
+        // As in the reply to HELLO.
+        ("SERVER_NAME", "redis"),
+    ])
 }
 
 fn call(lua: &Lua, raises: bool) -> Result<()> {

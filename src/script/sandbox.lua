@@ -291,6 +291,7 @@ local function close(env, redis)
         globals[name] = value
     end
     globals.redis = protect(redis)
+    globals.server = globals.redis
     real[env] = setmetatable(globals, { __index = nonexistent })
     local metatable = { __index = globals, __newindex = refuse, __metatable = false }
     setmetatable(env, metatable)
@@ -300,6 +301,7 @@ end
 local globals = close(env, redis)
 local function_globals, function_metatable = close(function_env, function_redis)
 local load_globals = setmetatable({ redis = protect_strict(load_redis) }, { __index = nonexistent })
+load_globals.server = load_globals.redis
 
 -- Gives every error that ends a script its place.
 local function handler(e)

@@ -155,8 +155,7 @@ fn the_sandbox_is_closed() {
     };
     let vm = Vm::new(Arc::default()).unwrap();
     for name in [
-        "print", "loadfile", "dofile", "os", "io", "debug", "require", "package", "newproxy",
-        "module",
+        "print", "loadfile", "dofile", "io", "debug", "require", "package", "newproxy", "module",
     ] {
         assert_eq!(eval(&vm, &format!("return {name}")), missing(name));
     }
@@ -165,6 +164,8 @@ fn the_sandbox_is_closed() {
         "redis = 1",
         "_G.redis = 1",
         "redis.call = 1",
+        "server.call = 1",
+        "os.clock = 1",
         "string.rep = 1",
         "cjson.encode = nil",
         "rawset(redis, 'call', 1)",

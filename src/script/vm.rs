@@ -111,6 +111,7 @@ impl Sandbox {
         lua.push_record("bit", || lua.push_library(bits::FUNCTIONS))?;
         lua.set_field("cjson", || json::push_library(lua))?;
         lua.set_field("cmsgpack", || msgpack::push_library(lua))?;
+        lua.set_field("os", || api::push_os_library(lua))?;
         lua.set_field("struct", || lua.push_library(structs::FUNCTIONS))?;
         api::push_library(lua)?;
         api::push_loading_library(lua)?;

@@ -7,7 +7,7 @@ use pontoon_common::memory::{Freeing, STEP, pressure};
 use pontoon_engine::budget::frees_memory;
 use pontoon_engine::command::acl::Denied;
 use pontoon_engine::command::args::is;
-use pontoon_engine::command::table::{self, Flags, Spec};
+use pontoon_engine::command::table::{self, CommandId, Flags, Spec};
 use pontoon_engine::command::{Args, CommandError};
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -242,7 +242,8 @@ impl Caller<'_, '_> {
                 .is_some_and(|a| is(a, "protocol") || is(a, "sleep"));
             spec.full_name == "debug" && harmless && server.live.debug_in_scripts.load(Relaxed)
         };
-        if spec.has(Flags::NOSCRIPT) && !debug() {
+        // WAITAOF has Redis 7.2's flags in the table, but later servers let scripts call it.
+        if spec.has(Flags::NOSCRIPT) && spec.id != CommandId::Waitaof && !debug() {
             return Err(CommandError::new(
                 "ERR This Redis command is not allowed from script",
             ));

@@ -33,6 +33,9 @@ const GROUP_MISSING: CommandError = CommandError::new("ERR Missing GROUP option 
 const LAST_IN_GROUP: CommandError = CommandError::new(
     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
 );
+const LAST_ENTRY_IN_GROUP: CommandError = CommandError::new(
+    "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty result set.",
+);
 const NEW_WITHOUT_GROUP: CommandError = CommandError::new(
     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
 );
@@ -57,7 +60,7 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    fn read(args: Args<'a>, grouped: bool, script: bool) -> Result<Self, CommandError> {
+    fn read(args: Args<'a>, grouped: bool) -> Result<Self, CommandError> {
         let mut cur = Cursor::new(args);
         let (mut block, mut count, mut group, mut no_ack) = (None, usize::MAX, None, false);
         let mut claim = None;
@@ -67,12 +70,6 @@ impl<'a> Request<'a> {
             }
             let more = cur.left() - 1;
             if more >= 1 && cur.keyword("block") {
-                if script {
-                    return Err(CommandError::text(format!(
-                        "ERR {} command is not allowed with BLOCK option from scripts",
-                        String::from_utf8_lossy(args[0])
-                    )));
-                }
                 let at = args.len() - cur.left();
                 block = Some((timeout_ms(cur.next()?)?, at));
             } else if more >= 1 && cur.keyword("count") {
@@ -139,6 +136,8 @@ impl<'a> Request<'a> {
             starts.push(match (*arg, self.group) {
                 (b"$", None) => stream.map_or(0, |s| s.header.last),
                 (b"$", Some(_)) => return Err(LAST_IN_GROUP),
+                (b"+", None) => stream.map_or(0, |s| s.header.last.saturating_sub(1)),
+                (b"+", Some(_)) => return Err(LAST_ENTRY_IN_GROUP),
                 (b">", None) => return Err(NEW_WITHOUT_GROUP),
                 (b">", Some(_)) => NEW,
                 (arg, _) => id::exact(arg, 0)?,
@@ -164,7 +163,7 @@ impl<'a> Request<'a> {
 
 /// The group and the minimum idle time, if the request is an XREADGROUP with CLAIM.
 pub fn claim_of(args: Args<'_>) -> Option<(&[u8], u64)> {
-    let request = Request::read(args, true, false).ok()?;
+    let request = Request::read(args, true).ok()?;
     Some((request.group?.0, request.claim?))
 }
 
@@ -175,7 +174,7 @@ pub fn read(
     out: &mut ReplyBuffer,
     grouped: bool,
 ) -> Result<(), CommandError> {
-    let request = Request::read(args, grouped, ctx.script)?;
+    let request = Request::read(args, grouped)?;
     let starts = request.starts(ctx)?;
     let from = out.len();
     let streams = out.deferred();
