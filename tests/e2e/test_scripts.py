@@ -14,7 +14,7 @@ import subprocess
 
 import pytest
 
-from harness import REPOSITORY
+from harness import REPOSITORY, peer_binary
 from leftovers import no_leftovers
 
 TESTS = REPOSITORY / "tests"
@@ -148,6 +148,17 @@ def check_requirements(name, args):
 def test(command, run):
     check_requirements(command[0].name, command[1:])
     run(*command)
+
+
+@pytest.mark.differential
+@pytest.mark.step(name="differential")
+@pytest.mark.alone
+@pytest.mark.long
+@pytest.mark.timeout(15 * 60)
+@pytest.mark.parametrize("peer", ["redis-8.8", "valkey-9.1"])
+def test_differential_with_a_later_server(peer, run):
+    path, *args = shlex.split(f"{DIFFERENTIAL} 15000 --seconds 90")
+    run(TESTS / path, *args, "--redis-server", peer_binary(peer))
 
 
 @pytest.mark.chaos

@@ -2,9 +2,29 @@
 //!
 //! Invariant: no reply depends on timing. Minimum idle times are 0 or longer than any run.
 
-use super::{Addition, REDIS, VALKEY};
+use super::{Addition, BOTH, REDIS, VALKEY};
 
 pub const ADDITIONS: &[Addition] = &[
+    // Redis differs if a stream's last entry was deleted.
+    Addition {
+        peers: VALKEY,
+        home: "g",
+        furnish: &[],
+        shapes: &[
+            "XREAD [COUNT u] [BLOCK 10] STREAMS k k + (+|0|$)",
+            "@ ~ XREAD BLOCK 600000 STREAMS k + ; > XADD k 12-* f v",
+        ],
+    },
+    Addition {
+        peers: BOTH,
+        home: "g",
+        furnish: &[],
+        shapes: &[
+            "XREADGROUP GROUP g c STREAMS k +",
+            "EVAL return(redis.pcall(unpack(ARGV))) 0 XREAD BLOCK 0 STREAMS k (0|$)",
+            "EVAL return(redis.pcall(unpack(ARGV))) 0 XREADGROUP GROUP g c BLOCK 0 STREAMS k >",
+        ],
+    },
     Addition {
         peers: REDIS,
         home: "g",
