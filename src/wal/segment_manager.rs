@@ -88,7 +88,8 @@ impl SegmentManager {
             doomed,
             error: None,
             taken: Instant::now(),
-            lasted: Duration::ZERO,
+            // At full speed, the first segment would delay the syncs of the first election.
+            lasted: Duration::MAX,
             awaited: false,
             closing: false,
         };
