@@ -97,6 +97,11 @@ pub(super) struct Start {
     /// --set redirect=true (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = parse_setting)]
     settings: Vec<(String, String)>,
+    /// Overrides like those of --set, separated by spaces. A console passes the variable on to the
+    /// services that it starts
+    #[arg(long, value_name = "KEY=VALUE", env = "PONTOON_NODE_SETTINGS")]
+    #[arg(value_parser = parse_setting, value_delimiter = ' ', hide_env_values = true)]
+    node_settings: Vec<(String, String)>,
     /// Also run a console (web UI and REST API) at https://localhost:PORT, for this cluster and any
     /// that it creates; 0 turns it off [default: the saved value, or none]
     #[arg(long, value_name = "PORT")]
@@ -314,7 +319,7 @@ impl Start {
             given: endpoint.cert().cloned(),
             bind: self.bind,
             unrestricted: self.unrestricted,
-            settings: self.settings.clone(),
+            settings: [&self.node_settings[..], &self.settings].concat(),
             console: self.console,
             program: self.program.clone(),
             name: self.name.clone(),

@@ -14,7 +14,6 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 
-use pontoon_common::limits;
 use pontoon_config as config;
 use pontoon_term::{ExitStatus, Output, print};
 

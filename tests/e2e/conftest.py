@@ -6,8 +6,9 @@ import os
 
 import pytest
 
-from harness import Cluster, Console, Peer
+from harness import Cluster, Console, Peer, pontoon
 from leftovers import no_leftovers
+from ports import STEADY
 
 pytest_plugins = ["lanes"]
 
@@ -33,6 +34,11 @@ def pytest_collection_modifyitems(config, items):
 def pytest_runtest_setup(item):
     if item.get_closest_marker("root") and os.geteuid() != 0:
         pytest.skip("needs root")
+
+    # Tests that overlap can stall each other's nodes for longer than the default lease.
+    os.environ.pop("PONTOON_NODE_SETTINGS", None)
+    if not item.get_closest_marker("alone"):
+        os.environ["PONTOON_NODE_SETTINGS"] = " ".join(STEADY)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -93,6 +99,15 @@ def new_cluster(launch):
 def new_console(launch):
     """new_console("--webhook", url) returns a running Console."""
     return lambda *flags, **where: launch(Console, flags, **where)
+
+
+@pytest.fixture
+def backup(tmp_path):
+    """Runs `pontoon backup VERB` on an archive in the test's directory."""
+    key = tmp_path / "master.key"
+    pontoon("backup", "key", "--out", key)
+    place = ["--store", tmp_path / "archive", "--master-key", key]
+    return lambda verb, *args, **options: pontoon("backup", verb, *place, *args, **options)
 
 
 @pytest.fixture
