@@ -4,6 +4,8 @@
 //! Backup files are authenticated and applied as they arrive. The directory is marked as a node's
 //! only as the last step, after each file has been checked against its manifest.
 
+mod capacity;
+
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -13,9 +15,22 @@ use pontoon_backup::manifest::{Kind, Manifest};
 use pontoon_backup::rules::{Installed, Replacement};
 use pontoon_backup::{Error, Repository, format, time_of};
 use pontoon_common::time::stamp;
-use pontoon_raft::force_recover::{bootstrap_with_rules, shift_after};
+use pontoon_raft::force_recover::{bootstrap_checked, shift_after};
 use pontoon_raft::types::{Member, NodeId};
 use pontoon_wal::{Entry, Id};
+
+pub use capacity::Capacity;
+
+/// The node that a restore creates: the only voter of a new cluster.
+#[derive(Clone)]
+pub struct NewNode {
+    pub id: NodeId,
+    pub member: Member,
+    pub cluster: String,
+    pub rules: Replacement,
+    /// Data that does not fit is refused. `None` accepts any size.
+    pub capacity: Option<Capacity>,
+}
 
 /// How far a restore goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,9 +108,26 @@ pub async fn restore_with(
     vault: &Repository,
     target: (Target, bool),
     data_dir: &Path,
-    node: (NodeId, Member),
+    (id, member): (NodeId, Member),
     cluster: &str,
     rules: &Replacement,
+) -> Result<(Restored, Installed), Error> {
+    let node = NewNode {
+        id,
+        member,
+        cluster: cluster.into(),
+        rules: rules.clone(),
+        capacity: None,
+    };
+    restore_node(vault, target, data_dir, &node).await
+}
+
+/// Like [`restore_with`], but also fails if the data does not fit into the node.
+pub async fn restore_node(
+    vault: &Repository,
+    target: (Target, bool),
+    data_dir: &Path,
+    node: &NewNode,
 ) -> Result<(Restored, Installed), Error> {
     if let Target::Time(ms) = target.0 {
         pontoon_backup::check_restore_time(ms).map_err(Error::Reach)?;
@@ -103,8 +135,7 @@ pub async fn restore_with(
     let mut chain = vault.chain(0).await?;
     let mut attempts = 1;
     loop {
-        let new = (node.clone(), cluster, rules);
-        match attempt(vault, &chain, target, data_dir, new).await {
+        match attempt(vault, &chain, target, data_dir, node.clone()).await {
             Err(error) => chain = vault.after_pruning(error, 0, &mut attempts).await?,
             done => return done,
         }
@@ -118,7 +149,7 @@ async fn attempt(
     chain: &[Manifest],
     (target, shift_expiry): (Target, bool),
     data_dir: &Path,
-    (node, cluster, rules): ((NodeId, Member), &str, &Replacement),
+    node: NewNode,
 ) -> Result<(Restored, Installed), Error> {
     let base = newest_base(chain, target)?;
     let logs = logs_after(chain, base.part.last.index).filter(|m| target.has_all_of(m));
@@ -139,15 +170,19 @@ async fn attempt(
         index: base.part.last.index,
     };
     let (out, entries) = sync_channel::<Batch>(1);
-    let (dir, cluster, rules) = (data_dir.to_path_buf(), cluster.to_string(), rules.clone());
+    let dir = data_dir.to_path_buf();
     let making = tokio::task::spawn_blocking(move || {
-        bootstrap_with_rules(
+        bootstrap_checked(
             &dir,
             (&unpacked, at),
             entries.into_iter().flatten(),
-            node,
-            &cluster,
-            &rules,
+            (node.id, node.member),
+            &node.cluster,
+            &node.rules,
+            &|data, installed| match node.capacity {
+                Some(capacity) => capacity.check(data, installed),
+                None => Ok(()),
+            },
         )
     });
     let full_backup = Restored {

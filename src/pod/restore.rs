@@ -21,7 +21,7 @@ use pontoon_gateway::loading_responder::{LoadingResponder, PROGRESS};
 use pontoon_kube::launch::{Restore, Restored, Target, path};
 use pontoon_net::allowlist::Allow;
 use pontoon_net::tls::files::Pair;
-use pontoon_node::restore::{self, restore_with};
+use pontoon_node::restore::{self, Capacity, NewNode, restore_node};
 use pontoon_raft::force_recover::Survivor;
 use pontoon_raft::types::Member;
 
@@ -65,7 +65,9 @@ pub async fn prepare(
     let progress = Progress::new(format!("starting the {what}"));
     let work = async {
         match preparation {
-            Preparation::Restore(restore) => from_backup(pod, restore, rules, &progress).await,
+            Preparation::Restore(restore) => {
+                from_backup(pod, restore, rules, Capacity::of(config), &progress).await
+            }
             _ => {
                 let (config, from) = (config.clone(), old_cluster.to_string());
                 *progress.lock() = "reading the surviving volume".into();
@@ -127,6 +129,7 @@ async fn from_backup(
     pod: &Pod,
     restore: &Restore,
     mut rules: Replacement,
+    capacity: Capacity,
     progress: &Progress,
 ) -> anyhow::Result<(Restored, Installed)> {
     rules.new_password = true;
@@ -144,7 +147,7 @@ async fn from_backup(
                 }
             };
             tokio::select! {
-                done = build(pod, &repository, restore, &rules, &staging) => done,
+                done = build(pod, &repository, restore, &rules, capacity, &staging) => done,
                 never = follow => never,
             }
         };
@@ -172,6 +175,7 @@ async fn build(
     repository: &Repository,
     restore: &Restore,
     rules: &Replacement,
+    capacity: Capacity,
     staging: &Path,
 ) -> Result<(Restored, Installed), Error> {
     match tokio::fs::remove_dir_all(staging).await {
@@ -193,9 +197,16 @@ async fn build(
         announced: names.client_addr(id),
         data: true,
     };
-    let (target, cluster) = ((target, restore.shift_expiry), &pod.launch.cluster);
-    let (done, installed) =
-        restore_with(repository, target, staging, (id, member), cluster, rules).await?;
+    let node = NewNode {
+        id,
+        member,
+        cluster: pod.launch.cluster.clone(),
+        rules: rules.clone(),
+        capacity: Some(capacity),
+    };
+
+    let target = (target, restore.shift_expiry);
+    let (done, installed) = restore_node(repository, target, staging, &node).await?;
     let restored = Restored {
         index: done.index,
         time_ms: done.time_ms,
@@ -218,7 +229,23 @@ fn recover(
         owner == from || owner == cluster,
         "the volume belongs to cluster {owner}, not to cluster {from}"
     );
-    let survivor = Survivor::open(dir, config.node_id, config.log_segment_bytes.try_into()?)?;
+
+    let mut survivor = Survivor::open(dir, config.node_id, config.log_segment_bytes.try_into()?)?;
+    // The log of a copied volume has the addresses of the original's namespace.
+    if let Some(own) = config
+        .members
+        .iter()
+        .find(|m| m.id == config.node_id)
+        .cloned()
+    {
+        pontoon_raft::force_recover::relocate(
+            &mut survivor,
+            own.peer_addr,
+            own.client_addr,
+            own.announced,
+        );
+    }
+
     let (_, installed) =
         survivor.recover_with(dir, cluster, config.databases.try_into()?, rules)?;
     let restored = Restored {

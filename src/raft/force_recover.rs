@@ -21,6 +21,7 @@ use anyhow::{Context, bail, ensure};
 use openraft::EntryPayload;
 
 use pontoon_common::data_dir::{CLUSTER, claim, mark};
+use pontoon_engine::EngineState;
 use pontoon_keyspace::mutation;
 use pontoon_keyspace::rules::{Installed, Replacement, Rules};
 use pontoon_store::{self as store, Store};
@@ -30,6 +31,11 @@ use self::replay::replay;
 use super::codec;
 use super::types::{Entry, LogId, Member, Membership, NodeId, Payload, StoredMembership, Vote};
 use crate::limits;
+
+/// Inspects restored data before it becomes a node's. It may refuse the data, or add a note.
+pub type DataCheck<'a> = &'a dyn Fn(&EngineState, &mut Installed) -> anyhow::Result<()>;
+
+const ACCEPT_ANY: DataCheck<'static> = &|_, _| Ok(());
 
 /// A stopped node's disk, held by this process.
 pub struct Survivor {
@@ -156,7 +162,8 @@ impl Survivor {
             }
         } else {
             let opened = (store, position.clone());
-            let (last, installed) = replay(data_dir, opened, databases, unapplied(), rules)?;
+            let (last, installed) =
+                replay(data_dir, opened, databases, unapplied(), rules, ACCEPT_ANY)?;
             self.log.purge(last)?;
             installed
         };
@@ -195,6 +202,20 @@ impl Survivor {
         let last = stand_alone(&self.log, self.last, self.term, self.id, own)?;
         self.log.close();
         Ok(last)
+    }
+}
+
+/// Gives the survivor other addresses in the new cluster, as a copy of its disk needs.
+pub fn relocate(
+    survivor: &mut Survivor,
+    peer_addr: String,
+    client_addr: String,
+    announced: String,
+) {
+    if let Some(own) = &mut survivor.own {
+        own.peer_addr = peer_addr;
+        own.client_addr = client_addr;
+        own.announced = announced;
     }
 }
 
@@ -313,11 +334,24 @@ pub fn bootstrap_single_node(
 /// The same, with other rules than those in the backup.
 pub fn bootstrap_with_rules(
     data_dir: &Path,
+    base: (&Path, wal::Id),
+    entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
+    node: (NodeId, Member),
+    cluster: &str,
+    rules: &Replacement,
+) -> anyhow::Result<(wal::Id, Installed)> {
+    bootstrap_checked(data_dir, base, entries, node, cluster, rules, ACCEPT_ANY)
+}
+
+/// Like [`bootstrap_with_rules`], but fails if `check` refuses the data.
+pub fn bootstrap_checked(
+    data_dir: &Path,
     (base, at): (&Path, wal::Id),
     entries: impl Iterator<Item = anyhow::Result<wal::Entry>>,
     (id, own): (NodeId, Member),
     cluster: &str,
     rules: &Replacement,
+    check: DataCheck<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
     /// The part of a store's position that says how many databases its node had.
     #[derive(serde::Deserialize)]
@@ -355,7 +389,8 @@ pub fn bootstrap_with_rules(
         last = entry.id;
         decode(entry)
     });
-    let (last, installed) = replay(data_dir, (store, Some(position)), databases, entries, rules)?;
+    let opened = (store, Some(position));
+    let (last, installed) = replay(data_dir, opened, databases, entries, rules, check)?;
     let log = Log::open(data_dir.join("log"), wal::Options::default())?;
     log.purge(last)?;
     let end = stand_alone(&log, last, last.term, id, own)?;

@@ -21,6 +21,7 @@ use pontoon_keyspace::{Effects, Keyspace};
 use pontoon_store::{Position, Store};
 use pontoon_wal as wal;
 
+use super::DataCheck;
 use crate::state_machine::StateMachine;
 use crate::types::Entry;
 
@@ -35,6 +36,7 @@ pub(super) fn replay(
     databases: u32,
     entries: impl Iterator<Item = anyhow::Result<Entry>>,
     rules: &Replacement,
+    check: DataCheck<'_>,
 ) -> anyhow::Result<(wal::Id, Installed)> {
     let store = Arc::new(store);
     let empty = Keyspace::new(databases, Seed::default());
@@ -65,7 +67,9 @@ pub(super) fn replay(
     let position = store.flush_blocking()?.context("the node has no data")?;
     let mut core = engine.lock();
     let mut effects = Effects::default();
-    let installed = rules.install(&mut core.ks, &mut effects, last)?;
+    let mut installed = rules.install(&mut core.ks, &mut effects, last)?;
+    check(&core, &mut installed)?;
+
     let position = Position {
         term: last.term,
         index: last.index,

@@ -1,0 +1,147 @@
+//! Decides whether restored data fits into the node that will serve it.
+//!
+//! A node admits a write while it is below `maxmemory`, so a full cache ends up somewhat above it,
+//! and a backup does not record the limit of its source.
+//!
+//! Invariant: data above `maxmemory` is either refused or accepted with a note.
+
+use anyhow::bail;
+
+use pontoon_backup::rules::Installed;
+use pontoon_config as config;
+use pontoon_engine::EngineState;
+use pontoon_keyspace::Keys;
+
+const MIB: u64 = 1 << 20;
+/// How far a transaction or an unfinished eviction may take a full cache above its limit.
+const OVERSHOOT_PERCENT: u64 = 3;
+/// How far one large key may do so in addition.
+const LARGE_KEY_PERCENT_MAX: u64 = 25;
+
+/// The size of the node that a restore creates.
+#[derive(Debug, Clone, Copy)]
+pub struct Capacity {
+    /// The node's memory.
+    pub memory_mib: u64,
+    /// The share of that memory that data may use.
+    pub maxmemory_percent: u64,
+    /// The memory of the node that was backed up, if the caller knows it.
+    pub source_memory_mib: Option<u64>,
+}
+
+impl Capacity {
+    /// The size of a node with this configuration.
+    pub fn of(node: &config::Node) -> Capacity {
+        Capacity {
+            memory_mib: node.memory_mib,
+            maxmemory_percent: node.maxmemory_percent,
+            source_memory_mib: None,
+        }
+    }
+
+    /// Refuses data that the node would have to evict.
+    pub(super) fn check(self, data: &EngineState, installed: &mut Installed) -> anyhow::Result<()> {
+        let keyspace = &data.ks;
+        let used = data.memory();
+        let setting = installed.rules.settings.get(&b"maxmemory"[..]);
+        let setting = setting.and_then(|value| str::from_utf8(value).ok()?.parse().ok());
+        let limit = self.limit(setting);
+        if used <= limit {
+            return Ok(());
+        }
+
+        // Earlier releases counted less for some types, and a node evicts nothing for that.
+        let newly_counted = keyspace.bytes().saturating_sub(keyspace.classic_bytes());
+        let keys = (0..keyspace.databases()).flat_map(|db| keyspace.keys(db));
+        let largest_key = keys.map(|key| key.bytes()).max().unwrap_or(0);
+        if used <= self.accepted(limit, largest_key, newly_counted) {
+            installed.notes.push(format!(
+                "the cache is full: its data exceeds maxmemory by {} KiB",
+                (used - limit).div_ceil(1024)
+            ));
+            return Ok(());
+        }
+
+        let used_mib = used.div_ceil(MIB);
+        let limit_mib = limit / MIB;
+        if setting == Some(limit) {
+            bail!(
+                "the backup holds {used_mib} MiB of data, but the maxmemory setting allows only \
+                 {limit_mib} MiB; raise that setting first"
+            );
+        }
+        bail!(
+            "the backup holds {used_mib} MiB of data, but a node with {} MiB of memory allows only \
+             {limit_mib} MiB; choose a plan or size with at least {} MiB of memory",
+            self.memory_mib,
+            used_mib * 100 / self.maxmemory_percent + 1
+        )
+    }
+
+    fn is_smaller_than_source(self) -> Option<bool> {
+        self.source_memory_mib
+            .map(|source| self.memory_mib < source)
+    }
+
+    /// The bytes that the data may use. `setting` is from `CONFIG SET maxmemory`; 0 is unlimited.
+    fn limit(self, setting: Option<u64>) -> u64 {
+        let default = config::maxmemory(self.memory_mib, self.maxmemory_percent);
+        let configured = match setting {
+            None => default,
+            Some(0) => u64::MAX,
+            Some(bytes) => bytes,
+        };
+
+        match self.is_smaller_than_source() {
+            // The setting was chosen for a larger node.
+            Some(true) => configured.min(default),
+            _ => configured,
+        }
+    }
+
+    /// The most bytes that are taken for a full cache of this size.
+    fn accepted(self, limit: u64, largest_key: u64, newly_counted: u64) -> u64 {
+        let percent = limit / 100;
+        let last_write = largest_key.min(percent * LARGE_KEY_PERCENT_MAX);
+        let full = limit + newly_counted + percent * OVERSHOOT_PERCENT + last_write;
+
+        match self.is_smaller_than_source() {
+            Some(true) => limit,
+            Some(false) => full.max(self.memory_mib * MIB),
+            None => full,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn capacity(source_memory_mib: Option<u64>) -> Capacity {
+        Capacity {
+            memory_mib: 200,
+            maxmemory_percent: 50,
+            source_memory_mib,
+        }
+    }
+
+    #[test]
+    fn only_a_cache_that_may_be_of_this_size_can_exceed_the_limit() {
+        let accepted_mib =
+            |source, key_mib: u64| capacity(source).accepted(100 * MIB, key_mib * MIB, 0) / MIB;
+
+        assert_eq!(accepted_mib(Some(400), 10), 100);
+        assert_eq!(accepted_mib(Some(200), 0), 200);
+        assert_eq!(accepted_mib(None, 0), 103);
+        assert_eq!(accepted_mib(None, 10), 113);
+        assert_eq!(accepted_mib(None, 500), 128);
+    }
+
+    #[test]
+    fn the_maxmemory_setting_does_not_enlarge_a_smaller_plan() {
+        assert_eq!(capacity(None).limit(None), 100 * MIB);
+        assert_eq!(capacity(None).limit(Some(0)), u64::MAX);
+        assert_eq!(capacity(Some(400)).limit(Some(0)), 100 * MIB);
+        assert_eq!(capacity(Some(400)).limit(Some(MIB)), MIB);
+    }
+}
