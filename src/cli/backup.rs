@@ -1,34 +1,28 @@
 //! `pontoon backup`: writes a cluster's data and log to an archive, and restores a cluster from it.
 
+mod replaced;
+mod restore;
 pub(super) mod rules;
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Subcommand;
 use object_store::ObjectStoreScheme;
 use serde_json::json;
 
-use pontoon_admin_client::grpc::{self, Client};
+use pontoon_admin_client::grpc::Client;
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Kind, Manifest};
-use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
-use pontoon_backup::{self as backup, Repository};
+use pontoon_backup::{self as backup, Repository, writer};
 use pontoon_common::clock::Clock;
 use pontoon_common::input::{self, Moment, Zone};
 use pontoon_common::secret;
 use pontoon_common::time::stamp;
-use pontoon_control::plan::Plan;
-use pontoon_gateway::loading_responder::PROGRESS;
-use pontoon_net::tls::peer::Credentials;
-use pontoon_node::restore::{Restored, Target};
-use pontoon_proto::Empty;
-use pontoon_raft::types::Member;
-use pontoon_supervisor as supervisor;
 use pontoon_term::table;
 use pontoon_term::{ExitStatus, Output, print};
+
+use crate::cli::admin::TargetArgs;
 
 /// Create, verify and restore encrypted backups
 ///
@@ -78,7 +72,14 @@ enum Action {
     #[command(
         after_help = "Example:\n  pontoon backup archive --dir ./cluster --store ./archive \\\n      --master-key master.key"
     )]
-    Archive(Cluster),
+    Archive {
+        #[command(flatten)]
+        cluster: Cluster,
+        /// Read the disks of the cluster with this id, which a restore in place replaced in --dir
+        #[arg(long, value_name = "ID", requires = "dir")]
+        #[arg(value_parser = pontoon_config::parse_cluster_id)]
+        replaced: Option<String>,
+    },
     /// List the backups in an archive and check that their chain is intact
     #[command(
         after_help = "Example:\n  pontoon backup list --store ./archive --master-key master.key \\\n      --service dev-0123abcd"
@@ -111,64 +112,9 @@ enum Action {
     RestoreConsole(RestoreConsoleArgs),
     /// Restore an archive as a single-node cluster
     ///
-    /// Without --time or --index, everything in the archive is restored. The command prints how to
-    /// start the restored cluster.
-    #[command(
-        group(clap::ArgGroup::new("where").args(["to", "in_place"]).required(true)),
-        after_help = "Example:\n  pontoon backup restore --store ./archive --master-key master.key \\\n      --service dev-0123abcd --to ./restored --port 6400 --index 12345"
-    )]
-    Restore {
-        #[command(flatten)]
-        place: ArchiveArgs,
-        #[command(flatten)]
-        of: Of,
-        /// Directory for the new cluster
-        #[arg(long, value_name = "DIR", requires = "port")]
-        to: Option<PathBuf>,
-        /// Replace the data and nodes of the stopped cluster in this directory. Its URI, CA, users,
-        /// allow-list and settings are kept
-        #[arg(long, value_name = "DIR", conflicts_with_all = ["to", "port", "plan", "memory", "bind", "service_host", "engines", "name"])]
-        in_place: Option<PathBuf>,
-        /// Port of the new service endpoint
-        #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-        port: Option<u16>,
-        /// Plan of the new cluster; it must be a single-node plan
-        #[arg(long, value_enum, default_value_t = Plan::Hobbyist)]
-        plan: Plan,
-        /// Memory of the node, in MiB
-        #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
-        memory: Option<u64>,
-        /// Address on which the gateway listens [default: 127.0.0.1]
-        #[arg(long, value_name = "ADDR")]
-        bind: Option<IpAddr>,
-        /// Host name in the service URI, for remote clients [default: localhost, or --bind]
-        #[arg(long, value_name = "HOST", value_parser = supervisor::parse_host)]
-        service_host: Option<String>,
-        /// File that lists the Docker hosts for the nodes [default: run them as local processes]
-        #[arg(long, value_name = "FILE")]
-        engines: Option<PathBuf>,
-        /// Domain name to include in the certificates [default: none]
-        #[arg(long, value_name = "NAME")]
-        name: Option<String>,
-        /// Restore up to this log index
-        #[arg(long, value_name = "N", conflicts_with = "time")]
-        index: Option<u64>,
-        /// Restore up to this time by the primary's clock, such as "10m ago" or "2026-11-25 14:03";
-        /// UTC unless a zone follows
-        #[arg(long, value_name = "TIME")]
-        time: Option<String>,
-        /// Give keys the TTL that they had at the restore point, instead of their original expiry
-        /// time
-        #[arg(long)]
-        shift_expiry: bool,
-        /// Start with the users, allow-list and settings in this file, the rules.json of a service
-        /// [default: the cluster's current ones with --in-place, the backup's with --to]
-        #[arg(long, value_name = "FILE")]
-        rules: Option<PathBuf>,
-        /// Let the default user log in only with the new cluster's own password
-        #[arg(long, conflicts_with = "in_place")]
-        new_password: bool,
-    },
+    /// Without --time, --index or --full-backup, everything in the archive is restored. The command
+    /// prints how to start the restored cluster.
+    Restore(restore::RestoreArgs),
     /// Alias for `create`
     #[command(after_help = CREATE_EXAMPLE)]
     Take(Cluster),
@@ -181,9 +127,11 @@ enum Action {
 }
 
 const CREATE_EXAMPLE: &str = "\
-Example:
+Examples:
   pontoon backup create --dir ./cluster --store ./archive \\
-      --master-key master.key";
+      --master-key master.key
+  pontoon backup create --addr db1:7379 --cluster-id c-1 --ca ca.pem \\
+      --cert admin.pem --key admin.key --store ./archive --master-key master.key";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  pontoon backup keygen --out master.key")]
@@ -252,12 +200,22 @@ struct Of {
 }
 
 #[derive(Debug, clap::Args)]
+#[command(
+    group(clap::ArgGroup::new("nodes").args(["dir", "addr"]).required(true).multiple(true)),
+    // A variable such as PONTOON_CLUSTER_ID must not make a backup with --dir fail.
+    mut_arg("dir", |dir| dir
+        .conflicts_with(clap::builder::Resettable::Reset)
+        .help("Cluster directory; takes precedence over --addr"))
+)]
 struct Cluster {
     #[command(flatten)]
     place: ArchiveArgs,
-    /// Cluster directory
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// Make this directory the archive's writer, after the cluster has moved to another disk or
+    /// machine
+    #[arg(long, requires = "dir")]
+    take_over: bool,
 }
 
 /// Where archives are: a folder, or the URL of an object store. One that was typed wrong is not taken for a folder.
@@ -289,13 +247,6 @@ fn parse_time(text: &str) -> anyhow::Result<Moment> {
     }
     Ok(moment)
 }
-
-/// How long a node may take to accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often it is noted how far a restore has come.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A running primary logs the time twice a second, so a longer gap means that the log is missing.
-const RESTORE_GAP_MAX_MS: u64 = 2000;
 
 /// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
@@ -355,7 +306,13 @@ async fn act(action: Action) -> anyhow::Result<()> {
             let made = backup::base(&vault, clients.swap_remove(0)).await?;
             cluster.place.tell(&vault, std::slice::from_ref(&made));
         }
-        Action::Archive(cluster) => {
+        Action::Archive {
+            cluster,
+            replaced: Some(id),
+        } => {
+            replaced::archive(&cluster, &id).await?;
+        }
+        Action::Archive { cluster, .. } => {
             let (vault, clients) = cluster.open().await?;
             let made = backup::archive(&vault, &clients).await?;
             cluster.place.tell(&vault, made.as_slice());
@@ -423,223 +380,15 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 || json!({"removed": gone}),
             );
         }
-        Action::Restore {
-            place,
-            of,
-            to,
-            in_place,
-            port,
-            plan,
-            memory,
-            bind,
-            service_host,
-            engines,
-            name,
-            index,
-            time,
-            shift_expiry,
-            rules,
-            new_password,
-        } => {
-            ensure!(
-                plan.nodes() == 1,
-                "cannot restore with --plan {}: a restored cluster has one node, so use hobbyist \
-                 or startup",
-                plan.name()
-            );
-            let target = match (index, time.as_deref().map(parse_time).transpose()?) {
-                (Some(index), _) => Target::Index(index),
-                (_, Some(time)) if !time.is_now => {
-                    Target::Time(backup::check_restore_time(time.ms).map_err(|e| anyhow!(e))?)
-                }
-                _ => Target::Newest,
-            };
-            let target = (target, shift_expiry);
-            let given = rules.as_deref().map(rules::given).transpose()?;
-            let vault = place.vault(of.service, false).await?;
-            vault.chain(of.seen).await?;
-            let ((done, installed), to) = match (to, in_place, port) {
-                (Some(to), None, Some(port)) => {
-                    let wanted = supervisor::SpecOverrides {
-                        plan: Some(plan),
-                        port: Some(port),
-                        memory_mib: memory,
-                        bind,
-                        service_host,
-                        engines,
-                        name: name.unwrap_or_default(),
-                        ..supervisor::SpecOverrides::default()
-                    };
-                    let rules = Replacement {
-                        new_password,
-                        ..replacement(&vault, given)
-                    };
-                    (into_folder(&vault, target, &to, &wanted, &rules).await?, to)
-                }
-                (None, Some(dir), None) => (in_the_place(&vault, target, &dir, given).await?, dir),
-                _ => bail!("pass --to DIR and --port PORT, or --in-place DIR"),
-            };
-            let at = stamp(done.time_ms);
-            if let (Target::Time(wanted), _) = target
-                && wanted.saturating_sub(done.time_ms) > RESTORE_GAP_MAX_MS
-            {
-                eprintln!(
-                    "warning: the archive has nothing between {at} and the requested time {}, so \
-                     any writes in between were not restored",
-                    stamp(wanted)
-                );
-            }
-            let report = Report::of(&installed);
-            print(
-                place.output,
-                || {
-                    let shifted = done.shifted_ms.map_or(String::new(), |ms| {
-                        format!("; expiry times shifted by {} s", ms / 1000)
-                    });
-                    format!(
-                        "restored to log index {} ({at}) from the full backup at index \
-                         {}{shifted}; start the cluster with: pontoon cluster start --dir {}\n\
-                         the cluster has one node and a new cluster id; take a new full backup\n\
-                         {}",
-                        done.index,
-                        done.base,
-                        to.display(),
-                        report.text("the backup")
-                    )
-                },
-                || json!({"index": done.index, "term": done.term, "time_ms": done.time_ms, "base": done.base, "shifted_ms": done.shifted_ms, "dir": to, "rules": report}),
-            );
-        }
+        Action::Restore(args) => restore::run(args).await?,
     }
     Ok(())
-}
-
-fn replacement(vault: &Repository, current: Option<SavedRules>) -> Replacement {
-    current.map_or_else(Replacement::default, |saved| {
-        saved.replacement(vault.service())
-    })
-}
-
-async fn into_folder(
-    vault: &Repository,
-    target: (Target, bool),
-    to: &Path,
-    wanted: &supervisor::SpecOverrides,
-    rules: &Replacement,
-) -> anyhow::Result<(Restored, Installed)> {
-    ensure!(
-        // A try that failed left its lock.
-        !to.exists() || std::fs::read_dir(to)?.all(|e| e.is_ok_and(|e| e.file_name() == "lock")),
-        "{} is not empty; choose a new directory",
-        to.display()
-    );
-    let mut folder = supervisor::ClusterDir::open(to, wanted)?;
-    let node = folder
-        .spec
-        .nodes
-        .first()
-        .context("the cluster directory lists no node")?;
-    let client = folder.spec.client_addr(node);
-    let own = Member {
-        peer_addr: folder.spec.peer_addr(node),
-        announced: folder.spec.announced(node),
-        client_addr: client,
-        data: true,
-    };
-    let id = node.id;
-    let data = folder.node_dir(id).join("data");
-    let cluster = folder.spec.cluster_id.clone();
-    // Before it is: what is left of one that was broken off is a node whose disk is gone, and no new cluster that begins empty.
-    folder.set_formed(&[id])?;
-    eprintln!("backup: reading the archive");
-    let restore =
-        pontoon_node::restore::restore_with(vault, target, &data, (id, own), &cluster, rules);
-    match noted(vault, to, restore).await {
-        Ok((done, installed)) => {
-            rules::save(
-                to,
-                &SavedRules::installed(&cluster, done.term, done.index, &installed),
-            );
-            Ok((done, installed))
-        }
-        Err(error) => {
-            // It was empty before, and half a node is none.
-            drop(folder);
-            discard(to);
-            Err(error.into())
-        }
-    }
 }
 
 /// Removes what came of a restore that failed. Why that was is what is to be said, also where something stays, such as a mount point.
 fn discard(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
         eprintln!("backup: cannot remove {}: {error}", dir.display());
-    }
-}
-
-/// Notes in the folder now and then how far a restore has come: whoever stands in for the service tells its clients, and the console
-/// whoever waits for a fork.
-async fn noted<T>(vault: &Repository, dir: &Path, restore: impl Future<Output = T>) -> T {
-    let file = dir.join(PROGRESS);
-    tokio::pin!(restore);
-    let done = loop {
-        if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut restore).await {
-            break done;
-        }
-        // Nothing depends on it.
-        let _ = std::fs::write(&file, vault.progress());
-    };
-    let _ = std::fs::remove_file(&file);
-    done
-}
-
-/// What a stopped cluster holds is replaced; until the last step it is what it was.
-async fn in_the_place(
-    vault: &Repository,
-    target: (Target, bool),
-    dir: &Path,
-    given: Option<SavedRules>,
-) -> anyhow::Result<(Restored, Installed)> {
-    let mut folder = supervisor::hold(dir)?;
-    let current = match given {
-        None => rules::current(&folder).await,
-        given => given,
-    };
-    let rules = replacement(vault, current);
-    let node = folder.beside()?;
-    let own = Member {
-        peer_addr: folder.spec.peer_addr(&node),
-        announced: folder.spec.announced(&node),
-        client_addr: folder.spec.client_addr(&node),
-        data: true,
-    };
-    let data = folder.node_dir(node.id).join("data");
-    // What an attempt that was killed left there.
-    match std::fs::remove_dir_all(&data) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            return Err(e).with_context(|| data.display().to_string());
-        }
-        _ => {}
-    }
-    let cluster = supervisor::new_cluster_id();
-    eprintln!("backup: reading the archive");
-    let restore =
-        pontoon_node::restore::restore_with(vault, target, &data, (node.id, own), &cluster, &rules);
-    let done = noted(vault, dir, restore).await;
-    match done {
-        Ok((done, installed)) => {
-            folder.become_restored(node, &cluster)?;
-            rules::save(
-                dir,
-                &SavedRules::installed(&cluster, done.term, done.index, &installed),
-            );
-            Ok((done, installed))
-        }
-        Err(error) => {
-            discard(&folder.node_dir(node.id));
-            Err(error.into())
-        }
     }
 }
 
@@ -729,45 +478,37 @@ impl ArchiveArgs {
 impl Cluster {
     /// The archive, and the nodes to fill it from, at least one: standbys that answer first.
     async fn open(&self) -> anyhow::Result<(Repository, Vec<Client>)> {
-        let spec = supervisor::read_spec(&self.dir)?
-            .with_context(|| format!("no cluster found in {}", self.dir.display()))?;
-        let credentials = Credentials::open(&spec.cluster_id, supervisor::credentials(&self.dir))?;
-        let mut found: Vec<Client> = Vec::new();
-        let mut reasons = Vec::new();
-        for node in &spec.nodes {
-            let addr = spec.peer_addr(node);
-            let asked = async {
-                let mut client =
-                    grpc::connect(&credentials, &addr, Some(node.id), CONNECT_TIMEOUT).await?;
-                let status = client
-                    .status(Empty {})
-                    .await
-                    .map_err(|s| anyhow!("{}", s.message()))?;
-                Ok::<_, anyhow::Error>((client, status.into_inner()))
-            };
-            match asked.await {
-                Ok((client, status)) if status.role == "standby" => found.insert(0, client),
-                Ok((client, status)) if status.role == "primary" => found.push(client),
-                Ok((_, status)) => reasons.push(format!("node {} is {}", node.id, status.role)),
-                Err(error) => reasons.push(format!("node {}: {error}", node.id)),
-            }
+        let answers = self.target.clone().open()?.ask_all().await;
+        let with_role = |role| {
+            answers
+                .nodes
+                .values()
+                .filter(move |n| n.status.role == role)
+        };
+        let sources: Vec<_> = with_role("standby").chain(with_role("primary")).collect();
+        let Some(first) = sources.first() else {
+            bail!("no primary or standby is reachable: {}", answers.summary());
+        };
+
+        let cluster_id = first.status.cluster_id.clone();
+        let found = sources.iter().map(|node| node.client.clone()).collect();
+        Ok((self.open_archive(&cluster_id).await?, found))
+    }
+
+    /// Opens an archive for writing. Only a cluster directory can be recognized as its writer.
+    async fn open_archive(&self, cluster_id: &str) -> anyhow::Result<Repository> {
+        let repository = self.place.vault(Some(cluster_id.into()), true).await?;
+        match self.target.dir() {
+            Some(dir) if self.take_over => writer::take_over(&repository, dir).await?,
+            Some(dir) => writer::claim(&repository, dir).await?,
+            None => {}
         }
-        ensure!(
-            !found.is_empty(),
-            "no primary or standby is reachable: {}",
-            reasons.join("; ")
-        );
-        let vault = self.place.vault(Some(spec.cluster_id), true).await?;
-        Ok((vault, found))
+        Ok(repository)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-    use std::pin::pin;
-    use std::task::Poll;
-
     use super::*;
 
     #[test]
@@ -804,39 +545,5 @@ mod tests {
             assert!(error.contains(wrong), "{error}");
         }
         assert!(!dir.path().join("archiv").exists());
-    }
-
-    #[test]
-    fn a_restore_that_was_broken_off_leaves_no_cluster_that_begins_empty() {
-        let top = tempfile::tempdir().unwrap();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .max_blocking_threads(1)
-            .build()
-            .unwrap();
-        let (store, to) = (top.path().join("archive"), top.path().join("to"));
-        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
-        let store = store.display().to_string();
-        let vault = runtime.block_on(Repository::open(&store, &master, "one", true));
-        let vault = vault.unwrap();
-        // What reads the archive waits behind this, so that the restore is under way when it ends.
-        let (end, held) = std::sync::mpsc::channel::<()>();
-        drop(runtime.spawn_blocking(move || held.recv()));
-        let wanted = supervisor::SpecOverrides {
-            plan: Some(Plan::Hobbyist),
-            port: supervisor::free_ports(1).unwrap().pop(),
-            ..supervisor::SpecOverrides::default()
-        };
-        runtime.block_on(async {
-            let target = (Target::Newest, false);
-            let rules = Replacement::default();
-            let mut restore = pin!(into_folder(&vault, target, &to, &wanted, &rules));
-            let polled = poll_fn(|cx| Poll::Ready(restore.as_mut().poll(cx))).await;
-            assert!(polled.is_pending());
-        });
-        drop(end);
-        let folder =
-            supervisor::ClusterDir::open(&to, &supervisor::SpecOverrides::default()).unwrap();
-        assert_eq!(folder.lost("node 1")(), Some("its data is missing"));
     }
 }

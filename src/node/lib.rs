@@ -10,6 +10,7 @@ pub mod limits;
 pub mod preflight;
 pub mod process;
 pub mod restore;
+pub mod stopped;
 pub mod verify;
 
 use std::collections::BTreeSet;
@@ -363,7 +364,8 @@ fn group_options(config: &config::Node, clock: Clock) -> Options {
 }
 
 /// A member that the cluster begins with, as Raft knows it.
-fn member_of(m: &config::Member) -> (u64, Member) {
+/// A configured member as Raft lists it, with its id.
+pub fn member_of(m: &config::Member) -> (u64, Member) {
     let member = Member {
         peer_addr: m.peer_addr.clone(),
         client_addr: m.client_addr.clone(),

@@ -674,6 +674,11 @@ pub async fn sweep(
                 if !all && known && spec.nodes.iter().any(stays) {
                     continue;
                 }
+                let cluster = labels.get(CLUSTER).map_or("", String::as_str);
+                if !all && crate::replaced::needs_volumes(dir, cluster)? {
+                    halt(&docker, &name).await?;
+                    continue;
+                }
                 tracing::info!(
                     name,
                     engine = engine.name,

@@ -385,6 +385,7 @@ impl Supervisor {
         let began = Instant::now();
         let mut renewed = began;
         let mut warned = false;
+        crate::replaced::tidy(&self.folder.dir);
         // Ends with this.
         let (answers, engines) = watch::channel(Vec::new());
         self.engines = engines;
@@ -411,6 +412,7 @@ impl Supervisor {
             self.tell("cannot read the client password", password);
             if renewed.elapsed() >= RENEWAL_INTERVAL {
                 renewed = Instant::now();
+                crate::replaced::tidy(&self.folder.dir);
                 if let Err(error) = self.folder.prepare() {
                     tracing::warn!("cannot renew expiring certificates: {error:#}");
                 }

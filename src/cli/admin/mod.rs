@@ -19,7 +19,7 @@ use clap::Subcommand;
 
 use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, Output};
-use target::TargetArgs;
+pub(super) use target::TargetArgs;
 
 /// Inspect and manage a cluster
 ///

@@ -1,4 +1,4 @@
-//! Finds the nodes that an admin command connects to, and the primary among them.
+//! Finds the nodes that an admin or backup command connects to, and the primary among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use pontoon_proto::{Empty, StatusReply};
 use pontoon_supervisor as supervisor;
 
 /// Where the cluster is and who asks.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct TargetArgs {
     /// Cluster directory [default: pontoon/dev in the user's data directory, unless --addr is
     /// given]

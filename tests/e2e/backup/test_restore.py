@@ -226,15 +226,6 @@ def test_fork_starts_with_the_current_rules_and_its_own_password(new_console):
     managed.assert_current_rules(fork)
 
 
-@pytest.fixture
-def backup(tmp_path):
-    """Runs `pontoon backup VERB` on an archive in the test's directory."""
-    key = tmp_path / "master.key"
-    pontoon("backup", "key", "--out", key)
-    place = ["--store", tmp_path / "archive", "--master-key", key]
-    return lambda verb, *args, **options: pontoon("backup", verb, *place, *args, **options)
-
-
 def test_restore_by_hand_in_place_reads_the_rules_from_the_disk(new_cluster, backup):
     cluster = new_cluster()
     cluster.command("ACL", "SETUSER", "former", "on", ">secret", "~*", "+@all")

@@ -1,0 +1,137 @@
+//! Creates backups from the files of a stopped node. Reading them blocks the calling task.
+//!
+//! Invariant: entries are added only from a log that contains the archive's last entry.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::Context;
+
+use pontoon_wal::{self as wal, Id, Log};
+
+use super::{Sealing, ends};
+use crate::manifest::{Kind, LogPosition, Manifest, Part};
+use crate::{Repository, format, time_of};
+
+/// Bytes that are read at once.
+const READ_LEN: usize = 1 << 20;
+
+/// A checkpoint of a store.
+pub struct Checkpoint<'a> {
+    /// The directory of its files.
+    pub dir: &'a Path,
+    /// Its last log entry.
+    pub last: LogPosition,
+    /// The cluster time of that entry, Unix milliseconds.
+    pub time_ms: u64,
+    /// The digest of its data.
+    pub digest: u128,
+}
+
+/// An upper limit for the encrypted size of `len` bytes.
+fn sealed_len_max(len: u64) -> u64 {
+    len + len / 8
+}
+
+/// Adds a checkpoint as a full backup.
+pub async fn base(
+    repository: &Repository,
+    checkpoint: &Checkpoint<'_>,
+) -> anyhow::Result<Manifest> {
+    let mut files = Vec::new();
+    for entry in checkpoint.dir.read_dir()? {
+        let entry = entry?;
+        files.push((entry.file_name(), entry.metadata()?.len()));
+    }
+    let total = files.iter().map(|(_, len)| len).sum();
+    repository.has_room(total)?;
+
+    let last = checkpoint.last;
+    let mut sealing = Sealing::begin(repository, last.index, "base", sealed_len_max(total))?;
+    for (name, len) in files {
+        let file = File::open(checkpoint.dir.join(&name))?;
+        let mut piece = Vec::new();
+        format::file_head(&name.to_string_lossy(), len, &mut piece)?;
+
+        while !piece.is_empty() {
+            sealing.send(std::mem::take(&mut piece)).await?;
+            (&file).take(READ_LEN as u64).read_to_end(&mut piece)?;
+        }
+    }
+
+    let describe = |name, len, sha256| Part {
+        name,
+        kind: Kind::Base,
+        first: last,
+        last,
+        last_time_ms: checkpoint.time_ms,
+        digest: Some(hex::encode(checkpoint.digest.to_be_bytes())),
+        len,
+        sha256,
+    };
+    Ok(sealing.finish(repository, describe).await?)
+}
+
+fn position_of(Id { term, index }: Id) -> LogPosition {
+    LogPosition { term, index }
+}
+
+/// Whether `log` has the entry at `position`, or starts right after it.
+fn continues(log: &Log, position: LogPosition) -> bool {
+    let index = position.index;
+    let found = log.last_of_terms(index..index + 1).into_iter();
+    found
+        .chain(log.purged())
+        .any(|id| position_of(id) == position)
+}
+
+/// Adds the entries of `log` that follow the archive. `None` if there are none, or if the log does
+/// not continue the archive.
+pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Option<Manifest>> {
+    let chain = repository.chain(0).await?;
+    let Some((log_end, newest)) = ends(&chain).filter(|(_, end)| continues(log, *end)) else {
+        return Ok(None);
+    };
+    // Starting before the newest full backup keeps the times in between restorable.
+    let after = if continues(log, log_end) {
+        log_end
+    } else {
+        newest
+    };
+    let Some(last) = log.last().map(position_of).filter(|last| *last > after) else {
+        return Ok(None);
+    };
+
+    let mut next = after.index + 1;
+    let len_max = sealed_len_max(wal::bytes_after(log, after.index));
+    let mut sealing = Sealing::begin(repository, next, "log", len_max)?;
+    let mut first = last;
+    let mut time_ms = chain.iter().map(|m| m.part.last_time_ms).max();
+
+    while next <= last.index {
+        let entries = log.read(next..last.index + 1, READ_LEN)?;
+        let missing = || format!("log entry {next} is missing");
+        next = entries.last().with_context(missing)?.id.index + 1;
+
+        let mut piece = Vec::new();
+        for entry in &entries {
+            first = first.min(position_of(entry.id));
+            time_ms = time_ms.max(time_of(entry)?);
+            format::entry(entry, &mut piece)?;
+        }
+        sealing.send(piece).await?;
+    }
+
+    let describe = |name, len, sha256| Part {
+        name,
+        kind: Kind::Log,
+        first,
+        last,
+        last_time_ms: time_ms.unwrap_or(0),
+        digest: None,
+        len,
+        sha256,
+    };
+    Ok(Some(sealing.finish(repository, describe).await?))
+}

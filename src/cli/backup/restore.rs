@@ -1,0 +1,518 @@
+//! `pontoon backup restore`: creates a node from an archive, in a new cluster directory, in place,
+//! or for a node that is started by hand.
+//!
+//! Invariants: a restore only reads the archive, and one that fails leaves existing data as it was.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use serde_json::json;
+
+use pontoon_backup::manifest::{Kind, Manifest};
+use pontoon_backup::rules::{Installed, Replacement, Report, SavedRules};
+use pontoon_backup::{Repository, check_restore_time};
+use pontoon_common::time::stamp;
+use pontoon_common::{fs, input};
+use pontoon_config as config;
+use pontoon_control::plan::Plan;
+use pontoon_gateway::loading_responder::PROGRESS;
+use pontoon_node::restore::{Capacity, NewNode, Restored, Target, restore_node};
+use pontoon_node::stopped::StoppedNode;
+use pontoon_raft::types::Member;
+use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
+use pontoon_term::{Output, print};
+
+use super::{ArchiveArgs, Of, discard, parse_time, rules};
+
+/// How often the progress is written to the cluster directory.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A running primary logs the time twice a second, so a longer gap means that the log is missing.
+const RESTORE_GAP_MAX_MS: u64 = 2000;
+/// The flags that describe a new cluster directory.
+const CLUSTER_FLAGS: [&str; 8] = [
+    "to",
+    "port",
+    "plan",
+    "memory",
+    "bind",
+    "service_host",
+    "engines",
+    "name",
+];
+
+#[derive(Debug, clap::Args)]
+#[command(
+    group(clap::ArgGroup::new("where").args(["to", "in_place", "node"]).required(true)),
+    after_help = "\
+Examples:
+  pontoon backup restore --store ./archive --master-key master.key \\
+      --service dev-0123abcd --to ./restored --port 6400 --index 12345
+  pontoon backup restore --store ./archive --master-key master.key \\
+      --service c-1 --node node.toml --full-backup"
+)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    place: ArchiveArgs,
+    #[command(flatten)]
+    of: Of,
+    /// Directory for the new cluster
+    #[arg(long, value_name = "DIR", requires = "port")]
+    to: Option<PathBuf>,
+    /// Replace the data and nodes of the stopped cluster in this directory. Its URI, CA, users,
+    /// allow-list and settings are kept
+    #[arg(long, value_name = "DIR", conflicts_with_all = CLUSTER_FLAGS)]
+    in_place: Option<PathBuf>,
+    /// Fill the empty data directory of a node that you start yourself. Its configuration comes
+    /// from FILE and from PONTOON_* variables, and must have a new cluster_id
+    #[arg(long, value_name = "FILE", conflicts_with_all = CLUSTER_FLAGS)]
+    node: Option<Option<PathBuf>>,
+    /// Port of the new service endpoint
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// Plan of the new cluster; it must be a single-node plan
+    #[arg(long, value_enum, default_value_t = Plan::Hobbyist)]
+    plan: Plan,
+    /// Memory of the node, in MiB; data that does not fit is refused [default: the plan's]
+    #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
+    memory: Option<u64>,
+    /// Memory of the node that was backed up, in MiB. It tells a full cache, which can exceed
+    /// maxmemory, from data of a larger node
+    #[arg(long, value_name = "MB", value_parser = input::mebibytes)]
+    source_memory: Option<u64>,
+    /// Address on which the gateway listens [default: 127.0.0.1]
+    #[arg(long, value_name = "ADDR")]
+    bind: Option<IpAddr>,
+    /// Host name in the service URI, for remote clients [default: localhost, or --bind]
+    #[arg(long, value_name = "HOST", value_parser = supervisor::parse_host)]
+    service_host: Option<String>,
+    /// File that lists the Docker hosts for the nodes [default: run them as local processes]
+    #[arg(long, value_name = "FILE")]
+    engines: Option<PathBuf>,
+    /// Domain name to include in the certificates [default: none]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Restore up to this log index
+    #[arg(long, value_name = "N", conflicts_with = "time")]
+    index: Option<u64>,
+    /// Restore up to this time by the primary's clock, such as "10m ago" or "2026-11-25 14:03";
+    /// UTC unless a zone follows
+    #[arg(long, value_name = "TIME")]
+    time: Option<String>,
+    /// Restore the newest full backup, without the log that was archived after it
+    #[arg(long, conflicts_with_all = ["index", "time"])]
+    full_backup: bool,
+    /// Give keys the TTL that they had at the restore point, instead of their original expiry
+    /// time
+    #[arg(long)]
+    shift_expiry: bool,
+    /// Start with the users, allow-list and settings in this file, the rules.json of a service
+    /// [default: the cluster's current ones with --in-place, otherwise the backup's]
+    #[arg(long, value_name = "FILE")]
+    rules: Option<PathBuf>,
+    /// Let the default user log in only with the new cluster's own password
+    #[arg(long, conflicts_with = "in_place")]
+    new_password: bool,
+}
+
+/// What to restore.
+struct Job {
+    repository: Repository,
+    target: Target,
+    shift_expiry: bool,
+    rules: Option<SavedRules>,
+    new_password: bool,
+    source_memory_mib: Option<u64>,
+}
+
+/// A restore that has finished.
+struct Outcome {
+    restored: Restored,
+    installed: Installed,
+    /// The cluster directory, or the data directory of a node that is started by hand.
+    dir: PathBuf,
+    next_step: String,
+    /// The id of the cluster that was replaced.
+    replaced: Option<String>,
+}
+
+pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
+    ensure!(
+        args.plan.nodes() == 1,
+        "cannot restore with --plan {}: a restored cluster has one node, so use hobbyist or \
+         startup",
+        args.plan.name()
+    );
+    let time = args.time.as_deref().map(parse_time).transpose()?;
+    let time_ms = time.filter(|time| !time.is_now).map(|time| time.ms);
+    let time_ms = time_ms.map(check_restore_time).transpose();
+    let time_ms = time_ms.map_err(|why| anyhow!(why))?;
+    let rules = args.rules.as_deref().map(rules::given).transpose()?;
+
+    let repository = args.place.vault(args.of.service, false).await?;
+    let chain = repository.chain(args.of.seen).await?;
+    let target = match (args.index, time_ms) {
+        (Some(index), _) => Target::Index(index),
+        (_, Some(ms)) => Target::Time(ms),
+        _ if args.full_backup => Target::Index(newest_full_backup(&chain)?),
+        _ => Target::Newest,
+    };
+    let job = Job {
+        repository,
+        target,
+        shift_expiry: args.shift_expiry,
+        rules,
+        new_password: args.new_password,
+        source_memory_mib: args.source_memory,
+    };
+
+    let outcome = match (args.to, args.in_place, args.node) {
+        (Some(dir), ..) => {
+            let overrides = SpecOverrides {
+                plan: Some(args.plan),
+                port: args.port,
+                memory_mib: args.memory,
+                bind: args.bind,
+                service_host: args.service_host,
+                engines: args.engines,
+                name: args.name.unwrap_or_default(),
+                ..SpecOverrides::default()
+            };
+            job.create_cluster(&dir, &overrides).await?
+        }
+        (_, Some(dir), _) => job.replace_cluster(&dir).await?,
+        (.., Some(file)) => job.create_node(file.as_deref()).await?,
+        _ => bail!("pass --to DIR and --port PORT, --in-place DIR, or --node"),
+    };
+
+    let reached_ms = outcome.restored.time_ms;
+    if let Some(wanted) = time_ms.filter(|ms| ms.saturating_sub(reached_ms) > RESTORE_GAP_MAX_MS) {
+        eprintln!(
+            "warning: the archive has nothing between {} and the requested time {}, so any writes \
+             in between were not restored",
+            stamp(reached_ms),
+            stamp(wanted)
+        );
+    }
+    outcome.print(args.place.output);
+    Ok(())
+}
+
+/// The log index of the newest full backup.
+fn newest_full_backup(chain: &[Manifest]) -> anyhow::Result<u64> {
+    let full_backups = chain.iter().filter(|m| m.part.kind == Kind::Base);
+    let newest = full_backups.map(|m| m.part.last.index).max();
+    newest.context("the archive has no full backup")
+}
+
+/// Whether `dir` is missing or empty, apart from the lock of an attempt that failed.
+fn is_unused(dir: &Path) -> anyhow::Result<bool> {
+    if !dir.exists() {
+        return Ok(true);
+    }
+
+    let mut entries = dir.read_dir().with_context(|| dir.display().to_string())?;
+    Ok(entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lock")))
+}
+
+/// Removes the files of an attempt that was killed.
+fn remove_leftovers(dir: &Path) -> anyhow::Result<()> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| dir.display().to_string()),
+    }
+}
+
+impl Job {
+    fn replacement(&self) -> Replacement {
+        let saved = self.rules.clone();
+        let current = saved.map(|saved| saved.replacement(self.repository.service()));
+        Replacement {
+            new_password: self.new_password,
+            ..current.unwrap_or_default()
+        }
+    }
+
+    async fn restore(&self, data: &Path, node: &NewNode) -> anyhow::Result<(Restored, Installed)> {
+        eprintln!("backup: reading the archive");
+        let target = (self.target, self.shift_expiry);
+        Ok(restore_node(&self.repository, target, data, node).await?)
+    }
+
+    /// Restores a node of a cluster directory, and writes the progress there for the console.
+    async fn restore_supervised(
+        &self,
+        cluster: &ClusterDir,
+        node: &NodeSpec,
+        cluster_id: &str,
+    ) -> anyhow::Result<(Restored, Installed)> {
+        let spec = &cluster.spec;
+        let data = cluster.node_dir(node.id).join("data");
+        let node = NewNode {
+            id: node.id,
+            member: Member {
+                peer_addr: spec.peer_addr(node),
+                announced: spec.announced(node),
+                client_addr: spec.client_addr(node),
+                data: true,
+            },
+            cluster: cluster_id.into(),
+            rules: self.replacement(),
+            capacity: Some(Capacity {
+                memory_mib: spec.memory_mib,
+                maxmemory_percent: config::MAXMEMORY_PERCENT,
+                source_memory_mib: self.source_memory_mib,
+            }),
+        };
+
+        // The restore does not depend on this file.
+        let progress = cluster.dir.join(PROGRESS);
+        let mut restore = std::pin::pin!(self.restore(&data, &node));
+        loop {
+            if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut restore).await {
+                let _ = std::fs::remove_file(&progress);
+                return result;
+            }
+            let _ = std::fs::write(&progress, self.repository.progress());
+        }
+    }
+
+    async fn create_cluster(
+        self,
+        dir: &Path,
+        overrides: &SpecOverrides,
+    ) -> anyhow::Result<Outcome> {
+        ensure!(
+            is_unused(dir)?,
+            "{} is not empty; choose a new directory",
+            dir.display()
+        );
+        let mut cluster = ClusterDir::open(dir, overrides)?;
+        let node = cluster.spec.nodes.first().cloned();
+        let node = node.context("the cluster directory lists no node")?;
+        // An interrupted restore must leave a node whose disk is lost, not a new, empty cluster.
+        cluster.set_formed(&[node.id])?;
+
+        let cluster_id = &cluster.spec.cluster_id;
+        let result = self.restore_supervised(&cluster, &node, cluster_id).await;
+        let restored = result.inspect_err(|_| discard(dir))?;
+        Ok(finish_cluster(dir, cluster_id, restored))
+    }
+
+    /// Replaces the nodes of a stopped cluster. Until the last step, the cluster is unchanged.
+    async fn replace_cluster(mut self, dir: &Path) -> anyhow::Result<Outcome> {
+        let mut cluster = supervisor::hold(dir)?;
+        let old_id = cluster.spec.cluster_id.clone();
+        if self.rules.is_none() {
+            self.rules = rules::current(&cluster).await;
+        }
+        if self.target == Target::Newest && self.repository.service() == old_id {
+            self.source_memory_mib
+                .get_or_insert(cluster.spec.memory_mib);
+        }
+
+        let node = cluster.beside()?;
+        let node_dir = cluster.node_dir(node.id);
+        remove_leftovers(&node_dir.join("data"))?;
+        let new_id = supervisor::new_cluster_id();
+        let result = self.restore_supervised(&cluster, &node, &new_id).await;
+        let restored = result.inspect_err(|_| discard(&node_dir))?;
+
+        let is_unchanged = || has_same_data(&cluster, node.id, &new_id);
+        if self.target == Target::Newest && tokio::task::block_in_place(is_unchanged) {
+            eprintln!(
+                "warning: this restore changes nothing, because the archive ends with the data \
+                 that the cluster already had; to go back, pass --full-backup, --time or --index"
+            );
+        }
+
+        cluster.become_restored(node, &new_id)?;
+        Ok(Outcome {
+            replaced: Some(old_id),
+            ..finish_cluster(dir, &new_id, restored)
+        })
+    }
+
+    /// Creates the data directory of a node that is started by hand.
+    async fn create_node(self, file: Option<&Path>) -> anyhow::Result<Outcome> {
+        let config = config::Source::read(file, &config::Node::variables(), &[])?.load()?;
+        let id = config.node_id;
+        let dir = &config.data_dir;
+        ensure!(
+            config.cluster_id != self.repository.service(),
+            "cluster_id {} is that of the backup; choose a new one, so that the old nodes cannot \
+             connect and the archive is not continued",
+            config.cluster_id
+        );
+        ensure!(
+            is_unused(dir)?,
+            "{} is not empty; stop the node and move the directory aside, or choose another \
+             data_dir",
+            dir.display()
+        );
+
+        let listed = config.members.iter().find(|m| m.id == id && m.data);
+        let listed =
+            listed.with_context(|| format!("members must list node {id} as a data node"))?;
+        let node = NewNode {
+            id,
+            member: pontoon_node::member_of(listed).1,
+            cluster: config.cluster_id.clone(),
+            rules: self.replacement(),
+            capacity: Some(Capacity {
+                source_memory_mib: self.source_memory_mib,
+                ..Capacity::of(&config)
+            }),
+        };
+
+        // The node must never find half of a restore. Renaming an empty directory first shows,
+        // before the long part, that the last step is possible.
+        let staging = dir.with_added_extension("restoring");
+        let unusable = || {
+            format!(
+                "cannot create {}; data_dir must have a writable parent and not be a mount point",
+                dir.display()
+            )
+        };
+        remove_leftovers(&staging)?;
+        std::fs::create_dir_all(dir).with_context(unusable)?;
+        std::fs::rename(dir, &staging).with_context(unusable)?;
+
+        let result = self.restore(&staging, &node).await;
+        let (restored, installed) = result.inspect_err(|_| discard(&staging))?;
+        fs::put(&staging, dir).with_context(unusable)?;
+        Ok(Outcome {
+            restored,
+            installed,
+            dir: dir.clone(),
+            next_step: format!("start node {id}, then add the others with `pontoon admin add`"),
+            replaced: None,
+        })
+    }
+}
+
+/// Whether a restored node has the data of the nodes that it replaces, judging by the disks on this
+/// machine. Blocks.
+fn has_same_data(cluster: &ClusterDir, node: u64, new_id: &str) -> bool {
+    let read = |node: u64, cluster_id: &str| {
+        let disk = StoppedNode::open(&cluster.node_dir(node).join("data"), cluster_id).ok()?;
+        Some((disk.last(), disk.digest().ok()??))
+    };
+
+    let spec = &cluster.spec;
+    let old_nodes = spec.nodes.iter().filter(|old| !spec.is_witness(old));
+    let furthest = old_nodes
+        .filter_map(|old| read(old.id, &spec.cluster_id))
+        .max();
+    furthest.is_some_and(|(_, old)| read(node, new_id).is_some_and(|(_, new)| new == old))
+}
+
+/// Saves the rules of a restored cluster in its directory.
+fn finish_cluster(dir: &Path, cluster_id: &str, result: (Restored, Installed)) -> Outcome {
+    let (restored, installed) = result;
+    let saved = SavedRules::installed(cluster_id, restored.term, restored.index, &installed);
+    rules::save(dir, &saved);
+
+    let command = format!("pontoon cluster start --dir {}", dir.display());
+    Outcome {
+        restored,
+        installed,
+        dir: dir.into(),
+        next_step: format!("start the cluster with: {command}"),
+        replaced: None,
+    }
+}
+
+impl Outcome {
+    fn print(&self, output: Output) {
+        let restored = &self.restored;
+        let report = Report::of(&self.installed);
+        let shifted = restored.shifted_ms.map_or(String::new(), |ms| {
+            format!("; expiry times shifted by {} s", ms / 1000)
+        });
+
+        let mut text = format!(
+            "restored to log index {} ({}) from the full backup at index {}{shifted}; {}\n\
+             the cluster has one node and a new cluster id; take a new full backup\n\
+             {}",
+            restored.index,
+            stamp(restored.time_ms),
+            restored.base,
+            self.next_step,
+            report.text("the backup")
+        );
+        if let Some(old_id) = &self.replaced {
+            text += &format!(
+                "\nthe old nodes are kept in {} for {} days; to make their last writes restorable, \
+                 run: pontoon backup archive --dir {} --replaced {old_id}",
+                replaced::path(&self.dir, old_id).display(),
+                replaced::GRACE_DAYS,
+                self.dir.display()
+            );
+        }
+
+        let json = json!({
+            "index": restored.index,
+            "term": restored.term,
+            "time_ms": restored.time_ms,
+            "base": restored.base,
+            "shifted_ms": restored.shifted_ms,
+            "dir": self.dir,
+            "rules": report,
+            "replaced": self.replaced,
+        });
+        print(output, || text, || json);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use std::task::Poll;
+
+    use pontoon_backup::key::MasterKey;
+
+    use super::*;
+
+    #[test]
+    fn a_restore_that_was_broken_off_leaves_no_cluster_that_begins_empty() {
+        let top = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        let (store, to) = (top.path().join("archive"), top.path().join("to"));
+        let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
+        let store = store.display().to_string();
+        let vault = runtime.block_on(Repository::open(&store, &master, "one", true));
+        let vault = vault.unwrap();
+        // What reads the archive waits behind this, so that the restore is under way when it ends.
+        let (end, held) = std::sync::mpsc::channel::<()>();
+        drop(runtime.spawn_blocking(move || held.recv()));
+        let wanted = supervisor::SpecOverrides {
+            plan: Some(Plan::Hobbyist),
+            port: supervisor::free_ports(1).unwrap().pop(),
+            ..supervisor::SpecOverrides::default()
+        };
+        runtime.block_on(async {
+            let job = Job {
+                repository: vault,
+                target: Target::Newest,
+                shift_expiry: false,
+                rules: None,
+                new_password: false,
+                source_memory_mib: None,
+            };
+            let mut restore = pin!(job.create_cluster(&to, &wanted));
+            let polled = poll_fn(|cx| Poll::Ready(restore.as_mut().poll(cx))).await;
+            assert!(polled.is_pending());
+        });
+        drop(end);
+        let folder =
+            supervisor::ClusterDir::open(&to, &supervisor::SpecOverrides::default()).unwrap();
+        assert_eq!(folder.lost("node 1")(), Some("its data is missing"));
+    }
+}

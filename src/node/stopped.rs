@@ -1,0 +1,106 @@
+//! Reads the disk of a stopped node, and archives it if its cluster will never run again.
+//!
+//! Invariant: the whole log is archived. A stopped node does not know how much of it was committed,
+//! and every acknowledged write is in the log that reaches furthest.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+
+use pontoon_backup::Repository;
+use pontoon_backup::manifest::{LogPosition, Manifest};
+use pontoon_backup::offline::{self, Checkpoint};
+use pontoon_common::data_dir;
+use pontoon_keyspace::mutation::entry::{self, Entry};
+use pontoon_store::{self as store, Position, Store};
+use pontoon_wal::{self as wal, Log};
+
+/// The log and store of a stopped data node.
+pub struct StoppedNode {
+    dir: PathBuf,
+    log: Log,
+    store: Store,
+    stored: Option<LogPosition>,
+    stored_digest: Option<u128>,
+}
+
+fn log_position(position: &Position) -> LogPosition {
+    LogPosition {
+        term: position.term,
+        index: position.index,
+    }
+}
+
+impl StoppedNode {
+    /// Opens a data directory of `cluster`. Blocks.
+    pub fn open(dir: &Path, cluster: &str) -> anyhow::Result<StoppedNode> {
+        let has_data = data_dir::is_claimed(dir, cluster)?;
+        ensure!(has_data, "{} contains no data", dir.display());
+
+        let log = Log::open(dir.join("log"), wal::Options::default());
+        let log = log.context("cannot open the log")?;
+        let store = Store::open(store::Options::new(dir.join("store")), Box::new(|_| ()));
+        let (store, position) = store.context("cannot open the store")?;
+
+        Ok(StoppedNode {
+            dir: dir.into(),
+            log,
+            store,
+            stored: position.as_ref().map(log_position),
+            stored_digest: position.map(|position| position.digest),
+        })
+    }
+
+    /// The last entry in the log or the store.
+    pub fn last(&self) -> Option<LogPosition> {
+        let logged = self.log.last();
+        let logged = logged.map(|wal::Id { term, index }| LogPosition { term, index });
+        logged.max(self.stored)
+    }
+
+    /// The digest of the data after that entry. Blocks.
+    pub fn digest(&self) -> anyhow::Result<Option<u128>> {
+        let index_of = |position: Option<LogPosition>| position.map_or(0, |at| at.index);
+
+        for index in (index_of(self.stored) + 1..=index_of(self.last())).rev() {
+            if let Some(read) = self.log.read(index..index + 1, 1)?.pop()
+                && read.kind == wal::KIND_NORMAL
+                && let Entry::Batch(header, _) = entry::decode(&read.body)?
+                && !header.more
+            {
+                return Ok(Some(header.digest));
+            }
+        }
+        Ok(self.stored_digest)
+    }
+
+    /// Adds what the archive lacks, and returns the new backups.
+    pub async fn archive(&self, repository: &Repository) -> anyhow::Result<Vec<Manifest>> {
+        let mut added = Vec::from_iter(offline::archive(repository, &self.log).await?);
+        let chain = repository.chain(0).await?;
+        let archived = chain.iter().map(|manifest| manifest.part.last).max();
+        if archived >= self.last() {
+            return Ok(added);
+        }
+
+        // The archive is empty, or the node has purged the entries that would continue it.
+        ensure!(
+            self.stored > archived,
+            "the log in {} does not continue the archive",
+            self.dir.display()
+        );
+        let scratch = tempfile::tempdir_in(&self.dir)?;
+        let files = scratch.path().join("checkpoint");
+        let position = self.store.checkpoint(&files).await?;
+        let checkpoint = Checkpoint {
+            dir: &files,
+            last: log_position(&position),
+            time_ms: position.service_time_ms,
+            digest: position.digest,
+        };
+
+        added.push(offline::base(repository, &checkpoint).await?);
+        added.extend(offline::archive(repository, &self.log).await?);
+        Ok(added)
+    }
+}

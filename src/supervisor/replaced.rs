@@ -1,0 +1,195 @@
+//! Keeps the nodes that a restore in place replaced, for the grace period.
+//!
+//! `replaced/CLUSTER_ID/` has the layout of a cluster directory without certificates: the old
+//! `cluster.json`, and each node's data and text log. Container nodes keep their volumes.
+//!
+//! Invariant: the old definition is saved before the restore takes effect, so an interrupted
+//! restore leaves no node unaccounted for.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+
+use pontoon_common::fs;
+
+use crate::cluster_dir::{clear, is_lost};
+use crate::spec::{self, Spec, read_spec, replace};
+use crate::status_file::node_dir;
+
+/// How long replaced nodes are kept.
+pub const GRACE_DAYS: u32 = 7;
+const GRACE: Duration = Duration::from_secs(GRACE_DAYS as u64 * 24 * 3600);
+const DIR: &str = "replaced";
+/// The file that marks a cluster whose data is no longer needed.
+const ARCHIVED: &str = "archived";
+
+/// A cluster that a restore replaced.
+#[derive(Debug)]
+pub struct ReplacedCluster {
+    /// Its directory below `replaced/`.
+    pub dir: PathBuf,
+    /// Its definition at the time of the restore.
+    pub spec: Spec,
+}
+
+impl ReplacedCluster {
+    /// The directory of one of its nodes.
+    pub fn node_dir(&self, id: u64) -> PathBuf {
+        node_dir(&self.dir, id)
+    }
+
+    /// The data nodes whose disks may hold writes that the archive lacks.
+    pub fn unarchived_nodes(&self) -> Vec<u64> {
+        if self.dir.join(ARCHIVED).exists() {
+            return Vec::new();
+        }
+
+        let members = self.spec.nodes.iter().filter(|node| node.began);
+        let data_nodes = members.filter(|node| !self.spec.is_witness(node));
+        let intact = data_nodes.filter(|node| !is_lost(&self.dir, node));
+        intact.map(|node| node.id).collect()
+    }
+
+    /// Deletes the nodes' data once the archive has all of it. Their text logs stay. Blocks.
+    pub fn delete_data(&self) -> anyhow::Result<()> {
+        replace(&self.dir.join(ARCHIVED), b"", true)?;
+
+        for node in &self.spec.nodes {
+            let data = self.node_dir(node.id).join("data");
+            unless_missing(std::fs::remove_dir_all(&data), &data)?;
+        }
+        Ok(())
+    }
+
+    fn has_expired(&self) -> bool {
+        let saved = self.dir.join(spec::FILE).metadata();
+        let age = saved
+            .and_then(|file| file.modified())
+            .map(|at| at.elapsed());
+        matches!(age, Ok(Ok(age)) if age > GRACE)
+    }
+}
+
+fn unless_missing(result: std::io::Result<()>, path: &Path) -> anyhow::Result<()> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| path.display().to_string()),
+    }
+}
+
+/// Where the nodes of `cluster` are kept after a restore in the cluster directory `dir`.
+pub fn path(dir: &Path, cluster: &str) -> PathBuf {
+    dir.join(DIR).join(cluster)
+}
+
+/// The replaced clusters in the cluster directory `dir`.
+pub fn list(dir: &Path) -> anyhow::Result<Vec<ReplacedCluster>> {
+    let parent = dir.join(DIR);
+    if !parent.exists() {
+        return Ok(Vec::new());
+    }
+
+    let current = spec::require(dir)?.cluster_id;
+    let entries = parent.read_dir();
+    let mut all = Vec::new();
+    for entry in entries.with_context(|| parent.display().to_string())? {
+        let dir = entry?.path();
+        // The current cluster is here if a restore was interrupted before it took effect.
+        if dir.is_dir()
+            && let Some(spec) = read_spec(&dir)?
+            && spec.cluster_id != current
+        {
+            all.push(ReplacedCluster { dir, spec });
+        }
+    }
+    Ok(all)
+}
+
+/// Saves the definition of a cluster that is about to be replaced.
+pub(crate) fn record(dir: &Path, old: &Spec) -> anyhow::Result<()> {
+    let kept = path(dir, &old.cluster_id);
+    std::fs::create_dir_all(&kept).with_context(|| kept.display().to_string())?;
+    fs::sync_dir_and_name(&dir.join(DIR))?;
+    replace(&kept.join(spec::FILE), &serde_json::to_vec(old)?, true)
+}
+
+/// Whether the containers and volumes of the earlier `cluster` are still needed.
+pub(crate) fn needs_volumes(dir: &Path, cluster: &str) -> anyhow::Result<bool> {
+    let all = list(dir)?;
+    let found = all.iter().find(|old| old.spec.cluster_id == cluster);
+    Ok(found.is_some_and(|old| !old.unarchived_nodes().is_empty()))
+}
+
+/// Moves replaced nodes aside, and deletes those whose grace period is over. A failure is logged,
+/// and the next call tries again.
+pub(crate) fn tidy(dir: &Path) {
+    if let Err(error) = try_tidy(dir) {
+        tracing::warn!("cannot move or delete the nodes that a restore replaced: {error:#}");
+    }
+}
+
+fn try_tidy(dir: &Path) -> anyhow::Result<()> {
+    let current = spec::require(dir)?.nodes;
+    let is_unused = |id: &u64| current.iter().all(|node| node.id != *id);
+
+    for old in list(dir)? {
+        for id in old.spec.nodes.iter().map(|node| node.id).filter(is_unused) {
+            let from = node_dir(dir, id);
+            unless_missing(std::fs::rename(&from, old.node_dir(id)), &from)?;
+            clear(dir, id);
+        }
+        if old.has_expired() {
+            unless_missing(std::fs::remove_dir_all(&old.dir), &old.dir)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::time::SystemTime;
+
+    use pontoon_common::data_dir;
+
+    use super::*;
+    use crate::{ClusterDir, Plan, SpecOverrides, free_ports};
+
+    #[test]
+    fn data_is_kept_until_it_is_archived_and_logs_until_they_expire() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = top.path();
+        let overrides = SpecOverrides {
+            plan: Some(Plan::Hobbyist),
+            port: free_ports(1).unwrap().pop(),
+            ..SpecOverrides::default()
+        };
+        let mut cluster = ClusterDir::open(dir, &overrides).unwrap();
+        let old_id = cluster.spec.cluster_id.clone();
+        data_dir::mark(&cluster.node_dir(1).join("data"), &old_id).unwrap();
+        cluster.set_formed(&[1]).unwrap();
+
+        // A restore that was interrupted has replaced nothing.
+        record(dir, &cluster.spec).unwrap();
+        tidy(dir);
+        assert!(list(dir).unwrap().is_empty() && node_dir(dir, 1).exists());
+
+        let node = cluster.beside().unwrap();
+        cluster.become_restored(node, "new").unwrap();
+        let old = list(dir).unwrap().remove(0);
+        assert_eq!(old.unarchived_nodes(), [1]);
+        assert!(needs_volumes(dir, &old_id).unwrap());
+
+        old.delete_data().unwrap();
+        tidy(dir);
+        assert!(!needs_volumes(dir, &old_id).unwrap());
+        assert!(old.node_dir(1).join("log").exists());
+
+        let saved = File::open(old.dir.join(spec::FILE)).unwrap();
+        saved.set_modified(SystemTime::now() - GRACE * 2).unwrap();
+        tidy(dir);
+        assert!(!old.dir.exists());
+    }
+}
