@@ -5,6 +5,8 @@
 //! data path never waits for it. Each cluster ID that a service has had is a timeline with its own
 //! archive. A restore starts a new timeline; an old one is never continued.
 
+mod choice;
+mod replaced;
 mod retention;
 mod rules;
 mod schedule;
@@ -25,7 +27,7 @@ use pontoon_backup::key::MasterKey;
 use pontoon_backup::manifest::{Coverage, Kind, Manifest};
 use pontoon_backup::schedule::ranked_sources;
 use pontoon_backup::stall::stalled;
-use pontoon_backup::{self as backup, ManifestCache, Repository};
+use pontoon_backup::{self as backup, ManifestCache, Repository, writer};
 use pontoon_common::time::stamp;
 use pontoon_control::model::{DesiredState, Node, RecoveryOption, Service};
 use pontoon_supervisor::self_exec::watched;
@@ -35,8 +37,10 @@ use super::provider::{Deployment, DiscoveredService, RestoreRequest, RestoreTo};
 use super::{Console, Error, now_ms, reconciler};
 use crate::limits;
 
+pub(crate) use choice::{Resolved, RestoreOption};
 pub(crate) use schedule::Troubles;
 pub use schedule::{Base, Turns, keep, schedule};
+pub(crate) use target::RestoreChoice;
 pub use target::{PointInTime, RestoreTarget};
 pub use window::{FullBackup, RecoveryWindow, Verification};
 
@@ -45,8 +49,8 @@ const DATABASE_EVERY_MS: i64 = 600_000;
 /// How long a node that a backup is taken from may take to answer for the first time.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 24 * 3600 * 1000;
-/// How long backups are kept after a deletion or a downgrade.
-pub const GRACE_DAYS: u32 = 7;
+/// How long backups are kept after a deletion, a downgrade or a restore.
+pub const GRACE_DAYS: u32 = pontoon_supervisor::replaced::GRACE_DAYS;
 /// The same in milliseconds.
 pub const GRACE_MS: i64 = GRACE_DAYS as i64 * DAY_MS;
 /// How long a power-off or a deletion waits for the last writes to be archived.
@@ -198,11 +202,19 @@ impl Console {
     /// # Errors
     /// When an archive cannot be read or is not what was written.
     pub(super) async fn backups(&self, id: &str) -> Result<Vec<Backup>, Error> {
+        self.backups_in(id, None).await
+    }
+
+    /// The same, reading `only` one timeline's archive, so that a corrupt one blocks no other.
+    async fn backups_in(&self, id: &str, only: Option<&str>) -> Result<Vec<Backup>, Error> {
         if let Some(remote) = self.kubernetes.of(id) {
             return remote.backups();
         }
         let mut all = Vec::new();
         for (cluster, seen) in self.store.timelines(id)?.into_iter().rev() {
+            if only.is_some_and(|timeline| timeline != cluster) {
+                continue;
+            }
             let chain = self.chain(id, &cluster, seen).await?;
             all.extend(chain.iter().map(Backup::from));
         }
@@ -235,9 +247,12 @@ impl Console {
     pub(super) async fn timeline(
         &self,
         id: &str,
-        moment: &PointInTime,
+        choice: &RestoreChoice,
     ) -> Result<((String, u64), u64), Error> {
-        let all = self.store.timelines(id)?;
+        let moment = &choice.target.moment;
+        let mut all = self.store.timelines(id)?;
+        all.retain(|(cluster, _)| choice.timeline.as_ref().is_none_or(|name| name == cluster));
+
         let mut covered: Option<Coverage> = None;
         let restored = self.store.setting(&format!("{RESTORED}/{id}"))?;
         let restored = restored.and_then(|at| at.parse::<u64>().ok());
@@ -245,6 +260,7 @@ impl Console {
         for (cluster, seen) in all {
             // What it held between its last restore and the first base after that is in no older timeline.
             if let PointInTime::Time(_, ms) = moment
+                && choice.timeline.is_none()
                 && (covered.is_some() || now.as_ref().is_some_and(|now| *now != cluster))
                 && restored.is_some_and(|at| at <= *ms)
             {
@@ -303,32 +319,38 @@ impl Console {
         })
     }
 
-    /// Notes that a service is to be restored in place; the keeper does it.
+    /// Requests a restore in place, which the reconciler performs. Returns a warning if the result
+    /// may not be what the user expects.
     ///
     /// # Errors
-    /// When no backup reaches the moment, or the plan does not offer it.
+    /// When no backup reaches the chosen state.
     pub(super) async fn restore(
         &self,
         service: &Service,
-        aim: &RestoreTarget,
-    ) -> Result<(), Error> {
+        Resolved { choice, .. }: &Resolved,
+    ) -> Result<Option<String>, Error> {
         let id = service.id.as_str();
-        self.offered(service, &aim.moment)?;
         ensure_on(service)?;
+        let mut warning = self.unchanged_warning(id, choice).await;
+
         if let Some(remote) = self.kubernetes.of(id) {
-            remote.check_reach(&aim.moment).await?;
+            remote.check_reach(&choice.target.moment).await?;
             remote.confirm_restore(self)?;
         } else {
-            // What it holds now can be asked for afterwards.
             if let Err(error) = self.back_up(id, Base::No).await {
-                let text = format!("cannot archive the latest log before the restore: {error}");
+                let text = format!(
+                    "cannot archive the latest log before the restore, so the last writes remain \
+                     only on the old nodes' disks for now: {error}"
+                );
                 self.note(Some(id), "problem", &text);
+                warning = Some(pontoon_common::secret::redact(&text));
             }
-            self.timeline(id, &aim.moment).await?;
+            self.timeline(id, choice).await?;
         }
-        self.store.set_restore(id, &aim.name())?;
+
+        self.store.set_restore(id, &choice.name())?;
         self.board.ring(id);
-        Ok(())
+        Ok(warning)
     }
 
     /// Replaces what a stopped service holds by what was asked for, or by the newest; what was done, for people.
@@ -337,12 +359,17 @@ impl Console {
     /// When it cannot be; then it holds what it held.
     pub(super) async fn restore_now(&self, service: &Service) -> anyhow::Result<String> {
         let id = service.id.as_str();
+        let cluster = self.cluster_of(id);
+        if let Some(timeline) = &cluster {
+            self.record_replacement(id, timeline)?;
+        }
         if let Some(disk) = RecoveryOption::disk_of(&service.restore) {
             return self.go_on_with(service, disk).await;
         }
-        let aim = RestoreTarget::named(&service.restore)?;
-        let (timeline, _) = self.timeline(id, &aim.moment).await?;
-        let mut request = self.restore_request(id, &timeline, &aim)?;
+
+        let choice = RestoreChoice::named(&service.restore)?;
+        let (timeline, _) = self.timeline(id, &choice).await?;
+        let mut request = self.restore_request(id, &timeline, &choice.target)?;
         // The restore also reads the rules on the nodes' disks, but would have to copy a
         // container's whole volume for that.
         if self
@@ -359,7 +386,6 @@ impl Console {
         self.store.set(&strange, "yes")?;
         let restored = format!("{RESTORED}/{id}");
         let before = self.store.setting(&restored)?.unwrap_or_default();
-        let cluster = self.cluster_of(id);
         self.store.set(&restored, &now_ms().to_string())?;
         let done = self.provider.restore_backup(id, &request).await;
         if done.is_err() && self.cluster_of(id) == cluster {
@@ -372,8 +398,12 @@ impl Console {
         if report.as_ref().is_some_and(|report| report.current) {
             self.store.set(&strange, &was_strange)?;
         }
+
+        let kept = cluster.map_or_else(String::new, |timeline| {
+            format!("; the replaced timeline {timeline} stays restorable for {GRACE_DAYS} days")
+        });
         Ok(format!(
-            "restored to log index {}, {}; later writes were discarded{}",
+            "restored to log index {}, {}; later writes were discarded{kept}{}",
             done.index,
             stamp(done.time_ms),
             report.map_or_else(String::new, |r| format!("; {}", r.text("the backup")))
@@ -435,6 +465,9 @@ impl Console {
         // A base may take long, and what is logged meanwhile is due when it would be without.
         let begun = now_ms().to_string();
         let vault = self.vault(id, &place.cluster, true).await?;
+        let claimed = writer::claim(&vault, &self.cluster_dir(id)?).await;
+        claimed.map_err(failed)?;
+
         let timelines = self.store.timelines(id)?;
         let seen = timelines.iter().find(|(c, _)| *c == place.cluster);
         let chain = vault
@@ -467,7 +500,13 @@ impl Console {
         }
         drop(archiving);
         let mut failure = None;
-        let base = if none || behind { Base::Now } else { base };
+        let is_due = self.is_base_due(&self.service(id)?)?;
+        let base = match base {
+            _ if none || behind => Base::Now,
+            // A user took one while the schedule waited for its turn.
+            Base::Due if !is_due => Base::No,
+            other => other,
+        };
         let turn = self.backing_up.base(base).await;
         if turn.is_some() {
             match self.take_base(id, &vault, &place).await {
@@ -485,6 +524,10 @@ impl Console {
                 Kind::Base => {
                     let base = format!("{} {}", place.cluster, newest.number);
                     self.store.set(&format!("{UNPROVEN}/{id}"), &base)?;
+                    if is_due {
+                        // Otherwise the schedule would supersede a user's backup within seconds.
+                        self.store.set(&format!("base/{id}"), &begun)?;
+                    }
                     ("backup", format!("full backup taken at log index {last}"))
                 }
                 Kind::Log => (ARCHIVED, format!("archived log entries {first} to {last}")),
@@ -570,15 +613,29 @@ impl Console {
             return Ok(());
         };
         let from = u64::try_from(now_ms() - i64::from(days) * DAY_MS).unwrap_or(0);
-        let mut newest = true;
-        for (cluster, seen) in self.store.timelines(id)? {
+        let current = self.cluster_of(id);
+
+        for (age, (cluster, seen)) in self.store.timelines(id)?.into_iter().enumerate() {
             let vault = self.vault(id, &cluster, false).await?;
+            match writer::claim(&vault, &self.cluster_dir(id)?).await {
+                // This directory is a copy, and the original may still need the archive.
+                Err(backup::Error::Content(_)) => continue,
+                claimed => claimed.map_err(failed)?,
+            }
+
             let chain = vault.chain(seen).await.map_err(failed)?;
             let end = chain.iter().map(|m| m.part.last_time_ms).max().unwrap_or(0);
             self.read.forget(&cluster);
-            if !newest && end < from {
+
+            let replaced_ms = self.replaced_ms(id, &cluster)?.unwrap_or(end).cast_signed();
+            if current.as_ref() != Some(&cluster) && now_ms() < replaced_ms + GRACE_MS {
+                continue;
+            }
+
+            if age > 0 && end < from {
                 // Removed like those of services that are gone: begun again where it is broken off.
                 self.store.bury_timeline(id, &cluster, now_ms())?;
+                self.store.unset(&replaced::setting(id, &cluster))?;
                 let text = format!("deleted the expired backups up to {}", stamp(end));
                 self.note(Some(id), "backup", &text);
             } else if vault.prune(seen, from).await.map_err(failed)? > 0 {
@@ -588,7 +645,6 @@ impl Console {
                 );
                 self.note(Some(id), "backup", &text);
             }
-            newest = false;
         }
         Ok(())
     }

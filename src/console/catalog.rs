@@ -82,7 +82,7 @@ pub struct Plan {
     pub disk_mib: u64,
     /// Description of the backup retention.
     pub history: String,
-    /// Backup retention in days. With 0, only the latest state can be restored.
+    /// Backup retention in days. With 0, there is no point-in-time restore.
     #[serde(default)]
     pub history_days: u32,
     /// Displayed price, unless the region or the cloud overrides it.

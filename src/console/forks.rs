@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use pontoon_control::model::{Create, DesiredState, PendingFork, Service};
 
-use super::backups::{Base, ForkRequest, Forked, PointInTime, RestoreTarget};
+use super::backups::{Base, Forked, PointInTime, Resolved, RestoreChoice, RestoreTarget};
 use super::catalog::Runtime;
 use super::db::{NewEvent, Tombstone};
 use super::deleted::Undelete;
@@ -68,16 +68,13 @@ impl Console {
     pub(super) fn fork(
         self: &Arc<Self>,
         source: &Service,
-        wish: &ForkRequest,
+        name: &str,
+        plan: &str,
+        Resolved { choice, .. }: &Resolved,
         by: &str,
     ) -> Result<oneshot::Receiver<Result<Forked, Error>>, Error> {
-        let name = checked_name(&wish.name)?;
-        let plan = self.catalog.chosen(&wish.plan)?;
-        let aim = RestoreTarget {
-            moment: PointInTime::of(wish.index, wish.time.as_deref())?,
-            shift_expiry: wish.shift_expiry,
-        };
-        self.offered(source, &aim.moment)?;
+        let name = checked_name(name)?;
+        let plan = self.catalog.chosen(plan)?;
         self.has_room()?;
         let in_kubernetes = self.kubernetes.of(&source.id).is_some();
         self.check_size(plan, self.fork_runtime(source, in_kubernetes))?;
@@ -100,7 +97,7 @@ impl Console {
             },
             org: source.org.clone(),
             release: source.release.clone(),
-            aim: aim.name(),
+            aim: choice.name(),
             timeline: None,
             by: by.into(),
             deleted: None,
@@ -279,11 +276,11 @@ impl Console {
             None => (self.service(id)?, self.kubernetes.of(id)),
         };
         let plan = self.catalog.chosen(&asked.new.plan)?;
-        let aim = RestoreTarget::named(&asked.aim)?;
+        let choice = RestoreChoice::named(&asked.aim)?;
         if let Some(remote) = remote {
             let details = (&asked.new, plan.memory_mib, asked.release.as_str());
             let fork = kubernetes::new_service(new, &asked.org, details);
-            return remote.fork(self, fork, &aim).await;
+            return remote.fork(self, fork, &choice).await;
         }
         let timeline = match &asked.timeline {
             Some(cluster) => {
@@ -293,14 +290,14 @@ impl Console {
                     || Error::Conflict("the backups chosen for this fork no longer exist".into());
                 found.ok_or_else(gone)?
             }
-            None => self.choose(new, asked, &source, &aim).await?,
+            None => self.choose(new, asked, &source, &choice).await?,
         };
         let turn = self.forks.turns.acquire().await;
         let _turn = turn.map_err(anyhow::Error::from)?;
         let taken: Vec<u16> = self.store.services()?.iter().map(|s| s.port).collect();
         let reserved = Reserved::new(self, &taken)?;
         let port = reserved.1;
-        let mut request = self.restore_request(id, &timeline, &aim)?;
+        let mut request = self.restore_request(id, &timeline, &choice.target)?;
         // The fork starts with one node. The reconciler adds the others of its plan.
         let options = ForkOptions {
             port,
@@ -312,7 +309,17 @@ impl Console {
         request.rules = self.rules_path(id);
         // An earlier console may have made it and could not note it.
         self.provider.delete(new).await?;
-        let made = self.provider.fork(new, &request, &options).await;
+
+        let mut args = [request.to_args(), options.to_args()].concat();
+        let source_mib = match asked.deleted {
+            Some(_) => self.catalog.plan(&source.plan).map(|old| old.memory_mib),
+            None => Some(source.memory_mib),
+        };
+        // An earlier state may date from a larger plan than the source has now.
+        let source_mib = source_mib.filter(|mib| choice.is_latest() || *mib > plan.memory_mib);
+        args.extend(source_mib.map(|mib| format!("--source-memory={mib}")));
+
+        let made = self.provider.restore(new, port, &args).await;
         let RestorePoint { index, time_ms } =
             made.map_err(|e| Error::Conflict(format!("{e:#}")))?;
         let service = match self.enter(new, asked, port, plan.memory_mib) {
@@ -341,7 +348,7 @@ impl Console {
         new: &str,
         asked: &Asked,
         source: &Service,
-        aim: &RestoreTarget,
+        choice: &RestoreChoice,
     ) -> Result<(String, u64), Error> {
         let id = source.id.as_str();
         // All that there is now can be asked for. Where no node answers any more, what was archived is what there is.
@@ -351,14 +358,14 @@ impl Console {
             let text = format!("cannot archive the latest log before the fork: {error}");
             self.note(Some(id), "problem", &text);
         }
-        let (timeline, end) = self.timeline(id, &aim.moment).await?;
-        let moment = match &aim.moment {
+        let (timeline, end) = self.timeline(id, choice).await?;
+        let moment = match &choice.target.moment {
             PointInTime::Newest => PointInTime::Index(end),
             chosen => chosen.clone(),
         };
         let aim = RestoreTarget {
             moment,
-            shift_expiry: aim.shift_expiry,
+            shift_expiry: choice.target.shift_expiry,
         };
         let asked = Asked {
             aim: aim.name(),

@@ -25,21 +25,23 @@ use pontoon_control::model::{
 };
 use pontoon_net::allowlist::Allow;
 
-use super::backups::{Backup, Base, ForkRequest, Forked, RestoreTarget};
+use super::backups::{Backup, Base, ForkRequest, Forked, PointInTime, RestoreTarget};
 use super::catalog::Runtime;
 use super::db::NewEvent;
+use super::events::DetailedEvent;
 use super::imports::Import;
 use super::inside::{Keys, Preset, Set, Slow, User};
 use super::metrics_history::Sample;
 use super::{Console, Error, catalog, checked_name, kubernetes, new_id, now_ms, reconciler};
 pub use plan_change::PlanChange;
+pub(crate) use recovery::{Restorable, RestoreAccepted};
 
 /// The longest time that an old password is valid beside a new one.
 const OVERLAP_MAX: Duration = Duration::from_secs(30 * 86400);
 /// How long a page waits for an archive that was not read yet.
 const BACKUP_LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a page waits for a fork.
-const FORK_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const FORK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the board may take to show that a node was begun anew.
 const STATUS_UPDATE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same in Kubernetes, where the node is signalled after the request has returned.
@@ -281,20 +283,7 @@ impl Operations {
     /// # Errors
     /// When no backup reaches the moment, or the plan does not offer it.
     pub async fn restore(&self, id: &str, aim: &RestoreTarget) -> Result<(), Error> {
-        let service = self.changing(id)?;
-        self.kept_here(id, "stop it and restore it from the command line")?;
-        self.console.restore(&service, aim).await?;
-        let to = aim.moment.text();
-        self.note(
-            Some(id),
-            "restore",
-            &if aim.shift_expiry {
-                format!("restore to {to} requested, keeping the TTLs of that point")
-            } else {
-                format!("restore to {to} requested")
-            },
-        );
-        Ok(())
+        self.restore_to(id, &aim.clone().into()).await.map(drop)
     }
 
     /// Hands the primary's place to a standby: `to`, or the one that lags least. Returns who leads.
@@ -352,8 +341,19 @@ impl Operations {
         before: Option<i64>,
         count: usize,
     ) -> Result<Vec<Event>, Error> {
-        let (store, org) = (&self.console.store, &self.who.org);
-        let events = store.events_before(org, of, before, count)?;
+        let events = self.detailed_events(of, before, count)?;
+        Ok(events.into_iter().map(|event| event.entry).collect())
+    }
+
+    /// The same, with their classification.
+    pub(crate) fn detailed_events(
+        &self,
+        of: Option<&str>,
+        before: Option<i64>,
+        count: usize,
+    ) -> Result<Vec<DetailedEvent>, Error> {
+        let store = &self.console.store;
+        let events = store.detailed_events(&self.who.org, of, before, count)?;
         if let Some(id) = of.filter(|_| events.is_empty() && before.is_none()) {
             // One that is gone has some, and an id that was typed wrong has none.
             self.service(id)?;
@@ -408,9 +408,12 @@ impl Operations {
     /// # Errors
     /// When the wish is not valid, or the archive does not reach it or is not what was written.
     pub async fn fork(&self, id: &str, wish: ForkRequest) -> Result<Forked, Error> {
-        let source = self.changing(id)?;
-        let making = self.console.fork(&source, &wish, &self.who.name)?;
-        making.await.map_err(anyhow::Error::from)?
+        let target = RestoreTarget {
+            moment: PointInTime::of(wish.index, wish.time.as_deref())?,
+            shift_expiry: wish.shift_expiry,
+        };
+        let state = self.resolve(id, &target.into()).await?;
+        self.fork_at(id, &wish.name, &wish.plan, &state).await
     }
 
     /// The same for whoever does not wait to its end: none where it takes longer, and the service's overview says how far it is.
@@ -660,7 +663,7 @@ impl Operations {
     fn looking_at(&self, id: &str, node: u64) -> Result<(), Error> {
         self.looking(id)?;
         let nodes = self.console.overview(id)?.nodes;
-        if nodes.iter().all(|n| n.id != node) {
+        if nodes.iter().all(|n| n.id != node) && !self.console.replaced_nodes(id)?.contains(&node) {
             return Err(Error::Missing(format!("service {id} has no node {node}")));
         }
         Ok(())

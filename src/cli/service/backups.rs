@@ -15,7 +15,7 @@ use pontoon_term::{ExitStatus, Output};
 use super::catalog;
 use super::client::{Client, Where, encoded, needs_upgrade};
 use super::lookup::{One, Service, choose, not_found};
-use super::text::{deleted_of, items, left_of, parts_of, rfc3339, word};
+use super::text::{deleted_of, items, left_of, parts_of, rfc3339, titled, word};
 use super::wait::{Goal, Wait};
 use crate::cli::failure::coded;
 
@@ -24,7 +24,7 @@ pub const DELETED: &str = "deleted-services";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Action {
-    /// List a service's backups
+    /// List a service's backups, and the states that can be restored
     #[command(after_help = "Example:\n  pontoon service backups sessions --dir ./console")]
     Backups(One),
     /// Back up a service now: the log since the last backup, or a full backup
@@ -50,12 +50,13 @@ pub enum Action {
         #[arg(long, value_name = "HOUR", value_parser = input::hour)]
         hour: u8,
     },
-    /// Restore a service to a point in time or log index
+    /// Restore a service to a point in time, a log index or its newest full backup
     ///
     /// This replaces the current data. The URI stays the same, and the service is unavailable
-    /// during the restore.
+    /// during the restore. The replaced data stays restorable for seven days, with --timeline.
     #[command(after_help = "\
 Examples:
+  pontoon service restore sessions --full-backup --yes --wait --dir ./console
   pontoon service restore sessions --time '10m ago' --yes --wait --dir ./console
   pontoon service restore sessions --time '2026-11-25 14:03 Europe/Berlin' \\
       --yes --dir ./console")]
@@ -133,9 +134,15 @@ pub struct Point {
     #[arg(long, value_name = "N", conflicts_with = "time")]
     index: Option<u64>,
     /// Restore up to this time: "10m ago", "2026-11-25 14:03" (UTC unless a zone follows) or
-    /// RFC 3339 [default: the end of the archive]
+    /// RFC 3339 [default: the latest state]
     #[arg(long, value_name = "TIME")]
     time: Option<String>,
+    /// Restore the newest full backup, without the writes after it
+    #[arg(long, conflicts_with_all = ["index", "time"])]
+    full_backup: bool,
+    /// Restore from a timeline that an earlier restore replaced; see `pontoon service backups`
+    #[arg(long, value_name = "ID", value_parser = pontoon_config::parse_cluster_id)]
+    timeline: Option<String>,
     /// Give keys the TTL that they had at the restore point, instead of their original expiry time
     #[arg(long)]
     shift_expiry: bool,
@@ -157,14 +164,27 @@ impl Point {
         let moment = moment.map_err(|why| coded("invalid", why))?;
         let moment = moment.filter(|moment| !moment.is_now);
         let time = moment.as_ref().map(|moment| stamp(moment.ms));
-        let (index, shift_expiry) = (self.index, self.shift_expiry);
+
+        let mut request =
+            json!({ "index": self.index, "time": time, "shift_expiry": self.shift_expiry });
+        let mut text = match (self.index, time) {
+            (Some(index), _) => format!("log index {index}"),
+            (None, Some(time)) => time,
+            (None, None) => "the latest state".into(),
+        };
+        // Earlier consoles refuse these fields, whatever their values.
+        if self.full_backup {
+            request["full_backup"] = json!(true);
+            text = "the newest full backup".into();
+        }
+        if let Some(timeline) = &self.timeline {
+            request["timeline"] = json!(timeline);
+            text += &format!(" of timeline {timeline}");
+        }
+
         Ok(Target {
-            request: json!({ "index": index, "time": time, "shift_expiry": shift_expiry }),
-            text: match (index, time) {
-                (Some(index), _) => format!("log index {index}"),
-                (None, Some(time)) => time,
-                (None, None) => "the latest backup".into(),
-            },
+            request,
+            text,
             assumed: moment.and_then(|moment| moment.assumed_zone.clone().zip(moment.note())),
         })
     }
@@ -192,7 +212,9 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         Action::Backups(one) => {
             let service = one.find().await?;
             let all = service.get("/backups").await?;
-            service.console.print(&all, &parts_of(&all));
+            let options = restore_options(&service).await.unwrap_or_default();
+            let text = format!("{}\n\n{options}", parts_of(&all).trim_end());
+            service.console.print(&all, text.trim_end());
         }
         Action::Backup { one, full, base } => {
             let service = one.find().await?;
@@ -274,23 +296,70 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
+/// The states that every plan offers, as a table with the flags that select them. `None` for JSON
+/// output, or if the console does not list them.
+async fn restore_options(service: &Service) -> Option<String> {
+    if matches!(service.console.output, Output::Json) {
+        return None;
+    }
+    let window = service.get("/recovery-window").await.ok()?;
+    let options = &window["restore_options"];
+    items(options).next()?;
+
+    let rows = items(options).map(|option| {
+        let mut flags = Vec::new();
+        let mut kept_until = "-".to_string();
+        if let Some(ms) = option["kept_until_ms"].as_u64() {
+            flags.extend(["--timeline", word(option, "timeline")]);
+            kept_until = stamp(ms - ms % 1000);
+        }
+        if option["full_backup"] == true {
+            flags.push("--full-backup");
+        }
+        if flags.is_empty() {
+            flags.push("no flag");
+        }
+        vec![
+            word(option, "description").into(),
+            flags.join(" "),
+            kept_until,
+        ]
+    });
+    Some(titled(&["to restore or fork", "pass", "kept until"], rows))
+}
+
 async fn restore(one: &One, point: &Point, yes: bool, wait: &Wait) -> anyhow::Result<()> {
     let target = point.resolve(Clock::system().wall_ms())?;
     let service = one.find().await?;
     target.announce(&service.console);
     let to = &target.text;
     if !yes {
+        if let Some(options) = restore_options(&service).await {
+            service.console.progress(&options);
+        }
         bail!(
             "this replaces the current data of service {service} with its data as of {to}; pass \
              --yes to confirm"
         );
     }
+
     let mark = wait.mark(&service).await?;
-    let seen = service.post("/restore", target.request.clone()).await?;
-    let (seen, state) = match wait.until(&service, Goal::Restored, mark).await? {
+    let accepted = service.post("/restore", target.request.clone()).await?;
+    if let Some(warning) = accepted["warning"].as_str() {
+        service.console.progress(&format!(
+            "warning: {warning}; `pontoon service backups {}` lists the choices",
+            service.id
+        ));
+    }
+
+    let (mut seen, state) = match wait.until(&service, Goal::Restored, mark).await? {
         Some(seen) => (seen, "was"),
-        None => (seen, "is being"),
+        None => (accepted.clone(), "is being"),
     };
+    let to = accepted["target"].as_str().unwrap_or(to);
+    seen["target"] = json!(to);
+    seen["warning"] = accepted["warning"].clone();
+
     let text = format!(
         "{service} {state} restored to {to}; see `pontoon service events {}` for the exact point",
         service.id
@@ -331,6 +400,8 @@ mod tests {
             let point = Point {
                 index: None,
                 time: Some(time.into()),
+                full_backup: false,
+                timeline: None,
                 shift_expiry: false,
             };
             let target = point.resolve(now_ms).unwrap();

@@ -72,7 +72,10 @@ pub fn window_of(window: &Json) -> String {
         return "none yet; it starts with the first full backup".into();
     };
     if window["point_in_time"] != true {
-        return format!("the latest state only ({})", to_the_second(to));
+        return format!(
+            "the latest state ({}) or the newest full backup",
+            to_the_second(to)
+        );
     }
     // Both ends are rounded inwards, so that they can be pasted into --time.
     let from = to_the_second(from.next_multiple_of(1000).min(to));
@@ -282,7 +285,7 @@ mod tests {
         let expected = "1970-01-01T00:00:02Z to 1970-01-01T00:00:09Z";
         assert_eq!(window_of(&window), expected);
         window["point_in_time"] = json!(false);
-        assert!(window_of(&window).starts_with("the latest state only"));
+        assert!(window_of(&window).starts_with("the latest state ("));
         assert!(window_of(&json!({})).starts_with("none yet"));
     }
 }

@@ -73,13 +73,13 @@ impl Console {
         Ok(true)
     }
 
-    /// Whether a point before the latest state can be restored.
+    /// Whether the service offers point-in-time restore.
     pub(crate) fn has_history(&self, service: &Service) -> anyhow::Result<bool> {
         let plan = self.catalog.plan(&service.plan);
         Ok(plan.is_some_and(|plan| plan.history_days > 0) || self.hold(&service.id)?.is_some())
     }
 
-    /// Refuses a point in time if the service keeps only its latest state.
+    /// Refuses a point in time if the service keeps no history.
     pub(crate) fn offered(&self, service: &Service, moment: &PointInTime) -> Result<(), Error> {
         if *moment == PointInTime::Newest || self.has_history(service)? {
             return Ok(());
@@ -95,8 +95,8 @@ impl Console {
             .filter_map(example)
             .collect();
         Err(Error::Invalid(format!(
-            "this plan can restore only the latest state; point-in-time restore is available with \
-             {}",
+            "this plan can restore only the latest state, the newest full backup and what a recent \
+             restore replaced; point-in-time restore is available with {}",
             plans.join(", ")
         )))
     }

@@ -17,12 +17,12 @@ use pontoon_backup::schedule::{
 };
 use pontoon_control::model::{DesiredState, Overview, Service};
 
-use super::{UNPROVEN, failed};
+use super::{UNPROVEN, failed, replaced};
 use crate::limits;
 use crate::{Console, Error, now_ms};
 
 /// How often the schedule is looked at.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether a backup is to have a base, and not only the log since the last part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +73,14 @@ impl Turns {
 }
 
 impl Console {
+    /// Whether the service's daily full backup is due.
+    pub(super) fn is_base_due(&self, service: &Service) -> anyhow::Result<bool> {
+        let last = self.store.setting(&format!("base/{}", service.id))?;
+        let last_ms = last.and_then(|text| text.parse().ok()).unwrap_or(0);
+        let now_ms = now_ms().cast_unsigned();
+        Ok(is_base_due(service.backup_hour, last_ms, now_ms))
+    }
+
     /// Waits for the turn of a service at a time when no restore or fork reads its archive.
     pub(super) async fn turn_to_prune(&self, id: &str) -> Result<OwnedMutexGuard<()>, Error> {
         loop {
@@ -132,8 +140,15 @@ pub async fn keep(console: Arc<Console>, id: String) {
         tracing::warn!(service = id, %error, "cannot remove unfinished backup files yet");
     }
     // A proof takes long, and the log is archived meanwhile.
-    tokio::join!(keep_archived(&console, &id), keep_proven(&console, &id));
-    console.backing_up.services.lock().remove(&id);
+    tokio::join!(
+        keep_archived(&console, &id),
+        keep_proven(&console, &id),
+        replaced::keep_archived(&console, &id)
+    );
+
+    let mut turns = console.backing_up.services.lock();
+    turns.remove(&id);
+    turns.remove(&replaced::turn(&id));
 }
 
 async fn keep_archived(console: &Arc<Console>, id: &str) {
@@ -315,20 +330,13 @@ async fn by_schedule(
     (due, rests): (bool, bool),
 ) -> Result<(), Error> {
     let id = service.id.as_str();
-    // When this console last looked at its archive, and when it took the last base.
-    let at = |name: &str| -> Result<i64, Error> {
-        let text = console.store.setting(&format!("{name}/{id}"))?;
-        Ok(text.and_then(|t| t.parse().ok()).unwrap_or(0))
-    };
+    let archived = console.store.setting(&format!("archived/{id}"))?;
+    let archived_ms: i64 = archived.and_then(|text| text.parse().ok()).unwrap_or(0);
     let now = now_ms();
-    let base = is_base_due(
-        service.backup_hour,
-        at("base")?.cast_unsigned(),
-        now.cast_unsigned(),
-    );
+    let base = console.is_base_due(service)?;
     // While others take theirs, its log is archived when that is due, and no sooner.
     let base = base && !rests && console.backing_up.bases.available_permits() > 0;
-    if !base && !due && now - at("archived")? < LOG_INTERVAL_MS.cast_signed() {
+    if !base && !due && now - archived_ms < LOG_INTERVAL_MS.cast_signed() {
         return Ok(());
     }
     let wanted = match (base, rests) {

@@ -56,7 +56,7 @@ impl PointInTime {
     /// The point as the object of "restore to".
     pub(crate) fn text(&self) -> String {
         match self {
-            PointInTime::Newest => "the latest backup".into(),
+            PointInTime::Newest => "the latest state".into(),
             PointInTime::Index(index) => format!("log index {index}"),
             PointInTime::Time(text, _) => text.clone(),
         }
@@ -112,6 +112,62 @@ impl RestoreTarget {
         Ok(RestoreTarget {
             moment: PointInTime::named(moment.unwrap_or(name))?,
             shift_expiry: moment.is_some(),
+        })
+    }
+}
+
+/// A restore target, and the backups to take it from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct RestoreChoice {
+    pub target: RestoreTarget,
+    /// Stop at the newest full backup.
+    pub full_backup: bool,
+    /// By default, the newest timeline that has the target.
+    pub timeline: Option<String>,
+}
+
+/// What the stored form of a choice adds to that of its target.
+const FULL_BACKUP: &str = " full-backup";
+const TIMELINE: &str = " timeline=";
+
+impl From<RestoreTarget> for RestoreChoice {
+    fn from(target: RestoreTarget) -> RestoreChoice {
+        RestoreChoice {
+            target,
+            full_backup: false,
+            timeline: None,
+        }
+    }
+}
+
+impl RestoreChoice {
+    /// Whether this is the service's latest state.
+    pub fn is_latest(&self) -> bool {
+        self.target.moment == PointInTime::Newest && !self.full_backup && self.timeline.is_none()
+    }
+
+    /// The form stored in the database.
+    pub fn name(&self) -> String {
+        let mut name = self.target.name();
+        if self.full_backup {
+            name += FULL_BACKUP;
+        }
+        if let Some(timeline) = &self.timeline {
+            name.extend([TIMELINE, timeline]);
+        }
+        name
+    }
+
+    /// The reverse of [`RestoreChoice::name`].
+    pub fn named(name: &str) -> Result<RestoreChoice, Error> {
+        let (rest, timeline) = name.split_once(TIMELINE).unzip();
+        let rest = rest.unwrap_or(name);
+        let target = rest.strip_suffix(FULL_BACKUP);
+
+        Ok(RestoreChoice {
+            target: RestoreTarget::named(target.unwrap_or(rest))?,
+            full_backup: target.is_some(),
+            timeline: timeline.map(Into::into),
         })
     }
 }

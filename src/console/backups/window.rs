@@ -28,7 +28,7 @@ pub struct RecoveryWindow {
     pub to_index: Option<u64>,
     /// When the log was last archived, in Unix milliseconds.
     pub archived_ms: Option<u64>,
-    /// False if only the latest state can be restored.
+    /// False if the plan offers no point-in-time restore.
     pub point_in_time: bool,
     /// The days of history that the plan keeps.
     pub history_days: u32,

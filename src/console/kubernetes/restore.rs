@@ -18,7 +18,7 @@ use super::api::ApiError;
 use super::cluster::Cluster;
 use super::manifest::{self, Resource};
 use super::{Remote, requests};
-use crate::backups::{Forked, PointInTime, RestoreTarget};
+use crate::backups::{Forked, PointInTime, RestoreChoice};
 use crate::provider::RestorePoint;
 use crate::{Console, Error, now_ms};
 
@@ -76,9 +76,11 @@ fn next_step(cache: &Resource, cluster_id: &str, waited_ms: i64) -> Step {
     }
 }
 
-fn point(target: &RestoreTarget) -> Value {
+fn point(choice: &RestoreChoice) -> Value {
+    let target = &choice.target;
     let mut point = json!({});
     match &target.moment {
+        PointInTime::Newest if choice.full_backup => point["fullBackup"] = json!(true),
         PointInTime::Newest => {}
         PointInTime::Index(index) => point["index"] = json!(index),
         PointInTime::Time(text, _) => point["time"] = json!(text),
@@ -118,7 +120,7 @@ pub async fn advance(
         Step::Request => {
             let mut request = match RecoveryOption::disk_of(&service.restore) {
                 Some((node, _)) => json!({ "node": node }),
-                None => point(&RestoreTarget::named(&service.restore)?),
+                None => point(&RestoreChoice::named(&service.restore)?),
             };
             request["clusterId"] = json!(confirmed);
             (Some(cache.generation.to_string()), request)
@@ -130,16 +132,20 @@ pub async fn advance(
         "spec": { "restoreInPlace": request },
     });
     let (patched, step) = match cluster.api.patch_cache(id, &patch).await {
-        Err(ApiError::Refused { code: 422, message }) if step == Step::Request => {
+        // An older definition of Cache refuses fields that it does not know.
+        Err(ApiError::Refused {
+            code: 400 | 422,
+            message,
+        }) if step == Step::Request => {
             let text = format!("the restore was not carried out: {message}");
-            console.note(Some(id), "problem", &text);
+            console.note_failed_restore(id, &text);
             (None, Step::Finish)
         }
         patched => (Some(patched?), step),
     };
     if let Step::Abandon(why) = step {
         let text = format!("the restore was not carried out: {why}");
-        console.note(Some(id), "problem", &text);
+        console.note_failed_restore(id, &text);
     }
     if matches!(step, Step::Finish | Step::Abandon(_)) {
         console.store.end_restore(id, &service.restore)?;
@@ -170,10 +176,15 @@ fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Res
     let (from, to) = (from.unwrap_or(0), to.unwrap_or(0));
     // After a restore, a newer timeline can start at a lower index than an older one.
     let firsts = backup.iter().flat_map(|b| &b.files).map(|file| file.first);
+    // Without retention, a replaced timeline lies before the window.
+    let times = backup
+        .iter()
+        .flat_map(|b| &b.files)
+        .map(|file| millis(&file.time));
     let is_too_early = match moment {
         PointInTime::Newest => false,
         PointInTime::Index(index) => *index < firsts.fold(window.from_index, u64::min),
-        PointInTime::Time(_, ms) => *ms < from,
+        PointInTime::Time(_, ms) => *ms < times.flatten().fold(from, u64::min),
     };
     if is_too_early || is_archived && is_beyond(cache, moment) {
         return Err(Error::Conflict(format!(
@@ -189,6 +200,11 @@ fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Res
 }
 
 impl Remote {
+    /// The ID of the service's current cluster, which names its timeline.
+    pub fn cluster_id(&self) -> Result<String, Error> {
+        Ok(self.cache()?.status.cluster_id.clone())
+    }
+
     /// Refuses a restore to a point that the backups do not reach.
     pub async fn check_reach(&self, moment: &PointInTime) -> Result<(), Error> {
         let is_beyond = is_beyond(&*self.cache()?, moment);
@@ -216,16 +232,16 @@ impl Remote {
         &self,
         console: &Arc<Console>,
         fork: Service,
-        target: &RestoreTarget,
+        choice: &RestoreChoice,
     ) -> Result<Forked, Error> {
         let cluster = self.cluster()?;
         if cluster.api.cache(&fork.id).await?.is_none() {
             // The backups of a Cache that was deleted can still be used.
             if let Some(source) = cluster.api.cache(&self.id).await? {
-                check_reach(&source, &target.moment, false)?;
+                check_reach(&source, &choice.target.moment, false)?;
             }
             let mut cache = manifest::new_cache(&console.catalog, cluster.config(), &fork);
-            cache["spec"]["restore"] = point(target);
+            cache["spec"]["restore"] = point(choice);
             cache["spec"]["restore"]["cache"] = json!(self.id);
             cluster.api.create_cache(&cache).await?;
         }

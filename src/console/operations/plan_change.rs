@@ -79,7 +79,7 @@ impl PlanChange {
         } else if new < old {
             let (pruned, grace) = (days(old - new), days(GRACE_DAYS));
             let left = match new {
-                0 => "only the latest state".into(),
+                0 => "only the latest state and the newest full backup".into(),
                 _ => format!("only the last {}", days(new)),
             };
             let text = format!(

@@ -1,23 +1,112 @@
-//! What can be recovered: a service's recovery window, and the services that were deleted.
+//! Restores and forks, a service's recovery window, and the services that were deleted.
 //!
 //! Invariant: a deleted service of another organization is reported as not found.
 
-use pontoon_control::model::Role;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use pontoon_control::model::{Overview, Role};
 
 use super::{FORK_TIMEOUT, Operations};
-use crate::backups::{Forked, GRACE_DAYS, RecoveryWindow};
+use crate::backups::{Forked, GRACE_DAYS, RecoveryWindow, Resolved, RestoreChoice, RestoreOption};
 use crate::db::Tombstone;
 use crate::deleted::{DeletedService, Undelete};
 use crate::{Error, now_ms};
 
+/// A service's recovery window, and the states that can be chosen without a time.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Restorable {
+    #[serde(flatten)]
+    pub window: RecoveryWindow,
+    /// The latest state, the newest full backup, and what recent restores replaced; newest first.
+    pub restore_options: Vec<RestoreOption>,
+}
+
+/// A service whose restore has been requested.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RestoreAccepted {
+    #[serde(flatten)]
+    pub overview: Overview,
+    /// The state that is being restored, in words.
+    pub target: String,
+    /// Set if the restore changes nothing, or the latest writes could not be archived first.
+    pub warning: Option<String>,
+}
+
 impl Operations {
+    /// Checks that the caller may restore or fork the chosen state, and that the service offers it.
+    pub(crate) async fn resolve(
+        &self,
+        id: &str,
+        choice: &RestoreChoice,
+    ) -> Result<Resolved, Error> {
+        self.console.resolve(&self.changing(id)?, choice).await
+    }
+
+    /// Requests a restore in place.
+    pub(crate) async fn restore_to(
+        &self,
+        id: &str,
+        choice: &RestoreChoice,
+    ) -> Result<RestoreAccepted, Error> {
+        let service = self.changing(id)?;
+        self.kept_here(id, "stop it and restore it from the command line")?;
+        let state = self.console.resolve(&service, choice).await?;
+        let warning = self.console.restore(&service, &state).await?;
+
+        let mut text = format!("restore to {} requested", state.description);
+        if choice.target.shift_expiry {
+            text += ", keeping the TTLs of that point";
+        }
+        if let Some(warning) = &warning {
+            text += &format!("; {warning}");
+        }
+        self.note(Some(id), "restore", &text);
+
+        Ok(RestoreAccepted {
+            overview: self.overview(id)?,
+            target: state.description,
+            warning,
+        })
+    }
+
+    /// Creates a service with a state of another. This continues if the caller stops waiting.
+    pub(crate) async fn fork_at(
+        &self,
+        id: &str,
+        name: &str,
+        plan: &str,
+        state: &Resolved,
+    ) -> Result<Forked, Error> {
+        let source = self.changing(id)?;
+        let size = self.console.catalog.chosen(plan)?;
+        // The restore checks the size too, but only after it has loaded the data.
+        if state.choice.is_latest() && size.memory_mib < source.memory_mib {
+            super::update::check_data_fits(&self.overview(id)?, size)?;
+        }
+
+        let forking = self
+            .console
+            .fork(&source, name, plan, state, &self.who.name)?;
+        forking.await.map_err(anyhow::Error::from)?
+    }
+
+    /// Like [`Operations::recovery_window`], with the states that every plan offers.
+    pub(crate) async fn restorable_states(&self, id: &str) -> Result<Restorable, Error> {
+        let files = self.known_backups(id).await?;
+        let window = self.console.recovery_window(&self.overview(id)?, &files)?;
+        Ok(Restorable {
+            restore_options: self.console.restore_options(id, &files, window.to_ms)?,
+            window,
+        })
+    }
+
     /// The range of points to which a service can be restored, and its full backups.
     ///
     /// # Errors
     /// When the service has no backup store, or its archive cannot be listed.
     pub async fn recovery_window(&self, id: &str) -> Result<RecoveryWindow, Error> {
-        let files = self.known_backups(id).await?;
-        Ok(self.console.recovery_window(&self.overview(id)?, &files)?)
+        Ok(self.restorable_states(id).await?.window)
     }
 
     /// Whether a service has a backup store, and so could be restored after its deletion.

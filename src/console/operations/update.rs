@@ -271,7 +271,8 @@ pub(super) fn check_data_fits(seen: &Overview, new: &Plan) -> Result<(), Error> 
     let fits = config::maxmemory(new.memory_mib.into(), config::MAXMEMORY_PERCENT);
     if used > fits {
         return Err(Error::Conflict(format!(
-            "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first",
+            "the service uses {} MiB, but plan {} allows only {} MiB; delete some data first, or \
+             choose a larger plan",
             used >> 20,
             new.name,
             fits >> 20

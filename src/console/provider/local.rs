@@ -25,7 +25,7 @@ use pontoon_net::tls::files::Pair;
 use pontoon_supervisor::self_exec::{asked, watched};
 use pontoon_supervisor::status_file::{self, StatusFile};
 use pontoon_supervisor::{
-    Cluster, Endpoint, Error, Plan, PlanChange, SERVICE_PORTS, SpecOverrides, credentials,
+    Cluster, Endpoint, Error, Plan, PlanChange, SERVICE_PORTS, SpecOverrides, credentials, replaced,
 };
 
 use super::applied_plan::{self, AppliedPlan};
@@ -476,7 +476,14 @@ impl Provider for Local {
     }
 
     fn log(&self, id: &str, node: u64) -> anyhow::Result<String> {
-        let path = self.folder(id).join(format!("node-{node}/log/node.log"));
+        let mut dir = self.folder(id).join(format!("node-{node}"));
+        if !dir.exists() {
+            let clusters = replaced::list(&self.folder(id))?;
+            let mut kept = clusters.iter().map(|cluster| cluster.node_dir(node));
+            dir = kept.find(|dir| dir.exists()).unwrap_or(dir);
+        }
+
+        let path = dir.join("log/node.log");
         let mut file = File::open(&path).with_context(|| path.display().to_string())?;
         let len = file.metadata()?.len();
         file.seek(SeekFrom::Start(len.saturating_sub(LOG_SHOWN_LEN)))?;

@@ -74,7 +74,7 @@ impl RestoreRequest {
 
 impl ForkOptions {
     /// The flags that describe the new service, except for its port and directory.
-    pub(super) fn to_args(&self) -> Vec<String> {
+    pub(crate) fn to_args(&self) -> Vec<String> {
         let mut args = vec![
             "--plan=startup".into(),
             "--new-password".into(),

@@ -15,15 +15,17 @@ use utoipa::{IntoParams, IntoResponses, Modify, OpenApi, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use pontoon_control::model::{Change, Create, DesiredState, Event, Overview, Principal, Service};
+use pontoon_common::input;
+use pontoon_control::model::{Change, Create, DesiredState, Overview, Principal, Service};
 
 use super::problem::{Body, Path, Problem, Query, Wrong};
 use super::user::TokenUser;
 use crate::Console;
-use crate::backups::{Backup, ForkRequest, Forked, PointInTime, RecoveryWindow, RestoreTarget};
+use crate::backups::{Backup, Forked, PointInTime, RestoreChoice, RestoreTarget};
 use crate::catalog::{Catalog, Cloud, Plan, Region, Runtime};
 use crate::deleted::{DeletedService, Undelete};
-use crate::operations::PlanChange;
+use crate::events::DetailedEvent;
+use crate::operations::{PlanChange, Restorable, RestoreAccepted};
 
 /// Events that are told at once, at most.
 const EVENTS_MAX: u16 = 1000;
@@ -343,12 +345,12 @@ async fn backups(
 
 /// Returns the range of points to which a service can be restored, and its full backups.
 #[utoipa::path(get, path = "/api/v1/services/{id}/recovery-window", security(("token" = [])),
-    params(("id" = String, Path)), responses((status = 200, body = RecoveryWindow), Reads))]
+    params(("id" = String, Path)), responses((status = 200, body = Restorable), Reads))]
 async fn recovery_window(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
-) -> Result<Json<RecoveryWindow>, Problem> {
-    Ok(Json(desk.recovery_window(&id).await?))
+) -> Result<Json<Restorable>, Problem> {
+    Ok(Json(desk.restorable_states(&id).await?))
 }
 
 /// Options for an on-demand backup.
@@ -371,18 +373,55 @@ async fn back_up(
     Ok(Json(desk.back_up(&id, now.base).await?))
 }
 
+/// A request to create a new service from the backups of another, by default from its latest state.
+// `RestoreTo` is not flattened into this, because serde then accepts unknown fields.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Wish)]
+struct NewFork {
+    /// Display name of the new service.
+    name: String,
+    /// Plan ID of the new service. It must have room for the data.
+    plan: String,
+    /// Restore up to this log index.
+    index: Option<u64>,
+    /// Restore up to this time, such as `2026-11-25T14:03:07Z`, `2026-11-25 14:03` (UTC) or
+    /// `10m ago`.
+    time: Option<String>,
+    /// Give each key the TTL that it had at the restore point. By default, keys keep their
+    /// original expiry times.
+    #[serde(default)]
+    shift_expiry: bool,
+    /// Restore the newest full backup, without the writes after it.
+    #[serde(default)]
+    full_backup: bool,
+    /// Restore from this timeline, such as one that an earlier restore replaced. The recovery
+    /// window lists them.
+    timeline: Option<String>,
+}
+
 /// Creates a new service with the data that this service had at a log index or point in time.
 #[utoipa::path(post, path = "/api/v1/services/{id}/fork", security(("token" = [])), params(("id" = String, Path)),
-    request_body = ForkRequest, responses((status = 201, body = Forked), Reads, Bodies))]
+    request_body = NewFork, responses((status = 201, body = Forked), Reads, Bodies))]
 async fn fork(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
-    Body(wish): Body<ForkRequest>,
+    Body(request): Body<NewFork>,
 ) -> Result<(StatusCode, Json<Forked>), Problem> {
-    Ok((StatusCode::CREATED, Json(desk.fork(&id, wish).await?)))
+    let to = RestoreTo {
+        index: request.index,
+        time: request.time,
+        shift_expiry: request.shift_expiry,
+        full_backup: request.full_backup,
+        timeline: request.timeline,
+    };
+
+    let state = desk.resolve(&id, &to.choice()?).await?;
+    let forked = desk.fork_at(&id, &request.name, &request.plan, &state);
+    Ok((StatusCode::CREATED, Json(forked.await?)))
 }
 
-/// The restore target. Without `index` or `time`, the latest backed-up state is restored.
+/// The restore target. By default it is the latest state, which a running service already has.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct RestoreTo {
@@ -395,24 +434,41 @@ struct RestoreTo {
     /// original expiry times.
     #[serde(default)]
     shift_expiry: bool,
+    /// Restore the newest full backup, without the writes after it.
+    #[serde(default)]
+    full_backup: bool,
+    /// Restore from this timeline, such as one that an earlier restore replaced. The recovery
+    /// window lists them.
+    timeline: Option<String>,
 }
 
-/// Restores a service in place to a log index or point in time.
+impl RestoreTo {
+    fn choice(&self) -> Result<RestoreChoice, crate::Error> {
+        let timeline = self.timeline.as_deref().map(input::trim);
+        Ok(RestoreChoice {
+            target: RestoreTarget {
+                moment: PointInTime::of(self.index, self.time.as_deref())?,
+                shift_expiry: self.shift_expiry,
+            },
+            full_backup: self.full_backup,
+            timeline: timeline.map(str::to_ascii_lowercase),
+        })
+    }
+}
+
+/// Restores a service in place to a log index, a point in time or its newest full backup.
 ///
 /// This replaces the current data. The service keeps its URI and is offline during the restore.
+/// The replaced data stays restorable for seven days.
 #[utoipa::path(post, path = "/api/v1/services/{id}/restore", security(("token" = [])), params(("id" = String, Path)),
-    request_body = RestoreTo, responses((status = 202, body = Overview), Reads, Bodies))]
+    request_body = RestoreTo, responses((status = 202, body = RestoreAccepted), Reads, Bodies))]
 async fn restore(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(to): Body<RestoreTo>,
-) -> Result<(StatusCode, Json<Overview>), Problem> {
-    let aim = RestoreTarget {
-        moment: PointInTime::of(to.index, to.time.as_deref())?,
-        shift_expiry: to.shift_expiry,
-    };
-    desk.restore(&id, &aim).await?;
-    Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
+) -> Result<(StatusCode, Json<RestoreAccepted>), Problem> {
+    let accepted = desk.restore_to(&id, &to.choice()?).await?;
+    Ok((StatusCode::ACCEPTED, Json(accepted)))
 }
 
 /// The recovery option to use.
@@ -465,17 +521,18 @@ struct Which {
 
 /// Lists events, newest first.
 #[utoipa::path(get, path = "/api/v1/events", security(("token" = [])), params(Which),
-    responses((status = 200, body = Vec<Event>), (status = 422, body = Wrong), Reads))]
+    responses((status = 200, body = Vec<DetailedEvent>), (status = 422, body = Wrong), Reads))]
 async fn events(
     TokenUser(desk): TokenUser,
     Query(which): Query<Which>,
-) -> Result<Json<Vec<Event>>, Problem> {
+) -> Result<Json<Vec<DetailedEvent>>, Problem> {
     let count = which.count.unwrap_or(100);
     if !(1..=EVENTS_MAX).contains(&count) {
         let message = format!("invalid count {count}: must be between 1 and {EVENTS_MAX}");
         return Err(crate::Error::Invalid(message).into());
     }
-    Ok(Json(desk.events(which.service.as_deref(), count.into())?))
+    let service = which.service.as_deref();
+    Ok(Json(desk.detailed_events(service, None, count.into())?))
 }
 
 #[cfg(test)]

@@ -24,8 +24,9 @@ use super::forms::{
 use super::layout::{Answer, Fields, done, field, file, token};
 use super::service::{Tab, tab_error, tab_page, unavailable};
 use super::user::SessionUser;
-use crate::backups::{ForkRequest, PointInTime, RecoveryWindow, RestoreTarget};
+use crate::backups::{GRACE_DAYS, PointInTime, RecoveryWindow, RestoreChoice, RestoreOption};
 use crate::catalog::{Plan, mib_text};
+use crate::operations::FORK_TIMEOUT;
 use crate::{Console, Error, checked_name};
 
 /// The action of the restore form, which leads to the confirmation.
@@ -86,35 +87,45 @@ async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
         }
         "fork" => return fork(person, &service, fields).await,
         REVIEW => {
-            let target = point::target(fields)?;
-            check_reach(person, &service, &target.moment)
+            let choice = point::choice(fields)?;
+            let at = point::field_of(fields);
+            check_reach(person, &service, &choice.target.moment)
                 .await
-                .at(point::field_of(fields))?;
-            return Ok(confirmation(
-                person,
-                &service,
-                &target,
-                &FormState::default(),
-            )?);
+                .at(at)?;
+            return confirmation(person, &service, &choice, &FormState::default())
+                .await
+                .at(at);
         }
-        "restore" => {
-            let target = point::target(fields)?;
-            let restored = match check_typed_name(fields, &service.name, "restored").at("name") {
-                Ok(()) => desk.restore(id, &target).await.at(""),
-                refused => refused,
-            };
-            if let Err(error) = restored {
-                let form = error.into_form(fields)?;
-                return Ok(confirmation(person, &service, &target, &form)?);
-            }
-            format!(
-                "The restore to {} has started.",
-                point::text(&target.moment)
-            )
-        }
+        "restore" => return restore(person, &service, fields).await,
         other => return Err(unknown_action(other)),
     };
     Ok(done(&Tab::Backups.path(id), &result))
+}
+
+async fn restore(
+    person: &SessionUser,
+    service: &Service,
+    fields: &Fields,
+) -> Result<Response, FieldError> {
+    let choice = point::choice(fields)?;
+    let request = async {
+        check_typed_name(fields, &service.name, "restored").at("name")?;
+        person.desk.restore_to(&service.id, &choice).await.at("")
+    };
+    let accepted = match request.await {
+        Ok(accepted) => accepted,
+        Err(error) => {
+            let form = error.into_form(fields)?;
+            return confirmation(person, service, &choice, &form).await.at("");
+        }
+    };
+
+    let point = point::text(&choice, &accepted.target);
+    let mut result = format!("The restore to {point} has started.");
+    if let Some(warning) = accepted.warning {
+        result += &format!(" Warning: {warning}.");
+    }
+    Ok(done(&Tab::Backups.path(&service.id), &result))
 }
 
 /// Refuses a point that is known to be out of reach, so that the form can say so at its field.
@@ -123,9 +134,9 @@ async fn check_reach(
     service: &Service,
     moment: &PointInTime,
 ) -> Result<(), Error> {
-    person.console().offered(service, moment)?;
-    let window = person.desk.recovery_window(&service.id).await;
-    match (moment, window.ok().and_then(|window| window.from_ms)) {
+    let window = person.desk.recovery_window(&service.id).await.ok();
+    let history = window.filter(|window| window.point_in_time);
+    match (moment, history.and_then(|window| window.from_ms)) {
         (PointInTime::Time(_, ms), Some(from)) if *ms < from => Err(Error::Conflict(format!(
             "{} is before the oldest backup; choose {} or later",
             point::utc(*ms),
@@ -145,18 +156,15 @@ async fn fork(
     let plan = console.catalog().chosen(field(fields, "plan")).at("plan")?;
     let runtime = console.runtime_of(&desk.overview(&service.id)?);
     console.check_size(plan, runtime).at("plan")?;
-    let target = point::target(fields)?;
-    let (index, time) = point::parts(&target.moment);
-    let request = ForkRequest {
-        name: name.clone(),
-        plan: plan.id.clone(),
-        index,
-        time: time.map(Into::into),
-        shift_expiry: target.shift_expiry,
-    };
-    let forked = desk.begin_fork(&service.id, request).await;
-    let point = point::text(&target.moment);
-    Ok(match forked.at(point::field_of(fields))? {
+
+    let choice = point::choice(fields)?;
+    let at = point::field_of(fields);
+    let state = desk.resolve(&service.id, &choice).await.at(at)?;
+    let forking = desk.fork_at(&service.id, &name, &plan.id, &state);
+    let forked = tokio::time::timeout(FORK_TIMEOUT, forking).await.ok();
+
+    let point = point::text(&choice, &state.description);
+    Ok(match forked.transpose().at(at)? {
         Some(fork) => done(
             &Tab::Overview.path(&fork.service.id),
             &format!("{name} was forked from {} at {point}.", service.name),
@@ -168,34 +176,40 @@ async fn fork(
     })
 }
 
-fn confirmation(
+async fn confirmation(
     person: &SessionUser,
     service: &Service,
-    target: &RestoreTarget,
+    choice: &RestoreChoice,
     form: &FormState,
 ) -> Result<Response, Error> {
-    let (index, time) = point::parts(&target.moment);
-    let index = index.map(|index| index.to_string()).unwrap_or_default();
-    let (path, point) = (Tab::Backups.path(&service.id), point::text(&target.moment));
-    let has_history = person.console().has_history(service)?;
+    let state = person.desk.resolve(&service.id, choice).await?;
+    let console = person.console();
+    let warning = console.unchanged_warning(&service.id, &state.choice).await;
+    let path = Tab::Backups.path(&service.id);
+    let point = point::text(choice, &state.description);
+    let (point_field, point_value) = point::hidden_field(choice);
+    let shift_expiry = if choice.target.shift_expiry {
+        "yes"
+    } else {
+        ""
+    };
+
     let question = Confirmation {
         title: &format!("Restore {} to {point}?", service.name),
         consequences: html! {
+            @if let Some(warning) = &warning { p.notice.warning { "Warning: " (warning) "." } }
             ul {
                 li { "This replaces the current data. All writes after " (point) " are discarded." }
                 li { "The service is offline during the restore, and clients are disconnected." }
                 li { "The URI, password, users and settings stay as they are now." }
-                @if has_history {
-                    li { "The discarded writes stay in the backup history until it expires." }
-                }
+                li { "The replaced data can be restored here for " (GRACE_DAYS) " days." }
             }
         },
         action: &path,
         hidden: &[
             ("action", "restore"),
-            ("index", index.as_str()),
-            ("time", time.unwrap_or_default()),
-            ("shift-expiry", if target.shift_expiry { "yes" } else { "" }),
+            (point_field, point_value.as_str()),
+            ("shift-expiry", shift_expiry),
         ],
         type_name: Some(&service.name),
         button: "Restore service",
@@ -212,7 +226,8 @@ fn confirmation(
 
 async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
     let seen = person.desk.overview(id)?;
-    let window = person.desk.recovery_window(id).await;
+    let restorable = person.desk.restorable_states(id).await;
+    let window = restorable.as_ref().map(|states| &states.window);
     let may_change = person.desk.may(Role::Operator).is_ok() && person.desk.can_undelete(id)?;
     let has_history = person.console().has_history(&seen.service)?;
     let tab = BackupsTab {
@@ -220,6 +235,9 @@ async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Resp
         seen: &seen,
         path: Tab::Backups.path(id),
         has_history,
+        options: restorable
+            .as_ref()
+            .map_or(&[], |states| &states.restore_options),
     };
     // Without its form on the page, an error is shown at the top.
     let action = form.value("action", "");
@@ -232,7 +250,7 @@ async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Resp
         section.card {
             h2 { "Recovery window" }
             div #recovery-window data-refresh {
-                @match &window {
+                @match window {
                     Ok(window) => { (history::timeline(window)) }
                     Err(error) => { (unavailable(error)) }
                 }
@@ -242,7 +260,7 @@ async fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Resp
         @if may_change {
             div.columns { (tab.restore_form(restore)) (tab.fork_form(form.of("fork"))) }
         }
-        (tab.full_backups(window.as_ref().ok(), may_change.then_some(form)))
+        (tab.full_backups(window.ok(), may_change.then_some(form)))
     };
     Ok(form.respond(tab_page(person, id, Tab::Backups, &body)?))
 }
@@ -263,6 +281,7 @@ struct BackupsTab<'a> {
     seen: &'a Overview,
     path: String,
     has_history: bool,
+    options: &'a [RestoreOption],
 }
 
 impl BackupsTab<'_> {
@@ -276,6 +295,7 @@ impl BackupsTab<'_> {
                 (token(self.person))
                 h2 #restore-title { "Restore this service" }
                 p.hint { "Replaces the current data. You are asked to confirm." }
+                (point::states(form, self.options, self.has_history))
                 (point::fields(form, "restore", self.has_history))
                 (form.error_at(""))
                 div.actions {
@@ -299,6 +319,7 @@ impl BackupsTab<'_> {
                     (form.input("fork-name", "name", "Name").required().maxlength(60))
                     (plan.value(&self.seen.service.plan))
                 }
+                (point::states(form, self.options, self.has_history))
                 (point::fields(form, "fork", self.has_history))
                 (form.error_at(""))
                 div.actions { button name="action" value="fork" { "Fork" } }

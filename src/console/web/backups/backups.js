@@ -3,7 +3,7 @@
 "use strict";
 (() => {
   const REFRESH_MS = 5000;
-  const ALTERNATIVES = ["at", "time", "index"];
+  const ALTERNATIVES = ["state", "at", "time", "index"];
   const forms = [...document.querySelectorAll(".point-form")].filter((form) => form.elements.at);
   const slider = document.getElementById("point-position");
   const range = () => document.querySelector(".timeline")?.dataset;

@@ -58,7 +58,7 @@ pub fn timeline(window: &RecoveryWindow) -> Markup {
             utc(first)
         )
     } else {
-        format!("You can restore only the latest state, as of {end}.")
+        format!("You can restore the latest state, as of {end}, or the newest full backup.")
     };
     html! {
         p { (summary) }
@@ -86,7 +86,7 @@ fn facts(window: &RecoveryWindow) -> Markup {
             dt { "History" }
             dd {
                 @match window.history_days {
-                    0 => { "Latest state only" }
+                    0 => { "Latest state and one full backup" }
                     days => { (plural(days.into(), "day")) }
                 }
             }

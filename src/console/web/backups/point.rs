@@ -1,5 +1,5 @@
-//! The form fields that choose a point in a service's history: a date and time picker with a time
-//! zone, a time as text, or a log index.
+//! The form fields that choose a point in a service's history: a listed state, a date and time
+//! picker with a time zone, a time as text, or a log index.
 //!
 //! Invariant: a form that fills in more than one of them is refused, so none is silently ignored.
 
@@ -9,12 +9,12 @@ use maud::{Markup, html};
 
 use pontoon_common::input::{self, Zone};
 
-use crate::backups::{PointInTime, RestoreTarget};
+use crate::backups::{PointInTime, RestoreChoice, RestoreOption, RestoreTarget};
 use crate::web::forms::{AtField, FieldError, FormState};
 use crate::web::layout::{Fields, field, stamp};
 
 /// The fields that can each name the point.
-const ALTERNATIVES: [&str; 3] = ["at", "time", "index"];
+const ALTERNATIVES: [&str; 4] = ["state", "at", "time", "index"];
 
 /// The zones in the list besides UTC. The script adds the browser's own, and any other can be typed
 /// after a time.
@@ -46,13 +46,50 @@ static ZONES: LazyLock<Vec<String>> = LazyLock::new(|| {
     names.chain(offsets).collect()
 });
 
-/// The fields, with IDs that start with `prefix`. Without history, there is nothing to choose.
+/// The value of an option's radio button. It names a full backup by its log index, so that a newer
+/// one is never restored instead.
+fn value_of(option: &RestoreOption) -> String {
+    match (option.full_backup, option.kept_until_ms) {
+        (true, _) => format!("{}@{}", option.timeline, option.index),
+        (false, Some(_)) => option.timeline.clone(),
+        (false, None) => String::new(),
+    }
+}
+
+/// The radio buttons for the states that every plan offers.
+pub fn states(form: &FormState, options: &[RestoreOption], has_history: bool) -> Markup {
+    let (latest, earlier): (Vec<_>, Vec<_>) = options
+        .iter()
+        .partition(|option| value_of(option).is_empty());
+    let chosen = form.value("state", "");
+
+    html! {
+        fieldset {
+            legend { "Use the data of" }
+            label.choice {
+                input type="radio" name="state" value="" checked[chosen.is_empty()];
+                @if has_history { "the time below, or " }
+                (latest.first().map_or("the latest state", |option| &option.description))
+            }
+            @for option in earlier {
+                @let value = value_of(option);
+                label.choice {
+                    input type="radio" name="state" value=(value) checked[chosen == value];
+                    (option.description)
+                    @if let Some(ms) = option.kept_until_ms { " (kept until " (utc(ms)) ")" }
+                }
+            }
+            (form.error_at("state"))
+        }
+    }
+}
+
+/// The fields for a time or a log index, with IDs that start with `prefix`.
 pub fn fields(form: &FormState, prefix: &str, has_history: bool) -> Markup {
     if !has_history {
         return html! {
-            p { "This plan keeps only the latest state, so there is no time to choose." }
-            @for name in ALTERNATIVES { (form.error_at(name)) }
-            (form.error_at("zone"))
+            p.hint { "This plan keeps no history, so there is no time to choose." }
+            @for name in ["at", "zone", "time", "index"] { (form.error_at(name)) }
         };
     }
     let ids = ["at", "zone", "time", "index", "shift"].map(|name| format!("{prefix}-{name}"));
@@ -98,33 +135,44 @@ pub fn field_of(fields: &Fields) -> &'static str {
     filled(fields).next().unwrap_or_default()
 }
 
-/// The target that a form sent.
-pub fn target(fields: &Fields) -> Result<RestoreTarget, FieldError> {
+/// The choice that a form sent.
+pub fn choice(fields: &Fields) -> Result<RestoreChoice, FieldError> {
     if let Some(second) = filled(fields).nth(1) {
-        let why = "fill in only one of the date and time, the typed time and the log index";
+        let why =
+            "fill in only one of a listed state, the date and time, a typed time and an index";
         return Err(why.to_string()).at(second);
     }
     let name = field_of(fields);
+    let state = input::trim(field(fields, "state"));
+    let (timeline, index) = state.split_once('@').unwrap_or((state, ""));
+
     let moment = match name {
-        "" => PointInTime::Newest,
+        "state" if !index.is_empty() => PointInTime::Index(input::number(index).at(name)?),
+        "" | "state" => PointInTime::Newest,
         "index" => PointInTime::Index(input::number(field(fields, name)).at(name)?),
         _ => {
             let zone = Zone::parse(field(fields, "zone")).at("zone")?;
             PointInTime::in_zone(None, Some(field(fields, name)), &zone).at(name)?
         }
     };
-    Ok(RestoreTarget {
-        moment,
-        shift_expiry: field(fields, "shift-expiry") == "yes",
+
+    Ok(RestoreChoice {
+        target: RestoreTarget {
+            moment,
+            shift_expiry: field(fields, "shift-expiry") == "yes",
+        },
+        full_backup: false,
+        timeline: (!timeline.is_empty()).then(|| timeline.into()),
     })
 }
 
-/// The log index and the time that name a point in a request.
-pub fn parts(moment: &PointInTime) -> (Option<u64>, Option<&str>) {
-    match moment {
-        PointInTime::Newest => (None, None),
-        PointInTime::Index(index) => (Some(*index), None),
-        PointInTime::Time(text, _) => (None, Some(text)),
+/// The name and value of the field that makes the same choice again.
+pub fn hidden_field(choice: &RestoreChoice) -> (&'static str, String) {
+    match (&choice.timeline, &choice.target.moment) {
+        (Some(timeline), PointInTime::Index(index)) => ("state", format!("{timeline}@{index}")),
+        (timeline, PointInTime::Newest) => ("state", timeline.clone().unwrap_or_default()),
+        (_, PointInTime::Index(index)) => ("index", index.to_string()),
+        (_, PointInTime::Time(text, _)) => ("time", text.clone()),
     }
 }
 
@@ -133,11 +181,11 @@ pub fn utc(ms: u64) -> String {
     format!("{} UTC", stamp(ms.cast_signed()).trim_end_matches('Z'))
 }
 
-/// A point, for a sentence.
-pub fn text(moment: &PointInTime) -> String {
-    match moment {
-        PointInTime::Time(_, ms) => utc(*ms),
-        other => other.text(),
+/// A choice for a sentence: its time in the pages' format, or else its `description`.
+pub fn text(choice: &RestoreChoice, description: &str) -> String {
+    match choice.target.moment {
+        PointInTime::Time(_, ms) => utc(ms),
+        _ => description.into(),
     }
 }
 
@@ -147,8 +195,8 @@ mod tests {
 
     fn read(sent: &[(&str, &str)]) -> Result<String, &'static str> {
         let owned = |(name, value): &(&str, &str)| (name.to_string(), value.to_string());
-        let target = target(&sent.iter().map(owned).collect());
-        target.map(|t| text(&t.moment)).map_err(|error| error.0)
+        let choice = choice(&sent.iter().map(owned).collect()).map_err(|error| error.0)?;
+        Ok(text(&choice, &choice.target.moment.text()))
     }
 
     #[test]
@@ -159,7 +207,9 @@ mod tests {
             ("time", " "),
         ];
         assert_eq!(read(&picked).unwrap(), "2020-02-03 13:03:00 UTC");
-        assert_eq!(read(&[("time", "now")]).unwrap(), "the latest backup");
+        assert_eq!(read(&[("time", "now")]).unwrap(), "the latest state");
+        assert_eq!(read(&[("state", "c-1@9")]).unwrap(), "log index 9");
+        assert_eq!(read(&[("state", "c-1"), ("time", "now")]), Err("time"));
         assert_eq!(read(&[("index", " 7")]).unwrap(), "log index 7");
         assert_eq!(read(&[("time", "soon")]), Err("time"));
         assert_eq!(read(&[("time", "14:03"), ("zone", "Moon")]), Err("zone"));

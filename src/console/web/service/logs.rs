@@ -14,6 +14,8 @@ use crate::web::user::SessionUser;
 
 /// Clients that the page lists. It shows the number of all of them.
 const CLIENTS_SHOWN_MAX: usize = 500;
+/// Replaced nodes whose logs the page shows. `pontoon service logs --node` reads the others.
+const REPLACED_SHOWN_MAX: usize = 3;
 const VIEWS: [(&str, &str); 3] = [
     ("logs", "Node logs"),
     ("slow", "Slow log"),
@@ -63,16 +65,22 @@ pub async fn node_logs(person: SessionUser, Path(id): Path<String>) -> Response 
 }
 
 async fn log_cards(person: &SessionUser, id: &str) -> Result<Markup, Error> {
-    let nodes = changeable(person, id)?.nodes;
-    let ids: Vec<u64> = nodes.iter().map(|node| node.id).collect();
+    let current = changeable(person, id)?.nodes.into_iter();
+    let mut nodes: Vec<(u64, String)> = current.map(|node| (node.id, node.role)).collect();
+    let replaced = person.console().replaced_nodes(id)?;
+    for node in replaced.into_iter().take(REPLACED_SHOWN_MAX) {
+        nodes.push((node, "replaced by a restore".into()));
+    }
+
+    let ids: Vec<u64> = nodes.iter().map(|(node, _)| *node).collect();
     let logs = join_all(ids.into_iter().map(|node| person.desk.node_log(id, node))).await;
     Ok(html! {
         @if nodes.is_empty() { div.card { p.empty.hint { "The service has no nodes." } } }
-        @for (node, log) in nodes.iter().zip(&logs) {
-            @let label = format!("the log of node {}", node.id);
+        @for ((node, role), log) in nodes.iter().zip(&logs) {
+            @let label = format!("the log of node {node}");
             section.card {
                 div.card-head {
-                    h2 { "Node " (node.id) " " span.badge { (node.role) } }
+                    h2 { "Node " (node) " " span.badge { (role) } }
                     @if let Ok(text) = log { (copy_button(text, &label)) }
                 }
                 @match log {

@@ -1,0 +1,155 @@
+//! Keeps what a restore replaced restorable for the grace period.
+//!
+//! The old nodes' disks hold the writes after the last archived log: those of the last moments, or
+//! many more if archiving failed. They are added to the old timeline after the restore.
+//!
+//! Invariant: the disks are deleted early only after their timeline is complete and recorded.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+
+use pontoon_backup::schedule::verify_retry_delay;
+use pontoon_backup::stall::stalled;
+use pontoon_control::model::{DesiredState, Service};
+use pontoon_supervisor::replaced::{self, ReplacedCluster};
+use pontoon_supervisor::self_exec::watched;
+
+use super::schedule::POLL_INTERVAL;
+use super::{PointInTime, RestoreChoice, Troubles};
+use crate::db::ARCHIVED;
+use crate::{Console, Error, now_ms};
+
+const FAILURE: &str = "cannot archive the last writes of the nodes that a restore replaced";
+
+/// The setting that stores when a timeline was replaced.
+pub(super) fn setting(id: &str, timeline: &str) -> String {
+    format!("replaced/{timeline}/{id}")
+}
+
+/// The name of the turn for this work. The service's own backups do not wait for it.
+pub(super) fn turn(id: &str) -> String {
+    format!("{id}/replaced")
+}
+
+impl Console {
+    /// Starts the grace period of a timeline. This has no effect while it remains the current one.
+    pub(super) fn record_replacement(&self, id: &str, timeline: &str) -> anyhow::Result<()> {
+        self.store.set_json(&setting(id, timeline), &now_ms())
+    }
+
+    /// When a timeline was replaced. Earlier releases and the operator leave no record here.
+    pub(super) fn replaced_ms(&self, id: &str, timeline: &str) -> anyhow::Result<Option<u64>> {
+        self.store.json(&setting(id, timeline))
+    }
+
+    pub(super) fn cluster_dir(&self, id: &str) -> anyhow::Result<PathBuf> {
+        let rules = self.provider.rules_file(id);
+        let dir = rules.as_deref().and_then(|file| file.parent());
+        Ok(dir.context("the service has no directory")?.into())
+    }
+
+    /// The ids of the replaced nodes whose text logs are kept, newest first.
+    pub(crate) fn replaced_nodes(&self, id: &str) -> anyhow::Result<Vec<u64>> {
+        let clusters = replaced::list(&self.cluster_dir(id)?)?;
+        let nodes = clusters.iter().flat_map(|cluster| &cluster.spec.nodes);
+
+        let mut ids: Vec<u64> = nodes.map(|node| node.id).collect();
+        ids.sort_unstable_by(|a, b| b.cmp(a));
+        Ok(ids)
+    }
+
+    /// Archives the replaced nodes that `choice` may need, ahead of the schedule.
+    pub(super) async fn complete_timelines(
+        &self,
+        service: &Service,
+        choice: &RestoreChoice,
+    ) -> Result<(), Error> {
+        let archived = self.archive_replaced(service, choice.timeline.as_deref());
+        match archived.await {
+            Err(error) if choice.target.moment == PointInTime::Newest => Err(Error::Conflict(
+                format!("{FAILURE}: {error}; fix that, or specify a time to restore without them"),
+            )),
+            // An earlier point may be archived already, and the schedule reports the failure.
+            _ => Ok(()),
+        }
+    }
+
+    /// Archives the replaced nodes of one timeline, or of all.
+    async fn archive_replaced(&self, service: &Service, only: Option<&str>) -> Result<(), Error> {
+        let id = service.id.as_str();
+        let dir = self.cluster_dir(id)?;
+        let mut result = Ok(());
+
+        for cluster in replaced::list(&dir)? {
+            if only.is_some_and(|timeline| timeline != cluster.spec.cluster_id) {
+                continue;
+            }
+            let _turn = self.backing_up.of(&turn(id)).await;
+            if !cluster.unarchived_nodes().is_empty() {
+                result = result.and(self.archive_disks(id, cluster).await);
+            }
+        }
+        result
+    }
+
+    async fn archive_disks(&self, id: &str, cluster: ReplacedCluster) -> Result<(), Error> {
+        let timeline = cluster.spec.cluster_id.clone();
+        let args = [
+            "backup".into(),
+            "archive".into(),
+            format!("--store={}", self.store_of(id)?),
+            format!("--master-key={}", self.archives.key_file.display()),
+            format!("--dir={}", self.cluster_dir(id)?.display()),
+            format!("--replaced={timeline}"),
+        ];
+        watched(&args, stalled).await?;
+
+        // The timeline is new to the database if it had no backup before the restore.
+        let replaced_ms = self.replaced_ms(id, &timeline)?;
+        let mut later = Vec::new();
+        for (other, _) in self.store.timelines(id)?.into_iter().rev() {
+            if replaced_ms.is_some() && self.replaced_ms(id, &other)? > replaced_ms {
+                later.push(other);
+            }
+        }
+        later.extend(self.cluster_of(id));
+
+        let chain = self.chain(id, &timeline, 0).await?;
+        let newest = chain.last().context("the disks hold no data")?;
+        self.store.insert_timeline(id, &timeline, &later)?;
+        self.store.archived(id, &timeline, newest.number)?;
+        let text = format!("archived the last writes of the replaced timeline {timeline}");
+        self.note(Some(id), ARCHIVED, &text);
+
+        let deleted = tokio::task::spawn_blocking(move || cluster.delete_data()).await;
+        Ok(deleted.map_err(anyhow::Error::from)??)
+    }
+}
+
+/// Archives the nodes that restores replace, until the service is deleted.
+pub(super) async fn keep_archived(console: &Console, id: &str) {
+    let mut troubles = Troubles::default();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let service = match console.store.service(id) {
+            Ok(Some(service)) => service,
+            Ok(None) => return,
+            Err(_) => continue,
+        };
+        // An interrupted restore is repeated, and must find the archive as it was.
+        if !service.restore.is_empty() || service.wanted == DesiredState::Gone {
+            continue;
+        }
+
+        let started = std::time::Instant::now();
+        let result = console.archive_replaced(&service, None).await;
+        let has_failed = result.is_err();
+        if let Some(text) = troubles.news(FAILURE, result) {
+            console.note(Some(id), "problem", &text);
+        }
+        if has_failed {
+            tokio::time::sleep(verify_retry_delay(started.elapsed())).await;
+        }
+    }
+}
