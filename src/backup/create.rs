@@ -1,6 +1,8 @@
 //! Creates backups: copies a full backup, or the log that is not archived yet, from a node into an
 //! archive.
 
+pub mod offline;
+
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -9,22 +11,18 @@ use std::time::Duration;
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::Streaming;
-use tonic::transport::Channel;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use pontoon_common::background;
-use pontoon_proto::admin_client::AdminClient;
 use pontoon_proto::snapshot_chunk::Part as Chunk;
 use pontoon_proto::{ArchivedTo, BaseHeader, Empty, EntriesRequest, SnapshotChunk};
 use pontoon_wal::{Entry, Id};
 
 use super::manifest::{Hasher, Kind, LogPosition, Manifest, Part};
 use super::repository::PendingUpload;
-use super::stall::STALL_TIMEOUT;
 use super::{Error, Repository, format, object, time_of};
-
-/// The client of a node's Admin service.
-pub type Client = AdminClient<Channel>;
+use crate::continuity;
+use crate::source::{Client, MESSAGE_LEN, receive};
 
 /// Pieces that wait to be sealed, of at most a snapshot chunk each.
 const QUEUE: usize = 8;
@@ -33,21 +31,9 @@ const NICENESS: i32 = 19;
 /// How often a standby is asked whether it has all that was committed, and the pause in between.
 const CATCH_UP_POLLS: u32 = 20;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Messages of a node: an entry and what stands around it.
-const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
 /// How much larger than the data in memory a compressed checkpoint may be. Between compactions,
 /// the store holds each row up to 2.5 times.
 const CHECKPOINT_GROWTH_MAX: u64 = 4;
-
-/// Waits for a node's next message. A transfer may take any time as long as messages arrive.
-async fn receive<T>(message: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
-    let received = tokio::time::timeout(STALL_TIMEOUT, message).await;
-    received.unwrap_or_else(|_| {
-        let minutes = STALL_TIMEOUT.as_secs() / 60;
-        let text = format!("the node sent nothing for {minutes} minutes; check its disk");
-        Err(tonic::Status::deadline_exceeded(text))
-    })
-}
 
 fn node(status: tonic::Status) -> Error {
     Error::Node(status.message().to_string())
@@ -206,6 +192,9 @@ impl Sealing {
 /// # Errors
 /// When the node or the store fails, or the node is of another service.
 pub async fn base(vault: &Repository, mut client: Client) -> Result<Manifest, Error> {
+    let chain = vault.chain(0).await?;
+    continuity::check(vault, &chain, std::slice::from_ref(&client)).await?;
+
     let status = receive(client.status(Empty {})).await.map_err(node)?;
     let len_max = status.get_ref().used_memory * CHECKPOINT_GROWTH_MAX;
 
@@ -347,6 +336,8 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
             "the archive has no full backup yet; take one first".into(),
         ));
     };
+    continuity::check(vault, &chain, nodes).await?;
+
     let mut committed = 0;
     for client in nodes {
         let said = client.clone().status(Empty {}).await;

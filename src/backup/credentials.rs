@@ -1,9 +1,9 @@
-//! Static credentials for an object store, as the owner of a Kubernetes Secret wrote them.
+//! Credentials for an object store, as the owner of a Kubernetes Secret wrote them.
 //!
 //! The process that uses them may have more privileges than their author. Always: only the listed
-//! keys are accepted, and none of them names a file, a token endpoint or a proxy; a store is opened
-//! only with complete credentials, so that its client never falls back on a metadata service or on
-//! the identity of the process; and an error names a key, never a value.
+//! keys are accepted, and none of them names a file or a proxy; a store is opened only with
+//! complete credentials, so that its client never falls back on a metadata service or on the
+//! identity of the process; and an error names a key, never a value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,9 +19,12 @@ pub const MASTER_KEY: &str = "master.key";
 
 const AWS_KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const AWS_KEY: &str = "AWS_SECRET_ACCESS_KEY";
+const AWS_ROLE: &str = "AWS_ROLE_ARN";
 const AZURE_ACCOUNT: &str = "AZURE_STORAGE_ACCOUNT_NAME";
 const AZURE_KEY: &str = "AZURE_STORAGE_ACCOUNT_KEY";
 const AZURE_SAS: &str = "AZURE_STORAGE_SAS_TOKEN";
+const AZURE_CLIENT: &str = "AZURE_CLIENT_ID";
+const AZURE_TENANT: &str = "AZURE_TENANT_ID";
 const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
 
 /// What a value must look like. The store's client panics on some values that are not valid in a
@@ -37,16 +40,20 @@ enum Format {
 }
 
 /// The accepted keys.
-const KEYS: [(&str, Format); 14] = [
+const KEYS: [(&str, Format); 18] = [
     (AWS_KEY_ID, Format::Token),
     (AWS_KEY, Format::Token),
     ("AWS_SESSION_TOKEN", Format::Token),
+    (AWS_ROLE, Format::Token),
+    ("AWS_ENDPOINT_URL_STS", Format::Endpoint),
     ("AWS_REGION", Format::Label),
     ("AWS_ENDPOINT_URL", Format::Endpoint),
     ("AWS_ALLOW_HTTP", Format::Switch),
     (AZURE_ACCOUNT, Format::Label),
     (AZURE_KEY, Format::Token),
     (AZURE_SAS, Format::Token),
+    (AZURE_CLIENT, Format::Label),
+    (AZURE_TENANT, Format::Label),
     ("AZURE_STORAGE_ENDPOINT", Format::Endpoint),
     ("AZURE_ALLOW_HTTP", Format::Switch),
     (GOOGLE_KEY, Format::ServiceAccount),
@@ -69,6 +76,53 @@ const ALIASES: [(&str, &str); 8] = [
 /// Credentials that have been validated, by the names in `KEYS`.
 #[derive(Clone)]
 pub struct StoreCredentials(BTreeMap<&'static str, String>);
+
+/// A cloud's way to exchange the token of a Kubernetes service account for access to its store.
+#[derive(Clone, Copy)]
+pub struct WorkloadIdentity {
+    /// The scheme of the store's URLs.
+    pub scheme: &'static str,
+    /// The audience that the token must have.
+    pub audience: &'static str,
+    /// The key that selects this method.
+    selector: &'static str,
+    /// The client's option for the path of the token.
+    token_option: &'static str,
+}
+
+impl WorkloadIdentity {
+    pub const ALL: [WorkloadIdentity; 2] = [
+        WorkloadIdentity {
+            scheme: "s3",
+            audience: "sts.amazonaws.com",
+            selector: AWS_ROLE,
+            token_option: "AWS_WEB_IDENTITY_TOKEN_FILE",
+        },
+        WorkloadIdentity {
+            scheme: "az",
+            audience: "api://AzureADTokenExchange",
+            selector: AZURE_CLIENT,
+            token_option: "AZURE_FEDERATED_TOKEN_FILE",
+        },
+    ];
+
+    /// The method that `credentials` select for the store at `url`; `None` for static keys.
+    pub fn of(credentials: &StoreCredentials, url: &str) -> Option<WorkloadIdentity> {
+        let (scheme, _) = url.split_once("://")?;
+        let identity = Self::ALL.into_iter().find(|i| i.scheme == scheme)?;
+        credentials
+            .0
+            .contains_key(identity.selector)
+            .then_some(identity)
+    }
+
+    /// Completes `credentials` with the token in `file`, which is read at each exchange.
+    pub fn use_token(self, credentials: &mut StoreCredentials, file: &Path) {
+        credentials
+            .0
+            .insert(self.token_option, file.display().to_string());
+    }
+}
 
 fn invalid(problem: String) -> Error {
     Error::Content(format!("invalid store credentials: {problem}"))
@@ -129,7 +183,12 @@ impl StoreCredentials {
 
     /// The options of the client for `url`.
     pub(super) fn options(&self, url: &str) -> Result<Vec<(&str, &str)>, Error> {
+        let identity = WorkloadIdentity::of(self, url);
         let (prefix, required): (_, &[&[&str]]) = match url.split_once("://") {
+            Some(("s3", _)) if identity.is_some() => ("AWS_", &[]),
+            Some(("az", _)) if identity.is_some() => {
+                ("AZURE_", &[&[AZURE_ACCOUNT], &[AZURE_TENANT]])
+            }
             Some(("s3", _)) => ("AWS_", &[&[AWS_KEY_ID], &[AWS_KEY]]),
             Some(("az", _)) => ("AZURE_", &[&[AZURE_ACCOUNT], &[AZURE_KEY, AZURE_SAS]]),
             Some(("gs", _)) => ("GOOGLE_", &[&[GOOGLE_KEY]]),
@@ -143,7 +202,7 @@ impl StoreCredentials {
         let is_missing = |keys: &&&[&str]| keys.iter().all(|key| !self.0.contains_key(key));
         if let Some(keys) = required.iter().find(is_missing) {
             return Err(invalid(format!(
-                "{url} needs the key {}; only static credentials are supported",
+                "{url} needs the key {}; add it to the Secret",
                 keys.join(" or ")
             )));
         }
@@ -160,6 +219,16 @@ impl StoreCredentials {
                 )));
             }
             options.push((key, value.as_str()));
+        }
+
+        if let Some(WorkloadIdentity {
+            selector,
+            token_option,
+            ..
+        }) = identity
+        {
+            let no_token = || invalid(format!("{selector} needs spec.serviceAccountName"));
+            options.push((token_option, self.0.get(token_option).ok_or_else(no_token)?));
         }
         Ok(options)
     }
@@ -320,5 +389,25 @@ mod tests {
         }
         let credentials = StoreCredentials::from_dir(dir.path()).unwrap();
         assert_eq!(credentials.options("s3://b").unwrap(), S3);
+    }
+
+    #[test]
+    fn workload_identity_never_falls_back_on_the_machine() {
+        let keys = [AWS_ROLE, AZURE_ACCOUNT, AZURE_CLIENT, AZURE_TENANT];
+        let pairs = keys.into_iter().map(|key| (key.into(), "x".into()));
+        let mut credentials = StoreCredentials::from_pairs(pairs).unwrap();
+
+        for (url, provider) in [
+            ("s3://b/p", "WebIdentity"),
+            ("az://c/p", "WorkloadIdentity"),
+        ] {
+            let error = credentials.options(url).unwrap_err().to_string();
+            assert!(error.ends_with("needs spec.serviceAccountName"), "{error}");
+
+            let identity = WorkloadIdentity::of(&credentials, url).unwrap();
+            identity.use_token(&mut credentials, Path::new("token"));
+            let (store, _) = crate::stores::store_with(url, &credentials).unwrap();
+            assert!(format!("{store:?}").contains(provider), "{url}");
+        }
     }
 }

@@ -3,11 +3,13 @@
 //!
 //! `key` and `object` encrypt, `manifest` chains the backup files, `format` defines their content,
 //! `repository` keeps them in an object store, and `create` fills an archive from a node. `spool`
-//! holds a backup while it is verified, and `schedule` decides when one is due.
+//! holds a backup while it is verified, and `schedule` decides when one is due. `writer` and
+//! `continuity` keep a copy of a cluster out of the original's archive.
 //!
 //! Nothing in an archive is readable without the master key. Nothing is trusted until it has been
 //! authenticated and found in the chain of manifests. Only committed log entries are archived.
 
+pub mod continuity;
 mod create;
 mod credentials;
 pub mod download;
@@ -20,18 +22,21 @@ mod repository;
 pub mod rules;
 pub mod schedule;
 pub mod scratch;
+mod source;
 pub mod spool;
 pub mod stall;
 mod stores;
 mod upload;
+pub mod writer;
 
-pub use create::{Client, archive, base};
-pub use credentials::{MASTER_KEY, StoreCredentials};
+pub use create::{archive, base, offline};
+pub use credentials::{MASTER_KEY, StoreCredentials, WorkloadIdentity};
 pub use error::Error;
 use pontoon_common::time::stamp;
 use pontoon_keyspace::mutation;
 use pontoon_wal as wal;
 pub use repository::{ManifestCache, Repository};
+pub use source::Client;
 
 /// The name under which a console keeps its own database in its archive; no cluster has it.
 pub const CONSOLE: &str = "console";

@@ -296,6 +296,11 @@ impl Repository {
         &self.service
     }
 
+    /// The store's directory, unless it is remote.
+    pub(super) fn directory(&self) -> Option<&File> {
+        self.folder.as_deref()
+    }
+
     fn at(&self, name: &str) -> Path {
         name.split('/')
             .fold(self.root.clone(), |at, part| at.join(part))

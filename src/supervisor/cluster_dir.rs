@@ -25,7 +25,7 @@ use super::process::Identity;
 use super::run::read_processes;
 use super::spec::{self, Node, Spec, SpecOverrides, change, edit, read_spec, replace};
 use super::status_file::{node_dir, node_name};
-use crate::{Error, certs, limits, replica_port};
+use crate::{Error, certs, limits, replaced, replica_port};
 
 /// What the gateway proves its clients' addresses with.
 pub const PROXY_KEY: &str = "proxy.key";
@@ -206,17 +206,21 @@ impl ClusterDir {
         self.spec.new_node(&self.dir, false, true)
     }
 
-    /// The cluster is `node` alone from now on, whose disk was restored, under another name. The other nodes' folders go.
+    /// Makes the restored `node` the only node of the new `cluster`. The others are kept for the
+    /// grace period; see [`replaced`].
     ///
     /// # Errors
     /// When a file cannot be written; then it can be done again.
     pub fn become_restored(mut self, mut node: Node, cluster: &str) -> anyhow::Result<()> {
+        replaced::record(&self.dir, &self.spec)?;
+
         node.began = true;
-        let old = std::mem::replace(&mut self.spec.nodes, vec![node]);
+        self.spec.nodes = vec![node];
         self.spec.formed = true;
         let dir = self.dir.clone();
         self.rename(cluster)?;
-        old.iter().for_each(|n| clear(&dir, n.id));
+
+        replaced::tidy(&dir);
         Ok(())
     }
 
@@ -315,7 +319,7 @@ pub(crate) fn refuse_console_dir(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Removes the folder and the certificate of a node that is no more. That they stay is in nobody's way.
-fn clear(dir: &Path, id: u64) {
+pub(crate) fn clear(dir: &Path, id: u64) {
     let own = node_dir(dir, id);
     let files = ["pem", "key"].map(|end| std::fs::remove_file(own.with_extension(end)));
     for removed in files.into_iter().chain([std::fs::remove_dir_all(&own)]) {
@@ -449,6 +453,35 @@ pub fn hold(dir: &Path) -> anyhow::Result<ClusterDir> {
         spec,
         settings: Vec::new(),
         _lock: lock,
+    })
+}
+
+/// Holds a stopped cluster, or a copy of one, for a recovery that moves it to `port`. Nothing is
+/// saved before [`ClusterDir::become_one`].
+///
+/// # Errors
+/// When it runs, has container nodes, or the port is taken.
+pub fn hold_for_fork(dir: &Path, port: u16) -> anyhow::Result<ClusterDir> {
+    let spec = spec::read_unchecked(dir)?;
+    let mut spec = spec.ok_or_else(|| Error::NoCluster { dir: dir.into() })?;
+    spec.move_to_port(port, dir)?;
+
+    let lock = if spec::refuse_copy(dir).is_ok() {
+        lock_stopped(dir)?
+    } else {
+        let lock = try_lock(dir)?.ok_or_else(|| Error::NotStopped { dir: dir.into() })?;
+        // The processes that a copy lists are the original's.
+        replace(&dir.join(crate::run::PROCESSES), b"{}", false)?;
+        let _ = std::fs::remove_file(dir.join(crate::status_file::FILE));
+        lock
+    };
+
+    Ok(ClusterDir {
+        check: None,
+        dir: dir.canonicalize()?,
+        spec,
+        settings: Vec::new(),
+        _lock: lock.with_pid()?,
     })
 }
 

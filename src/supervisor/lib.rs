@@ -16,6 +16,7 @@ pub mod certs;
 mod cluster;
 mod cluster_dir;
 mod container;
+mod copies;
 mod docker_host;
 mod error;
 mod launch;
@@ -23,6 +24,7 @@ pub mod limits;
 mod liveness;
 mod preflight;
 mod process;
+pub mod replaced;
 mod replica_port;
 mod run;
 pub mod self_exec;
@@ -37,7 +39,7 @@ use anyhow::anyhow;
 use pontoon_common::input;
 
 pub use cluster::{AddedNode, Cluster, PlanChange, Status, Stopped};
-pub use cluster_dir::{ClusterDir, credentials, hold};
+pub use cluster_dir::{ClusterDir, credentials, hold, hold_for_fork};
 pub use container::{fetch, hold as run_container};
 pub use docker_host::check_docker_hosts;
 pub use error::Error;
@@ -48,7 +50,10 @@ pub use preflight::check_start;
 pub use process::Identity as ProcessIdentity;
 pub use replica_port::SERVICE_PORTS;
 pub use run::run;
-pub use spec::{ExternalCert, Spec, SpecOverrides, free_ports, new_cluster_id, read_spec, replace};
+pub use spec::{
+    ExternalCert, Node as NodeSpec, Spec, SpecOverrides, free_ports, new_cluster_id, read_spec,
+    refuse_copy, replace,
+};
 pub use status_file::StatusFile;
 
 /// Parses a `KEY=VALUE` configuration override.

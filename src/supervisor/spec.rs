@@ -295,6 +295,36 @@ impl Spec {
         })
     }
 
+    fn refuse_copy(&self, dir: &Path) -> anyhow::Result<()> {
+        let mut data_nodes = self.nodes.iter().filter(|node| !self.is_witness(node));
+        data_nodes.try_for_each(|node| crate::copies::refuse(dir, &self.cluster_id, node.id))
+    }
+
+    /// Moves the service endpoint to `port`, and the nodes to other free ports.
+    pub(super) fn move_to_port(&mut self, port: u16, dir: &Path) -> anyhow::Result<()> {
+        ensure!(
+            self.engines.is_none(),
+            "the data of container nodes is not in {}; fork the cluster from a backup, with \
+             `pontoon backup restore --to`",
+            dir.display()
+        );
+        let mut taken = [ports_beside(dir), self.ports()].concat();
+        ensure!(
+            !taken.contains(&port),
+            "port {port} is taken; choose another --port"
+        );
+        taken.push(port);
+
+        for node in &mut self.nodes {
+            let moved = Node::new(node.id, self.bind, &mut taken, None)?;
+            [node.client_port, node.peer_port, node.metrics_port] = moved.ports();
+        }
+        self.port = port;
+        self.replica_port = 0;
+        self.console_port = 0;
+        Ok(())
+    }
+
     /// Every port that the cluster listens on, and perhaps 0.
     pub(super) fn ports(&self) -> Vec<u16> {
         let own = [self.port, self.replica_port, self.console_port];
@@ -415,7 +445,7 @@ pub(super) fn change<T>(
 ) -> anyhow::Result<T> {
     let path = dir.join(EDIT);
     let _lock = lock_file::wait(&path).with_context(|| path.display().to_string())?;
-    let (spec, answer) = f(read_spec(dir)?)?;
+    let (spec, answer) = f(read_unchecked(dir)?)?;
     replace(&dir.join(FILE), &serde_json::to_vec_pretty(&spec)?, true)?;
     Ok(answer)
 }
@@ -514,8 +544,21 @@ pub(crate) fn require(dir: &Path) -> anyhow::Result<Spec> {
     read_spec(dir)?.ok_or_else(|| Error::NoCluster { dir: dir.into() }.into())
 }
 
-/// Reads `cluster.json`; `None` where there is none.
+/// Reads `cluster.json`; `None` if there is none. Fails for a copy of another directory.
 pub fn read_spec(dir: &Path) -> anyhow::Result<Option<Spec>> {
+    let spec = read_unchecked(dir)?;
+    spec.iter().try_for_each(|spec| spec.refuse_copy(dir))?;
+    Ok(spec)
+}
+
+/// Fails only if `dir` is a copy of another cluster directory.
+pub fn refuse_copy(dir: &Path) -> anyhow::Result<()> {
+    let spec = read_unchecked(dir).ok().flatten();
+    spec.map_or(Ok(()), |spec| spec.refuse_copy(dir))
+}
+
+/// Reads `cluster.json`, also that of a copy.
+pub(super) fn read_unchecked(dir: &Path) -> anyhow::Result<Option<Spec>> {
     let path = dir.join(FILE);
     let text = match std::fs::read(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use pontoon_backup::rules::{Replacement, Report, SavedRules};
 use pontoon_config as config;
-use pontoon_raft::force_recover::Survivor;
+use pontoon_raft::force_recover::{Survivor, relocate};
 use pontoon_supervisor as supervisor;
 use pontoon_term::{ExitStatus, Output, print};
 
@@ -29,6 +29,10 @@ pub struct Recover {
     /// Id of the surviving node, with --dir. The cluster must be stopped
     #[arg(long, value_name = "ID")]
     id: Option<u64>,
+    /// Move the cluster in --dir to this port, which makes a copy of a directory a separate cluster
+    #[arg(long, value_name = "PORT", requires = "id")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// Id of the new cluster [default: generated]
     #[arg(long, value_name = "ID")]
     new_cluster_id: Option<String>,
@@ -40,11 +44,16 @@ pub struct Recover {
 /// Carries it out. `dir` is the folder of a cluster of `pontoon dev`.
 pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<ExitStatus> {
     let held = match (dir, args.id) {
-        (Some(dir), Some(id)) => Some((supervisor::hold(dir)?, id)),
+        (Some(dir), Some(id)) => match args.port {
+            Some(port) => Some((supervisor::hold_for_fork(dir, port)?, id)),
+            None => Some((supervisor::hold(dir)?, id)),
+        },
         (Some(_), None) => bail!("--dir requires --id, the id of the surviving node"),
         _ => None,
     };
-    if let Some((folder, id)) = &held {
+    if let Some((folder, id)) = &held
+        && args.port.is_none()
+    {
         // Of a container it is a copy: the volume stays as it is.
         supervisor::fetch(&folder.dir, *id).await?;
     }
@@ -61,8 +70,24 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
             bail!("specify the surviving node with --config FILE, or with --dir and --id")
         }
     };
-    let node = config::Source::read(path.as_deref(), &variables, &[])?.load()?;
-    let survivor = Survivor::open(&node.data_dir, node.node_id, node.log_segment_bytes as u32)?;
+    let mut node = config::Source::read(path.as_deref(), &variables, &[])?.load()?;
+    if let Some((folder, id)) = &held {
+        // In a copy of a cluster directory, the file still names the original's data.
+        node.data_dir = folder.node_dir(*id).join("data");
+    }
+
+    let mut survivor = Survivor::open(&node.data_dir, node.node_id, node.log_segment_bytes as u32)?;
+    if let Some((supervisor::ClusterDir { spec, .. }, id)) = &held
+        && let Some(own) = spec.nodes.iter().find(|node| node.id == *id)
+    {
+        relocate(
+            &mut survivor,
+            spec.peer_addr(own),
+            spec.client_addr(own),
+            spec.announced(own),
+        );
+    }
+
     let needed = survivor.confirmation();
     match &args.confirm {
         None => {

@@ -1,0 +1,23 @@
+//! The connection to a node from which backups are read.
+
+use tonic::transport::Channel;
+
+use pontoon_proto::admin_client::AdminClient;
+
+use crate::stall::STALL_TIMEOUT;
+
+/// The client of a node's Admin service.
+pub type Client = AdminClient<Channel>;
+
+/// The largest message of a node: a log entry with its framing.
+pub const MESSAGE_LEN: usize = pontoon_common::limits::ENTRY_LEN_MAX * 2;
+
+/// Waits for a node's next message. A transfer may take any time as long as messages arrive.
+pub async fn receive<T>(message: impl Future<Output = tonic::Result<T>>) -> tonic::Result<T> {
+    let received = tokio::time::timeout(STALL_TIMEOUT, message).await;
+    received.unwrap_or_else(|_| {
+        let minutes = STALL_TIMEOUT.as_secs() / 60;
+        let text = format!("the node sent nothing for {minutes} minutes; check its disk");
+        Err(tonic::Status::deadline_exceeded(text))
+    })
+}

@@ -1,0 +1,85 @@
+//! Records which cluster directory writes to an archive, so that a copy of it cannot.
+//!
+//! A directory is identified by its creation time, which a rename keeps and a copy does not.
+//!
+//! Invariant: the writer changes only on request, or when the archive itself has been copied.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, Repository};
+
+/// The name of the object in the archive.
+const NAME: &str = "writer";
+
+#[derive(Serialize, Deserialize)]
+struct Claim {
+    /// The identity of the cluster directory.
+    writer: String,
+    /// The identity of the store, if that is a directory.
+    store: Option<String>,
+    /// The writer's host and path, for errors.
+    location: String,
+}
+
+fn identity(dir: &Path) -> Result<String, Error> {
+    let metadata = dir.metadata();
+    let metadata = metadata.map_err(|error| Error::Io(dir.display().to_string(), error))?;
+
+    // Some file systems keep no creation time.
+    let created = metadata.created().ok();
+    Ok(
+        match created.and_then(|time| time.duration_since(UNIX_EPOCH).ok()) {
+            Some(time) => format!("created {}", time.as_nanos()),
+            None => format!("inode {}", metadata.ino()),
+        },
+    )
+}
+
+impl Claim {
+    fn new(repository: &Repository, dir: &Path) -> Result<Claim, Error> {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let path = dir.canonicalize().unwrap_or_else(|_| dir.into());
+        Ok(Claim {
+            writer: identity(dir)?,
+            store: repository.directory().map(identity).transpose()?,
+            location: format!("{}:{}", host.trim(), path.display()),
+        })
+    }
+}
+
+/// Checks that the cluster in `dir` is the archive's writer. The first to ask becomes it.
+pub async fn claim(repository: &Repository, dir: &Path) -> Result<(), Error> {
+    let recorded = match repository.kept(NAME).await {
+        Err(Error::Store(object_store::Error::NotFound { .. })) => {
+            return take_over(repository, dir).await;
+        }
+        read => serde_json::from_slice::<Claim>(&read?),
+    };
+    let recorded = recorded.map_err(|error| Error::Io(NAME.into(), error.into()))?;
+    let own = Claim::new(repository, dir)?;
+
+    if recorded.store != own.store {
+        return take_over(repository, dir).await;
+    }
+    if recorded.writer == own.writer {
+        return Ok(());
+    }
+    Err(Error::Content(format!(
+        "the archive of {} belongs to the cluster directory at {}, of which {dir} is a copy, so \
+         nothing was added. If the cluster has moved here, run `pontoon backup archive --take-over \
+         --dir {dir}`. To make it a separate cluster, use `pontoon admin recover`",
+        repository.service(),
+        recorded.location,
+        dir = dir.display(),
+    )))
+}
+
+/// Makes the cluster in `dir` the archive's writer. Its log must still continue the archive.
+pub async fn take_over(repository: &Repository, dir: &Path) -> Result<(), Error> {
+    let claim = serde_json::json!(Claim::new(repository, dir)?);
+    repository.keep(NAME, claim.to_string().as_bytes()).await
+}
