@@ -244,6 +244,33 @@ impl Service {
         }
     }
 
+    /// Waits for a new node to answer, so that a wrong address does not use up its id.
+    async fn probe(&self, new: &AddRequest, timeout_ms: u64) -> Result<(), Status> {
+        const TIMEOUT_MAX: Duration = Duration::from_secs(20);
+        let timeout = match timeout_ms {
+            0 => TIMEOUT_MAX,
+            ms => TIMEOUT_MAX.min(Duration::from_millis(ms)),
+        };
+
+        // An id that is in use gets its own error from `add`.
+        let started = Instant::now();
+        while self.member(new.id).is_none()
+            && witness::extent(&self.0.peers, new.id, &new.peer_addr)
+                .await
+                .is_none()
+        {
+            if started.elapsed() >= timeout {
+                return Err(Status::deadline_exceeded(format!(
+                    "the primary cannot reach node {} at {}; start that node or correct the \
+                     address. Nothing was changed",
+                    new.id, new.peer_addr
+                )));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
+    }
+
     async fn add(&self, r: &AddRequest) -> Result<u64, Status> {
         if r.id == 0 || r.peer_addr.is_empty() {
             return Err(Status::invalid_argument(
@@ -508,6 +535,7 @@ impl Admin for Service {
         // Asked again, it goes on with the learner that it had added.
         let learns = |(there, voter): &(Member, bool)| !voter && there.peer_addr == new.peer_addr;
         if self.member(new.id).filter(learns).is_none() {
+            self.probe(&new, r.timeout_ms).await?;
             self.add(&new).await?;
         }
 

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-from harness import BIN, Cluster, pontoon
+from harness import BIN, Cluster, pontoon, wait_for
 from ports import free_port
 
 
@@ -66,3 +66,17 @@ def test_failure_is_reported_to_a_parent_that_asks(tmp_path):
     assert json.loads(done.stdout) == {"report": "failed", "error": error}
     # Consoles of earlier releases read the last line of standard error instead.
     assert done.stderr.splitlines()[-1].startswith(f"pontoon: {tmp_path} is not a cluster")
+
+
+def test_a_replacement_at_a_wrong_address_does_not_use_up_its_id(new_cluster):
+    cluster = new_cluster("premium")
+    address = f"127.0.0.1:{free_port()}"
+    new = ["--id", 4, "--peer-addr", address, "--client-addr", address, "--timeout-s", 1]
+
+    def is_refused():
+        old = cluster.standby()["id"]
+        done = pontoon("admin", "replace", "--dir", cluster.dir, "--old", old, *new, check=False)
+        return f"cannot reach node 4 at {address}" in done.stderr
+
+    wait_for("the refusal", is_refused, 30)
+    assert address not in json.dumps(cluster.admin("status"))
