@@ -18,8 +18,9 @@ FROM ${BASE} AS base
 # chart's first-write example connects with openssl.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates openssl \
     && rm -rf /var/lib/apt/lists/*
+# OpenShift runs the image as an arbitrary user in group 0.
 RUN useradd --system --uid 10001 --user-group --home-dir /var/lib/pontoon --shell /usr/sbin/nologin pontoon \
-    && install -d -o pontoon -g pontoon -m 0700 /etc/pontoon /var/lib/pontoon
+    && install -d -o pontoon -g 0 -m 0750 /etc/pontoon /var/lib/pontoon
 USER pontoon
 WORKDIR /var/lib/pontoon
 VOLUME ["/etc/pontoon", "/var/lib/pontoon"]

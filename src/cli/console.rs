@@ -347,14 +347,15 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 }
             }
         });
-        let listener = tokio::net::TcpListener::bind(args.listen)
-            .await
-            .with_context(|| {
-                format!(
-                    "cannot listen on {}; choose another --listen address",
-                    args.listen
-                )
-            })?;
+        let listener =
+            tokio::net::TcpListener::bind(pontoon_kube::launch::listen_addr(args.listen))
+                .await
+                .with_context(|| {
+                    format!(
+                        "cannot listen on {}; choose another --listen address",
+                        args.listen
+                    )
+                })?;
         let at = listener.local_addr()?;
         if let Err(error) = address::record(&dir, at) {
             tracing::warn!("cannot record the address; `pontoon service` needs --url: {error:#}");

@@ -19,7 +19,7 @@ Examples:
   pontoon operator --image pontoon:0.1.0 --namespace pontoon
   pontoon operator --print-crd > caches.yaml      write the resource definition")]
 pub struct Args {
-    /// Image of the nodes; a cache's spec.version replaces the tag
+    /// Image of the nodes, optionally with @DIGEST; a cache's spec.version replaces tag and digest
     #[arg(long, value_name = "REPOSITORY:TAG", value_parser = image)]
     #[arg(required_unless_present = "print_crd")]
     image: Option<(String, String)>,
@@ -33,6 +33,12 @@ pub struct Args {
     /// Reconcile only the caches in this namespace [default: all namespaces]
     #[arg(long, value_name = "NAME")]
     watch_namespace: Option<String>,
+    /// Let OpenShift choose the pods' user, and let nodes publish pod addresses there
+    #[arg(long)]
+    openshift: bool,
+    /// Admit to a cache's client and metrics ports only the sources in its spec.networkPolicy
+    #[arg(long)]
+    default_deny: bool,
     /// Namespace of the operator's own pods and of its Lease
     #[arg(long, value_name = "NAME", env = "POD_NAMESPACE")]
     #[arg(required_unless_present = "print_crd")]
@@ -51,14 +57,11 @@ pub struct Args {
     print_crd: bool,
 }
 
-/// Splits an image into its repository and tag. A registry's port is not a tag.
+/// Splits an image into its repository and its version.
 fn image(text: &str) -> Result<(String, String), String> {
-    match text.rsplit_once(':') {
-        Some((repository, tag)) if !tag.is_empty() && !tag.contains('/') && !text.contains('@') => {
-            Ok((repository.into(), tag.into()))
-        }
-        _ => Err("expected REPOSITORY:TAG without a digest, such as pontoon:0.1.0".into()),
-    }
+    let expected = "expected REPOSITORY:TAG, such as pontoon:0.1.0, optionally with @sha256:DIGEST";
+    let (repository, version) = pontoon_kube::image::split(text).ok_or(expected)?;
+    Ok((repository.into(), version.into()))
 }
 
 /// Runs the command.
@@ -81,7 +84,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         watch_namespace: args.watch_namespace.filter(|name| !name.is_empty()),
         namespace: args.namespace.context("--namespace is required")?,
         identity: args.identity.unwrap_or_else(random_name),
-        listen: args.listen,
+        listen: pontoon_kube::launch::listen_addr(args.listen),
+        openshift: args.openshift,
+        default_deny: args.default_deny,
     };
     tracing::info!(version = super::VERSION, "operator starting");
     let runtime = pontoon_term::runtime(2)?;

@@ -42,6 +42,7 @@ fn definition() -> Value {
     simplify(schema.0, false);
     restrict_name(&mut schema);
     restrict_nodes(&mut schema);
+    restrict_pods(&mut schema);
     restrict_settings(&mut schema);
     restrict_backups(&mut schema);
     // The API server then merges and validates the conditions by their type.
@@ -68,10 +69,12 @@ fn columns() -> Value {
 /// Removes what the API server would warn about or does not need. Kubernetes documents its own
 /// types, so their descriptions are dropped.
 fn simplify(schema: &mut Value, is_builtin: bool) {
-    const BUILTIN: [&str; 5] = [
+    const BUILTIN: [&str; 7] = [
         "affinity",
+        "clientsFrom",
         "conditions",
         "imagePullSecrets",
+        "metricsFrom",
         "tolerations",
         "topologySpreadConstraints",
     ];
@@ -91,6 +94,10 @@ fn simplify(schema: &mut Value, is_builtin: bool) {
         schema.insert("format".into(), json!("int64"));
         schema.insert("minimum".into(), json!(0));
         schema.extend(maximum.map(|maximum| ("maximum".into(), json!(maximum))));
+    } else if format == "int32" {
+        // The API server does not enforce the format.
+        schema.insert("minimum".into(), json!(i32::MIN));
+        schema.insert("maximum".into(), json!(i32::MAX));
     }
     if let Some(Value::String(text)) = schema.get_mut("description") {
         *text = text.replace('\n', " ");
@@ -208,9 +215,10 @@ fn restrict_nodes(schema: &mut Schema) {
     schema.quantity("spec.cpu", ("100m", "1024"), "500m or 2");
     schema.quantity("spec.disk", ("1Gi", "1Pi"), "16Gi");
     schema.name("spec.storageClassName", "the name of a StorageClass");
-    let tag = "[A-Za-z0-9_][-A-Za-z0-9_.]*";
-    let message = "must be an image tag, such as \"0.2.0\"";
-    schema.pattern("spec.version", 128, tag, message);
+    let digest = "sha256:[0-9a-f]{64}";
+    let version = format!("[A-Za-z0-9_][-A-Za-z0-9_.]{{0,127}}(@{digest})?|{digest}");
+    let message = "must be an image tag, such as \"0.2.0\", a sha256 digest, or TAG@DIGEST";
+    schema.pattern("spec.version", 200, &version, message);
     schema.choice(
         "spec.service.type",
         &["ClusterIP", "NodePort", "LoadBalancer"],
@@ -224,6 +232,35 @@ fn restrict_nodes(schema: &mut Schema) {
     schema.name("spec.tlsSecret", "the name of a Secret");
     schema.name("spec.passwordSecret", "the name of a Secret");
     schema.range("spec.passwordOverlapSeconds", 0, 30 * 86_400);
+}
+
+/// A pod that the API server rejects would leave its node down, so these are checked beforehand.
+fn restrict_pods(schema: &mut Schema) {
+    let name = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?";
+    schema.at("spec.podLabels")["additionalProperties"]["pattern"] = json!(format!("^({name})?$"));
+    for path in ["spec.podLabels", "spec.podAnnotations"] {
+        schema.at(path)["maxProperties"] = json!(64);
+        schema.rule(
+            path,
+            &format!(
+                "self.all(key, key.matches('^([-a-z0-9.]+/)?{name}$') && \
+                 !key.startsWith('pontoon.dev/'))"
+            ),
+            "keys must be NAME or DOMAIN/NAME, and the domain pontoon.dev is reserved",
+        );
+    }
+    schema.name("spec.serviceAccountName", "the name of a ServiceAccount");
+
+    let ranges = "spec.service.loadBalancerSourceRanges";
+    let message = "must be a CIDR block, such as 10.0.0.0/8";
+    schema.at(ranges)["maxItems"] = json!(LIST_LEN_MAX);
+    schema.text(&format!("{ranges}.[]"), 64, "isCIDR(self)", message);
+    schema.rule(
+        "spec.service",
+        "!has(self.loadBalancerSourceRanges) || \
+         (has(self.type) && self.type.lowerAscii() == 'loadbalancer')",
+        "loadBalancerSourceRanges needs type LoadBalancer; otherwise use spec.allowList",
+    );
 }
 
 fn restrict_settings(schema: &mut Schema) {
@@ -282,6 +319,13 @@ fn restrict_backups(schema: &mut Schema) {
     for path in ["spec.restore", "spec.restoreInPlace"] {
         let rule = "!(has(self.time) && has(self.index))";
         schema.rule(path, rule, "set either time or index, not both");
+        let rule =
+            "!(has(self.fullBackup) && self.fullBackup && (has(self.time) || has(self.index)))";
+        schema.rule(
+            path,
+            rule,
+            "fullBackup cannot be combined with time or index",
+        );
         schema.pattern(
             &format!("{path}.time"),
             40,
@@ -295,6 +339,11 @@ fn restrict_backups(schema: &mut Schema) {
         "spec.restoreInPlace",
         "!has(self.node) || !(has(self.time) || has(self.index) || has(self.shiftExpiry))",
         "node cannot be combined with time, index or shiftExpiry",
+    );
+    schema.rule(
+        "spec.restoreInPlace",
+        "!(has(self.node) && has(self.fullBackup) && self.fullBackup)",
+        "node cannot be combined with fullBackup",
     );
     // Until then, a source with a mistake in it can be corrected.
     schema.rule(

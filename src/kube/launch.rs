@@ -3,6 +3,8 @@
 //! A pod may run an older or a newer release than the operator, so unknown fields are ignored and
 //! every added field needs a default. No secret is passed this way: secrets are mounted as files.
 
+use std::net::{Ipv6Addr, SocketAddr};
+
 use serde::{Deserialize, Serialize};
 
 /// Environment variables of a pod.
@@ -14,6 +16,15 @@ pub mod env {
     pub const IP: &str = "POD_IP";
     /// The name of the pod's machine.
     pub const MACHINE: &str = "POD_MACHINE";
+}
+
+/// Replaces the IPv4 wildcard in a pod with an IPv6 address, at which the kubelet probes it.
+pub fn listen_addr(mut addr: SocketAddr) -> SocketAddr {
+    let is_ipv6 = std::env::var(env::IP).is_ok_and(|ip| ip.parse::<Ipv6Addr>().is_ok());
+    if is_ipv6 && addr.ip().is_unspecified() {
+        addr.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    addr
 }
 
 /// Mount points in a pod.
@@ -32,6 +43,8 @@ pub mod path {
     pub const MASTER_KEY: &str = "/etc/pontoon/master-key";
     /// The Secret with the users and settings to start with, as `rules.json`, which may be absent.
     pub const RULES: &str = "/etc/pontoon/rules";
+    /// Tokens for workload identity, each named after the scheme of its store.
+    pub const IDENTITY: &str = "/etc/pontoon/identity";
 }
 
 /// Exit codes with which a node's container reports to the operator. The termination message has

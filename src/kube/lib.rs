@@ -5,6 +5,7 @@
 //! be added but not changed.
 
 pub mod crd;
+pub mod image;
 pub mod launch;
 pub mod names;
 pub mod quantity;

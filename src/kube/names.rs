@@ -13,6 +13,8 @@ pub const METRICS_PORT: u16 = 9121;
 pub const PROBE_PORT: u16 = 8080;
 /// The name of the client port in pods, Services and EndpointSlices.
 pub const CLIENT_PORT_NAME: &str = "redis";
+/// The name of our container in a pod, into which others may be injected.
+pub const CONTAINER: &str = "pontoon";
 
 /// The longest name of a cache. It leaves room for the suffixes within a DNS label.
 pub const NAME_LEN_MAX: usize = 40;
@@ -102,6 +104,12 @@ pub mod reason {
     pub const RESTORING: &str = "Restoring";
     /// A restore or a recovery has finished.
     pub const RESTORED: &str = "Restored";
+    /// A restore or a recovery was refused or has failed.
+    pub const RESTORE_FAILED: &str = "RestoreFailed";
+    /// A cache that was ready has stopped accepting writes.
+    pub const OUTAGE: &str = "Outage";
+    /// It accepts writes again.
+    pub const OUTAGE_ENDED: &str = "OutageEnded";
     /// Something needs attention.
     pub const PROBLEM: &str = "Problem";
 }

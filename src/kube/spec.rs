@@ -1,13 +1,14 @@
 //! The spec of a `Cache`. The doc comments are what `kubectl explain cache.spec` prints.
 //!
-//! Always: every value that the rules in `crd` admit can be deserialized, because one resource that
-//! cannot would stop the operator from listing the others.
+//! Always: every value that the rules in `crd` admit can be deserialized. A resource that an older
+//! definition admitted may not be; see [`CacheSpec::unreadable`].
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
     Affinity, LocalObjectReference, Toleration, TopologySpreadConstraint,
 };
+use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -52,7 +53,8 @@ pub struct CacheSpec {
     /// The storage class of the volumes. A change replaces the nodes one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
-    /// The tag of the Pontoon image that the nodes run. The default is the operator's own tag.
+    /// The tag of the Pontoon image that the nodes run, a digest (sha256:...), or TAG@DIGEST. The
+    /// default is the operator's own image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Secrets for pulling the image.
@@ -73,6 +75,19 @@ pub struct CacheSpec {
     /// Where the pods may run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduling: Option<Scheduling>,
+    /// Who may connect to the pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<NetworkAccess>,
+    /// Further annotations for the pods. A change restarts the nodes one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_annotations: Option<BTreeMap<String, String>>,
+    /// Further labels for the pods. A change restarts the nodes one at a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_labels: Option<BTreeMap<String, String>>,
+    /// A ServiceAccount of yours that the pods run as. With workload identity, the backup store is
+    /// accessed as this account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service_account_name: Option<String>,
     /// A Secret with tls.crt, tls.key and optionally ca.crt, which is presented to clients instead
     /// of a certificate from the cache's own CA.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,6 +109,9 @@ pub struct CacheSpec {
     /// writes are discarded, and the cache is offline meanwhile.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_in_place: Option<RestoreInPlace>,
+    /// Why the operator could not deserialize the stored spec. The other fields are then empty.
+    #[serde(skip)]
+    pub unreadable: Option<String>,
 }
 
 /// The size of each node, with the defaults applied.
@@ -222,6 +240,20 @@ pub struct ServiceOptions {
     pub host: Option<String>,
     /// The same for NAME-replica.
     pub replica_host: Option<String>,
+    /// The CIDR blocks from which the load balancers accept clients. The default is all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load_balancer_source_ranges: Option<Vec<String>>,
+}
+
+/// Who may connect to the pods. The nodes and the operator can always reach the peer port.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NetworkAccess {
+    /// The sources for the client port, as in a NetworkPolicy. An empty list leaves that to your own
+    /// policies. The default is everybody, unless the chart sets networkPolicy.defaultDeny.
+    pub clients_from: Option<Vec<NetworkPolicyPeer>>,
+    /// The same for the metrics port.
+    pub metrics_from: Option<Vec<NetworkPolicyPeer>>,
 }
 
 /// Where the pods may run. They are always spread over machines and zones.
@@ -249,7 +281,8 @@ pub struct Scheduling {
 pub struct Backup {
     /// The URL of an object store: s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH.
     pub store: String,
-    /// A Secret with the store's credentials, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+    /// A Secret with the store's credentials, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY,
+    /// or AWS_ROLE_ARN for workload identity.
     pub credentials_secret: String,
     /// A Secret whose key `master.key` holds 64 hexadecimal digits. Without it, a key is generated.
     /// Backups cannot be read without this key, so keep a copy outside Kubernetes.
@@ -295,7 +328,8 @@ pub struct RestoreInPlace {
     /// The current status.clusterId. It confirms that this cluster's later writes are discarded.
     /// The restore gives the cache a new cluster ID, so a request is never carried out twice.
     pub cluster_id: String,
-    /// After the loss of a majority, continues with this node's volume instead of a backup.
+    /// Continues with this node's volume instead of a backup: after the loss of a majority, in a
+    /// copy of a cache, or with a volume that an earlier restore has kept.
     pub node: Option<u64>,
     /// The point to restore to.
     #[serde(flatten)]
@@ -311,6 +345,9 @@ pub struct Point {
     pub time: Option<String>,
     /// Restores up to this log index.
     pub index: Option<u64>,
+    /// Restores the newest full backup, without the log that was archived after it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full_backup: Option<bool>,
     /// Gives each key the time to live that it had at that point, instead of its expiry time.
     pub shift_expiry: Option<bool>,
 }

@@ -107,6 +107,8 @@ pub struct BackupReport {
     pub last_verified: Option<String>,
     /// The Secret that holds the master key.
     pub master_key_secret: String,
+    /// Where new backups go. After a recovery from copied volumes, it is below spec.backup.store.
+    pub store: String,
     /// The newest full backups, and the archived log as one range for each timeline; oldest first.
     pub files: Vec<BackupFile>,
     /// The outcome of the last pontoon.dev/backup annotation.

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use serde_json::json;
 
 use pontoon_admin_client::grpc;
@@ -87,6 +87,11 @@ impl Pass<'_> {
             witnesses,
             restore: self.restore_request().is_some(),
         };
+        if self.is_copy() && !spec.restore && is_off == self.state.stopped {
+            self.problems.insert(0, self.copy_advice());
+            return Ok(());
+        }
+
         self.observe_archive();
         let action = planner::next(&spec, &self.seen.service);
         let has_clients = self.retire(action.as_ref()).await?;
@@ -106,7 +111,7 @@ impl Pass<'_> {
                 self.set_stopped(true, reason::STOPPED, "stopping the nodes")
                     .await
             }
-            Action::Restore => self.start_restore().await,
+            Action::Restore => self.start_restore(None).await,
             Action::HandOver(to) => self.hand_over(to).await,
             Action::AddNode { witness, lost } => self.add_node(witness, lost).await,
             Action::Join(id) => self.join(id).await,
@@ -127,6 +132,10 @@ impl Pass<'_> {
                 self.remove_node(id, reason::NODES_CHANGED, text).await
             }
             Action::Alarm(_) => {
+                if let Some(survivor) = self.complete_survivor() {
+                    return self.start_restore(Some(survivor)).await;
+                }
+
                 // The planner's own text is about the console's commands.
                 self.problems.insert(0, self.majority_alarm());
                 Ok(())
@@ -190,20 +199,23 @@ impl Pass<'_> {
 
     async fn add_node(&mut self, witness: bool, old: Option<u64>) -> anyhow::Result<()> {
         let nodes = &self.seen.service.nodes;
-        if self.state.nodes.len() >= limits::NODES_MAX {
-            // Replacements that were lost themselves make room.
-            let spare = nodes.iter().find(|node| node.lost && !node.voter);
-            let spare = spare
-                .with_context(|| format!("a cache has at most {} nodes", limits::NODES_MAX))?;
+        // Replacements that were lost themselves go first, because they count toward quotas.
+        if let Some(spare) = nodes.iter().find(|n| (n.lost || n.away) && !n.voter) {
             let (id, is_member) = (spare.id, spare.member);
             if is_member {
                 reply(self.primary().await?.remove(NodeRequest { id }))
                     .await
                     .map_err(refused)?;
             }
-            let text = format!("removed node {id}, which lost its volume before it could vote");
+            let text = format!("removed node {id}, which was lost before it could vote");
             return self.remove_node(id, reason::REPLACEMENT, text).await;
         }
+        ensure!(
+            nodes.len() < limits::NODES_MAX,
+            "a cache has at most {} nodes",
+            limits::NODES_MAX
+        );
+
         let what = if witness { "witness" } else { "node" };
         let volume = self.volume();
         let Some(old) = old.and_then(|old| nodes.iter().find(|node| node.id == old)) else {

@@ -9,6 +9,8 @@ mod backups;
 mod certificates;
 mod configure;
 mod context;
+mod copies;
+mod creation;
 mod lease;
 mod limits;
 mod machines;
@@ -17,8 +19,11 @@ mod nodes;
 mod observe;
 mod owned;
 mod passwords;
+mod permissions;
 mod pods;
+mod readiness;
 mod reconcile;
+mod resize;
 mod restore;
 mod services;
 mod state;
@@ -43,7 +48,7 @@ use metrics::Metrics;
 pub struct Options {
     /// The repository of the nodes' image.
     pub repository: String,
-    /// The tag of that image, for caches without `spec.version`.
+    /// The tag or digest of that image, for caches without `spec.version`.
     pub tag: String,
     /// The pull policy of that image.
     pub pull_policy: String,
@@ -57,6 +62,10 @@ pub struct Options {
     pub identity: String,
     /// The address of the probes and metrics.
     pub listen: SocketAddr,
+    /// Whether the cluster is OpenShift, which chooses the pods' user and guards EndpointSlices.
+    pub openshift: bool,
+    /// Whether a cache without `spec.networkPolicy` admits no clients.
+    pub default_deny: bool,
 }
 
 /// Waits for the Lease, then reconciles until `shutdown` completes.
@@ -92,7 +101,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> anyhow
 
 async fn control(client: kube::Client, options: Options, metrics: Arc<Metrics>) {
     let (wakes, mut woken) = mpsc::channel(limits::WAKES_QUEUED_MAX);
-    let stores = watches::start(&client, &options, &wakes).await;
+    let stores = watches::start(&client, &options, &wakes, &metrics.readiness).await;
     let caches = stores.caches.clone();
     tracing::info!(caches = caches.len(), "reconciling");
     let ctx = Arc::new(Context::new(client, options, stores, metrics, wakes));

@@ -12,6 +12,8 @@ pub const DEBOUNCE: Duration = Duration::from_millis(100);
 pub const PASS_TIMEOUT: Duration = Duration::from_secs(180);
 /// The nodes of one cache, including those that are being replaced.
 pub const NODES_MAX: usize = 6;
+/// The volumes that are kept after restores. Beyond this, the oldest is deleted early.
+pub const KEPT_VOLUMES_MAX: usize = 3;
 /// The length of an event's text in bytes, which Kubernetes limits.
 pub const EVENT_LEN_MAX: usize = 1024;
 /// The connections to the probes and metrics.

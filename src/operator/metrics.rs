@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use axum::Router;
+use axum::http::StatusCode;
 use axum::http::{Request, header};
 use axum::routing::get;
 use kube::client::{Body, ClientBuilder};
@@ -20,12 +21,14 @@ use pontoon_kube::names::Names;
 use pontoon_kube::status::condition;
 
 use crate::limits;
+use crate::readiness::Readiness;
 
 type CacheGauge = Family<[(&'static str, String); 2], Gauge>;
 
 /// The operator's metrics.
 #[derive(Default)]
 pub struct Metrics {
+    pub readiness: Arc<Readiness>,
     pub leader: Gauge,
     pub reconciles: Counter,
     pub reconcile_errors: Counter,
@@ -102,12 +105,23 @@ impl Metrics {
         text
     }
 
-    /// Serves the probes and metrics for ever. A replica that waits for the Lease is ready, too.
+    /// Serves the probes and metrics for ever.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) {
         let content_type = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
+        let readiness = self.readiness.clone();
+        let readyz = || async move {
+            match readiness.failing().join(", ").as_str() {
+                "" => (StatusCode::OK, "ok\n".to_string()),
+                kinds => (
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    format!("cannot watch {kinds}; see the log\n"),
+                ),
+            }
+        };
+
         let app = Router::new()
             .route("/livez", get(|| async { "ok\n" }))
-            .route("/readyz", get(|| async { "ok\n" }))
+            .route("/readyz", get(readyz))
             .route(
                 "/metrics",
                 get(|| async move { (content_type, self.text()) }),

@@ -1,7 +1,7 @@
 //! Makes a cache's pods and claims match the nodes in its state.
 //!
 //! Always: a claim is created only for a node that has never held data, and deleted only once its
-//! node has left the state or while it is still unbound. A running pod of a current node is left to
+//! node has left the state or while it is still unbound. A working pod of a current node is left to
 //! the planner.
 
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::observe::{Loss, Placed};
 use crate::owned::{DIGEST, Kind};
 use crate::pods::{STRICT_SPREAD, Template};
 use crate::reconcile::Pass;
-use crate::state::{NodeRecord, VOLUME};
+use crate::state::{NAMESPACE, NodeRecord, VOLUME};
 
 /// The watched objects that have the cache's label.
 pub fn labelled<K>(store: &Store<K>, cache: &Cache) -> Vec<Arc<K>>
@@ -122,7 +122,7 @@ impl Pass<'_> {
                 placed.loss = placed.evident_loss(node.has_data());
             }
             // Kubernetes removes the pods of a deleted machine, and the new pod finds no place.
-            if placed.loss.is_none() && node.has_data() && placed.unschedulable().is_some() {
+            if placed.loss.is_none() && placed.is_bound() && placed.unschedulable().is_some() {
                 let tie = self.tie(&node, &placed).await?;
                 let broken = tie.filter(|tie| tie.is_broken(&self.ctx.stores.machines.state()));
                 placed.loss = broken.map(|tie| Loss::MachineDeleted(tie.value));
@@ -167,9 +167,11 @@ impl Pass<'_> {
             }
         }
         for claim in labelled(&ctx.stores.claims, cache) {
-            if node_id(&*claim, cache).is_some_and(|id| !state.keeps_volume(id)) {
-                let kind = Kind::PersistentVolumeClaim;
-                ctx.delete(cache, kind, &claim.metadata, false).await?;
+            let kind = Kind::PersistentVolumeClaim;
+            match node_id(&*claim, cache) {
+                Some(id) if state.keeps_volume(id) => ctx.own(cache, kind, &claim.metadata).await?,
+                Some(_) => ctx.delete(cache, kind, &claim.metadata, false).await?,
+                None => {}
             }
         }
         for secret in labelled(&ctx.stores.secrets, cache) {
@@ -194,10 +196,10 @@ impl Pass<'_> {
         const CLAIM: Kind = Kind::PersistentVolumeClaim;
         let (ctx, cache, state) = (self.ctx, self.cache, &self.state);
         let template = self.template(node);
-        let is_bound = placed.claim_phase() == "Bound";
+        let is_bound = placed.is_bound();
         let mut claim_is_usable = !placed.claim_is_terminating() && placed.claim_phase() != "Lost";
         match &placed.claim {
-            None if node.has_data() || state.stopped => claim_is_usable = false,
+            None if node.has_data() || !self.should_run() => claim_is_usable = false,
             None => drop(ctx.create(cache, CLAIM, template.claim()).await?),
             Some(claim) => {
                 let annotations = claim.annotations();
@@ -207,15 +209,18 @@ impl Pass<'_> {
                 if !node.has_data() && !is_bound && asks_for.as_ref() != Some(&node.volume) {
                     ctx.delete(cache, CLAIM, &claim.metadata, false).await?;
                     claim_is_usable = false;
-                } else if annotations.get(slice::CLUSTER) != Some(&state.cluster) {
-                    let annotations = json!({ slice::CLUSTER: state.cluster });
+                } else if annotations.get(slice::CLUSTER) != Some(&state.cluster)
+                    || annotations.get(NAMESPACE) != Some(&state.namespace)
+                {
+                    let annotations =
+                        json!({ slice::CLUSTER: state.cluster, NAMESPACE: state.namespace });
                     let patch = json!({ "metadata": { "annotations": annotations } });
                     ctx.patch(cache, CLAIM, &claim.name_any(), patch).await?;
                 }
             }
         }
         let Some(pod) = &placed.pod else {
-            if claim_is_usable && !state.stopped {
+            if claim_is_usable && self.should_run() {
                 self.create_pod(&template, !is_bound).await?;
             }
             return Ok(());
@@ -229,7 +234,11 @@ impl Pass<'_> {
                     && placed.unschedulable().is_some()
                     && placed.annotation(STRICT_SPREAD).is_some());
         let is_foreign = placed.annotation(slice::CLUSTER) != Some(&state.cluster);
-        if is_stuck || is_foreign || state.stopped {
+        // The planner restarts nothing without a primary, and the disruption budget may forbid it.
+        let is_useless = self.seen.primary().is_none() || self.seen.answer(node.id).is_none();
+        let awaits_fix =
+            placed.needs_restart && placed.loss.is_none() && placed.is_long_unready() && is_useless;
+        if is_stuck || is_foreign || awaits_fix || !self.should_run() {
             return ctx.delete(cache, Kind::Pod, &pod.metadata, false).await;
         }
         let role = self.role(node.id);

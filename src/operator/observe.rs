@@ -18,7 +18,7 @@ use pontoon_admin_client::{Address, ObservedNode, Topology, grpc};
 use pontoon_control::plan::Plan;
 use pontoon_control::planner::{NodeStatus, ServiceStatus};
 use pontoon_kube::launch::exit;
-use pontoon_kube::names::{CLIENT_PORT, PEER_PORT, slice};
+use pontoon_kube::names::{CLIENT_PORT, CONTAINER, PEER_PORT, slice};
 use pontoon_net::tls::peer::Credentials;
 use pontoon_proto::{Empty, StatusReply};
 
@@ -29,6 +29,8 @@ use crate::state::State;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a restart, a container is expected to exit as it did before.
 const RESTART_GRACE_S: i64 = 15;
+/// How long a pod may be unready before a change of the spec is tried as the cure.
+const UNREADY_GRACE_S: i64 = 60;
 /// A node that is unreachable for longer than a restart takes counts as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(30);
 
@@ -83,7 +85,8 @@ impl Placed {
             .as_ref()?
             .container_statuses
             .as_ref()?
-            .first()
+            .iter()
+            .find(|container| container.name == CONTAINER)
     }
 
     fn condition(&self, kind: &str) -> Option<&PodCondition> {
@@ -114,6 +117,13 @@ impl Placed {
 
     pub fn is_ready(&self) -> bool {
         self.condition("Ready").is_some_and(|c| c.status == "True") && !self.is_terminating()
+    }
+
+    /// Whether the pod has not been ready for longer than an election or an ordinary start takes.
+    pub fn is_long_unready(&self) -> bool {
+        let unready = self.condition("Ready").filter(|c| c.status == "False");
+        let since = unready.and_then(|condition| condition.last_transition_time.as_ref());
+        since.is_some_and(|since| now_s() - since.0.as_second() > UNREADY_GRACE_S)
     }
 
     /// The pod has ended for good, as when its machine ran short of memory or shut down.
@@ -149,6 +159,10 @@ impl Placed {
         phase.unwrap_or_default()
     }
 
+    pub fn is_bound(&self) -> bool {
+        self.claim_phase() == "Bound"
+    }
+
     pub fn claim_is_terminating(&self) -> bool {
         self.claim
             .as_ref()
@@ -174,7 +188,8 @@ impl Placed {
         match self.exit().map(|exit| exit.exit_code) {
             Some(exit::VOLUME_EMPTY) => Some(Loss::Empty),
             Some(exit::VOLUME_CORRUPT) => Some(Loss::Corrupt),
-            _ => (has_data && is_gone).then_some(Loss::ClaimDeleted),
+            _ => ((has_data || self.claim_phase() == "Lost") && is_gone)
+                .then_some(Loss::ClaimDeleted),
         }
     }
 
@@ -369,6 +384,11 @@ impl Seen {
             let may_load =
                 placed.is_running() && !placed.machine_is_down && placed.exit().is_none();
             let is_down = is_silent && (!may_load || placed.is_terminating());
+            // A new node that is tied to an unusable machine would be waited for indefinitely.
+            let is_new = !node.has_data() || self.primary().is_some() && !voter;
+            let is_stranded = is_new
+                && (placed.machine_is_down
+                    || placed.is_bound() && placed.unschedulable().is_some());
             let has = |s: &StatusReply| if node.witness { s.last_log } else { s.applied };
             NodeStatus {
                 id,
@@ -379,7 +399,8 @@ impl Seen {
                 // Until a voter is ready, the disruption budget does not count on it either.
                 answers: answer.is_some() && (placed.is_ready() || !voter),
                 silent: lasted(&mut timers.silent_since, id, is_silent, now) >= SILENT_AFTER,
-                away: lasted(&mut timers.down_since, id, is_down, now) >= replace_after && voter,
+                away: lasted(&mut timers.down_since, id, is_down, now) >= replace_after
+                    && (voter || is_stranded),
                 lost: placed.loss.is_some(),
                 damaged: placed.loss == Some(Loss::Corrupt),
                 outdated: placed.needs_restart,
@@ -447,10 +468,12 @@ mod tests {
     use super::*;
     use crate::state::tests::VOLUME_OF_1_GIB;
 
-    fn placed(machine: &str, container: Value, claim: Option<Value>) -> Placed {
+    fn placed(machine: &str, mut container: Value, claim: Option<Value>) -> Placed {
+        container["name"] = json!(CONTAINER);
+        let sidecar = json!({ "name": "mesh", "state": { "running": {} } });
         let pod = json!({
             "spec": { "nodeName": machine, "containers": [] },
-            "status": { "containerStatuses": [container] },
+            "status": { "containerStatuses": [sidecar, container] },
         });
         Placed {
             pod: Some(Arc::new(from_value(pod).unwrap())),

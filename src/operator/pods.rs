@@ -6,8 +6,10 @@
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
+use pontoon_backup::WorkloadIdentity;
 use pontoon_control::plan::Plan;
 use pontoon_kube::Cache;
+use pontoon_kube::image;
 use pontoon_kube::launch::{ArchiveSource, NodeLaunch, Origin, env, path};
 use pontoon_kube::names::{self, label, slice};
 use pontoon_kube::spec::Size;
@@ -16,7 +18,7 @@ use crate::Options;
 use crate::context::names;
 use crate::machines::{HOSTNAME, ZONE};
 use crate::owned::{self, DIGEST};
-use crate::state::{NodeRecord, State, VOLUME};
+use crate::state::{NAMESPACE, NodeRecord, State, VOLUME};
 
 /// The annotation of a pod that may not share a machine while another one is free.
 pub const STRICT_SPREAD: &str = "pontoon.dev/strict-spread";
@@ -45,10 +47,12 @@ fn base(options: &Options, cache: &Cache, command: &str, memory_mib: u64) -> Val
     let own_secrets = spec.image_pull_secrets.iter().flatten().map(|s| json!(s));
     let (memory, cpu_millis) = (format!("{memory_mib}Mi"), size(cache).cpu_millis);
     let field = |name: &str, path: &str| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
+    let user = (!options.openshift).then_some(USER);
+
     let mut pod = json!({
         "containers": [{
-            "name": "pontoon",
-            "image": format!("{}:{tag}", options.repository),
+            "name": names::CONTAINER,
+            "image": image::join(&options.repository, tag),
             "imagePullPolicy": options.pull_policy,
             "command": ["pontoon", "pod", command],
             "env": [field(env::IP, "status.podIP"), field(env::MACHINE, "spec.nodeName")],
@@ -66,9 +70,9 @@ fn base(options: &Options, cache: &Cache, command: &str, memory_mib: u64) -> Val
         }],
         "securityContext": {
             "runAsNonRoot": true,
-            "runAsUser": USER,
-            "runAsGroup": USER,
-            "fsGroup": USER,
+            "runAsUser": user,
+            "runAsGroup": user,
+            "fsGroup": user,
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": { "type": "RuntimeDefault" },
         },
@@ -114,11 +118,38 @@ fn optional_secret(name: &str, key: Option<&str>) -> Value {
     volume
 }
 
-fn mount_archive(pod: &mut Value, source: &ArchiveSource) {
+fn mount_archive(pod: &mut Value, cache: &Cache, source: &ArchiveSource) {
     let credentials = optional_secret(&source.credentials_secret, None);
     mount(pod, "store", path::STORE_CREDENTIALS, credentials);
     let key = optional_secret(&source.master_key_secret, Some("master.key"));
     mount(pod, "master-key", path::MASTER_KEY, key);
+
+    if let Some(account) = &cache.spec.service_account_name {
+        let tokens = WorkloadIdentity::ALL.map(|identity| {
+            let token = json!({ "audience": identity.audience, "path": identity.scheme });
+            json!({ "serviceAccountToken": token })
+        });
+        pod["serviceAccountName"] = json!(account);
+        mount(
+            pod,
+            "identity",
+            path::IDENTITY,
+            json!({ "projected": { "sources": tokens } }),
+        );
+    }
+}
+
+/// Adds the spec's labels and annotations to a pod's metadata. The operator's labels take precedence.
+fn decorate(metadata: &mut Value, cache: &Cache) {
+    metadata["annotations"]["kubectl.kubernetes.io/default-container"] = json!(names::CONTAINER);
+    for (key, value) in cache.spec.pod_annotations.iter().flatten() {
+        metadata["annotations"][key] = json!(value);
+    }
+    for (key, value) in cache.spec.pod_labels.iter().flatten() {
+        if metadata["labels"][key].is_null() {
+            metadata["labels"][key] = json!(value);
+        }
+    }
 }
 
 fn set_launch(pod: &mut Value, launch: Value) {
@@ -145,7 +176,7 @@ pub fn verification(
         requests["memory"] = json!(format!("{memory_mib}Mi"));
     }
 
-    mount_archive(&mut spec, source);
+    mount_archive(&mut spec, cache, source);
     set_launch(&mut spec, json!(source));
     spec["restartPolicy"] = json!("Never");
     spec["automountServiceAccountToken"] = json!(false);
@@ -157,6 +188,7 @@ pub fn verification(
     labels.remove(label::CACHE);
     labels.insert(label::VERIFIES.into(), json!(names(cache).cache));
     labels.insert(label::COMPONENT.into(), json!("verification"));
+    decorate(&mut metadata, cache);
     let pod = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }));
     pod.expect("it is a valid pod")
 }
@@ -192,6 +224,7 @@ impl Template<'_> {
         let volume = &self.node.volume;
         let mut metadata = self.metadata();
         metadata["annotations"][VOLUME] = json!(json!(volume).to_string());
+        metadata["annotations"][NAMESPACE] = json!(self.state.namespace);
         json!({
             "metadata": metadata,
             "spec": {
@@ -233,7 +266,8 @@ impl Template<'_> {
         container["livenessProbe"] = probe("/livez", 10, 12);
         pod["hostname"] = json!(name);
         pod["subdomain"] = json!(names.nodes());
-        pod["serviceAccountName"] = json!(names.nodes());
+        let account = self.cache.spec.service_account_name.clone();
+        pod["serviceAccountName"] = json!(account.unwrap_or_else(|| names.nodes()));
         pod["terminationGracePeriodSeconds"] = json!(60);
         let scheduling = self.cache.spec.scheduling.as_ref();
         pod["topologySpreadConstraints"] =
@@ -243,7 +277,13 @@ impl Template<'_> {
 
     /// Differs from a running pod's digest if that pod must be restarted.
     pub fn digest(&self) -> String {
-        owned::digest(&json!([self.lasting_spec(), self.state.restart]))
+        let spec = &self.cache.spec;
+        let mut parts = vec![self.lasting_spec(), json!(self.state.restart)];
+        // Left out while unused, so that the pods of earlier releases keep their digest.
+        if spec.pod_annotations.is_some() || spec.pod_labels.is_some() {
+            parts.push(json!([spec.pod_annotations, spec.pod_labels]));
+        }
+        owned::digest(&json!(parts))
     }
 
     /// The node's pod. With `strict`, it stays pending rather than share a machine while another is
@@ -264,7 +304,7 @@ impl Template<'_> {
         };
         set_launch(&mut spec, json!(launch));
         if let Origin::Restore(restore) = &self.node.origin {
-            mount_archive(&mut spec, &restore.source);
+            mount_archive(&mut spec, self.cache, &restore.source);
             if let Some(name) = &restore.rules_secret {
                 let rules = optional_secret(name, Some("rules.json"));
                 mount(&mut spec, "rules", path::RULES, rules);
@@ -281,6 +321,9 @@ impl Template<'_> {
         metadata["annotations"][MEMORY] = json!(self.memory_mib().to_string());
         // The operator recreates the pod, and the disruption budget protects the majority.
         metadata["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict"] = json!("true");
+        // The user's ServiceAccount may turn this off, and the node needs it for its slices.
+        spec["automountServiceAccountToken"] = json!(true);
+        decorate(&mut metadata, self.cache);
         json!({ "metadata": metadata, "spec": spec })
     }
 
@@ -309,6 +352,8 @@ pub mod tests {
 
     pub fn options() -> Options {
         Options {
+            openshift: false,
+            default_deny: false,
             repository: "pontoon".into(),
             tag: "1".into(),
             pull_policy: "Never".into(),

@@ -6,15 +6,16 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use futures_util::FutureExt;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 
 use pontoon_common::backoff::doubling;
-use pontoon_config::{MAXMEMORY_PERCENT, maxmemory};
 use pontoon_control::plan::Plan;
 use pontoon_kube::launch::Origin;
 use pontoon_kube::names::{reason, request};
@@ -25,6 +26,7 @@ use crate::backups::Backups;
 use crate::certificates::AdminCredentials;
 use crate::context::{Context, names};
 use crate::machines::Tie;
+use crate::observe::Placed;
 use crate::observe::{Seen, Timers};
 use crate::owned::{self, Data, Kind};
 use crate::passwords::Passwords;
@@ -45,6 +47,8 @@ pub struct Memory {
     stored: Option<Stored>,
     /// The passes that have failed in a row.
     failures: u32,
+    /// Whether the API server refused a pod or a claim in the last pass, as for a quota.
+    is_refused: bool,
     /// Whether a pass has seen the nodes since the operator started.
     has_observed: bool,
     pub admin: Option<AdminCredentials>,
@@ -99,16 +103,11 @@ pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, I
         is_busy: false,
         problems: Vec::new(),
     };
-    let converged = tokio::time::timeout(limits::PASS_TIMEOUT, pass.converge()).await;
-    let converged = converged.unwrap_or_else(|_| Err(anyhow!("the pass timed out")));
+    let converged = confined("the pass", pass.converge()).await;
     let reported = match &converged {
         // A watched copy was outdated, which nobody needs to hear of.
         Err(error) if owned::is_conflict(error) => Ok(()),
-        result => {
-            let report = pass.report(result.as_ref().err());
-            let reported = tokio::time::timeout(limits::PASS_TIMEOUT, report).await;
-            reported.unwrap_or_else(|_| Err(anyhow!("writing the status timed out")))
-        }
+        result => confined("writing the status", pass.report(result.as_ref().err())).await,
     };
     let interval = pass.interval();
     let Err(error) = converged.and(reported) else {
@@ -139,12 +138,33 @@ pub async fn reconcile(cache: Arc<Cache>, ctx: Arc<Context>) -> Result<Action, I
     Ok(Action::requeue(delay))
 }
 
+/// Runs a part of a pass so that neither a hang nor a panic affects the other caches.
+async fn confined(
+    what: &str,
+    part: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    let part = AssertUnwindSafe(Box::pin(part)).catch_unwind();
+    match tokio::time::timeout(limits::PASS_TIMEOUT, part).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(_)) => Err(anyhow!("internal error in {what}; see the operator's log")),
+        Err(_) => Err(anyhow!("{what} timed out")),
+    }
+}
+
 impl Pass<'_> {
     async fn converge(&mut self) -> anyhow::Result<()> {
+        if let Some(why) = &self.cache.spec.unreadable {
+            anyhow::bail!("{why}; the cache is not repaired or backed up until that is corrected");
+        }
         self.plan = self.cache.spec.plan().map_err(|why| anyhow!(why))?;
         if !self.load().await? {
             return Ok(());
         }
+
+        self.memory
+            .backups
+            .adopt(self.ctx, self.cache, &self.state)
+            .await?;
         self.endpoints = self.ensure_services().await?;
         self.ensure_access().await?;
         let (mut keys, credentials) = self.ensure_secrets().await?;
@@ -155,20 +175,29 @@ impl Pass<'_> {
         let (cluster, term) = (&self.state.cluster, self.endpoints.term);
         self.seen.poll(cluster, credentials, term).await;
         self.note_primary().await?;
-        if self.undo_failed_restore().await? || self.restart_creation().await? {
+        if self.undo_failed_restore().await? {
             self.seen = Seen::default();
             return Ok(());
         }
+
         self.note_nodes();
         self.adopt_memory();
+        self.expire_kept_volumes();
         self.save().await?;
         self.diagnose_nodes().await?;
         self.summarize();
+        if self.restart_creation().await? {
+            self.seen = Seen::default();
+            return Ok(());
+        }
 
         self.ensure_budget().await?;
         self.remove_leftovers().await?;
         // Neither a pod that cannot be created nor a rejected command may block a repair.
         let mut result = self.ensure_nodes().await;
+        self.memory.is_refused = result
+            .as_ref()
+            .is_err_and(|error| !owned::is_conflict(error));
         if self.seen.primary().is_some() {
             result = result.and(self.apply_settings().await);
             result = result.and(self.apply_passwords(&mut keys).await);
@@ -188,6 +217,16 @@ impl Pass<'_> {
         } else {
             IDLE_INTERVAL
         }
+    }
+
+    /// Whether the nodes should have pods.
+    pub fn should_run(&self) -> bool {
+        !self.state.stopped && !self.is_copy()
+    }
+
+    /// Whether Kubernetes has no place for a node as it is.
+    pub fn is_blocked(&self, placed: &Placed) -> bool {
+        placed.unschedulable().is_some() || placed.pod.is_none() && self.memory.is_refused
     }
 
     /// What a new node's claim asks for.
@@ -243,6 +282,8 @@ impl Pass<'_> {
             self.state.memory_mib = cache.spec.size(self.plan).memory_mib;
             self.state.stopped = cache.spec.stopped == Some(true);
         }
+        self.locate_cluster().await?;
+
         if let Some(restart) = cache.annotations().get(request::RESTART) {
             self.state.restart.clone_from(restart);
         }
@@ -255,25 +296,6 @@ impl Pass<'_> {
             None => self.state.bootstrap(self.plan, &self.volume()),
         }
         self.save().await.map(|()| true)
-    }
-
-    /// Starts over if the plan was changed before the cluster could form. It cannot have formed
-    /// while a claim is pending, because the bootstrap needs every member.
-    async fn restart_creation(&mut self) -> anyhow::Result<bool> {
-        let nodes = &self.state.nodes;
-        let witnesses = nodes.iter().filter(|node| node.witness).count();
-        let is_outdated = (nodes.len() - witnesses, witnesses) != self.plan.shape()
-            && nodes.iter().any(|node| node.origin == Origin::Bootstrap)
-            && self
-                .seen
-                .placed
-                .values()
-                .any(|p| p.claim_phase() == "Pending");
-        if is_outdated {
-            self.state.bootstrap(self.plan, &self.volume());
-            self.save().await?;
-        }
-        Ok(is_outdated)
     }
 
     /// Records the first primary of a cluster and each change of primary.
@@ -343,38 +365,12 @@ impl Pass<'_> {
                 node.origin = Origin::Existing;
             }
             // A size or class that could not be provided can still be corrected.
-            if !node.has_data() && placed.claim_phase() == "Pending" {
+            if !node.has_data() && !placed.is_bound() {
                 node.volume = volume.clone();
             }
             if let Some(machine) = placed.machine() {
                 node.machine.clone_from(machine);
             }
         }
-    }
-
-    /// Takes over the memory in the spec, unless it is less than the data needs.
-    fn adopt_memory(&mut self) {
-        let wanted = self.cache.spec.size(self.plan).memory_mib;
-        let fits = maxmemory(wanted, MAXMEMORY_PERCENT);
-        let is_too_large_to_run = self
-            .seen
-            .placed
-            .values()
-            .all(|p| p.unschedulable().is_some());
-        match self.seen.primary().map(|status| status.used_memory) {
-            _ if wanted >= self.state.memory_mib => {}
-            Some(used) if used > fits => {
-                // The amount in use is left out, so that the text does not change with each write.
-                return self.problems.push(format!(
-                    "the data does not fit into {wanted} MiB of memory, which holds {} MiB of \
-                     data; the nodes keep {} MiB until you delete data or raise spec.memory",
-                    fits >> 20,
-                    self.state.memory_mib
-                ));
-            }
-            None if self.state.has_served && !is_too_large_to_run => return,
-            _ => {}
-        }
-        self.state.memory_mib = wanted;
     }
 }

@@ -2,13 +2,17 @@
 //! loss of a majority.
 //!
 //! Always: a restore starts a new cluster with one node, which the planner then grows. The previous
-//! volumes are kept until that node serves, and a request that fails returns to them. The operator
-//! chooses the archive by itself only if no surviving volume holds a later log.
+//! volumes are kept until that node serves, and a request that fails returns to them. One stays for
+//! the grace period if the archive lacks part of its log. The operator chooses the archive by itself
+//! only if no surviving volume holds a later log.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use k8s_openapi::api::core::v1::ContainerStateTerminated;
+use kube::runtime::reflector::ObjectRef;
 
+use pontoon_backup::now_ms;
 use pontoon_common::time::stamp;
 use pontoon_kube::launch::{Origin, Restore, Target, exit};
 use pontoon_kube::names::reason;
@@ -16,8 +20,10 @@ use pontoon_kube::spec::{Point, RestoreFrom, RestoreInPlace};
 use pontoon_kube::status::RestoreReport;
 
 use crate::backups::{self, RestoreError};
+use crate::context::names;
+use crate::limits::KEPT_VOLUMES_MAX;
 use crate::reconcile::Pass;
-use crate::state::{NodeRecord, Previous};
+use crate::state::{KeptVolume, NodeRecord, Previous, State};
 
 /// How long the lost nodes must have been down before the survivors' logs are taken as final.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
@@ -89,13 +95,15 @@ impl Pass<'_> {
         });
     }
 
-    /// Starts the requested restore or, without a request, one of the newest backup.
-    pub async fn start_restore(&mut self) -> anyhow::Result<()> {
+    /// Starts the requested restore or, without a request, one from the volume of `survivor` or from
+    /// the newest backup.
+    pub async fn start_restore(&mut self, survivor: Option<u64>) -> anyhow::Result<()> {
         let request = self.restore_request().cloned();
-        let origin = match &request {
-            Some(RestoreInPlace { node: Some(id), .. }) => self.recovery_of(*id),
-            Some(request) => self.restore_of(&request.point).await,
-            None => self.restore_of(&Point::default()).await,
+        let survivor = request.as_ref().map_or(survivor, |request| request.node);
+        let origin = match (survivor, &request) {
+            (Some(id), _) => self.recovery_of(id),
+            (None, Some(request)) => self.restore_of(&request.point).await,
+            (None, None) => self.restore_of(&Point::default()).await,
         };
         let origin = match origin {
             Ok(origin) => origin,
@@ -104,7 +112,7 @@ impl Pass<'_> {
                 self.report_restore(Some(why.clone()));
                 self.save().await?;
                 let text = format!("cannot carry out spec.restoreInPlace: {why}");
-                self.ctx.warn(self.cache, reason::PROBLEM, text).await;
+                self.warn_of_failure(text).await;
                 return Ok(());
             }
             // The cache still has its data, so a request that has to wait is not a problem.
@@ -122,16 +130,27 @@ impl Pass<'_> {
         let mut previous = Previous {
             cluster: self.state.cluster.clone(),
             nodes: self.state.nodes.iter().filter(is_intact).cloned().collect(),
+            namespace: self.state.namespace.clone(),
+            is_requested: request.is_some(),
         };
         let losses = self.losses();
         // A restore that replaces an unfinished one must not drop the volumes from before both.
         if let Some(earlier) = self.state.previous.take() {
             previous = earlier;
         }
-        let survivor = request
-            .as_ref()
-            .and_then(|r| self.state.node(r.node?))
+
+        let continues_cluster = survivor.is_some_and(|id| self.state.node(id).is_some());
+        let kept_node = |id| self.state.kept_volume(id).map(|kept| &kept.node);
+        let survivor = survivor
+            .and_then(|id| self.state.node(id).or(kept_node(id)))
             .cloned();
+        let kept = if continues_cluster {
+            None
+        } else {
+            self.keep_unarchived_volume()
+        };
+
+        self.state.namespace = names(self.cache).namespace.into();
         self.state.previous = Some(previous);
         self.state.start_cluster();
         let mut text = match (&origin, survivor) {
@@ -151,7 +170,86 @@ impl Pass<'_> {
         if request.is_none() {
             text += &format!(", because {losses}");
         }
+        text.extend(kept);
         self.commit(reason::RESTORING, text).await
+    }
+
+    /// Keeps the volume with the longest log, unless the archive has all of that. Returns a remark
+    /// for the event.
+    fn keep_unarchived_volume(&mut self) -> Option<String> {
+        let cluster = self.state.cluster.clone();
+        let intact = self
+            .seen
+            .service
+            .nodes
+            .iter()
+            .filter(|n| !n.lost && !n.witness);
+        let best = intact.max_by_key(|node| (node.last, Some(node.id) == self.state.primary))?;
+        let node = self
+            .state
+            .node(best.id)
+            .filter(|node| node.has_data())?
+            .clone();
+
+        let end = self
+            .seen
+            .primary()
+            .map(|primary| primary.committed)
+            .or(best.last);
+        if end.is_some()
+            && end
+                <= self
+                    .memory
+                    .backups
+                    .archived_to(self.ctx, self.cache, &cluster)
+        {
+            return None;
+        }
+
+        let until_ms = now_ms() + backups::GRACE_MS;
+        let remark = format!(
+            "; the volume of node {} may hold writes that are not archived, and is kept until {} \
+             for spec.restoreInPlace.node",
+            node.id,
+            stamp(until_ms)
+        );
+        self.state.kept.push(KeptVolume {
+            cluster,
+            node,
+            until_ms,
+        });
+        Some(remark)
+    }
+
+    /// Forgets the kept volumes that have expired or are in use again.
+    pub fn expire_kept_volumes(&mut self) {
+        if !self.state.has_served {
+            return;
+        }
+        let State { kept, nodes, .. } = &mut self.state;
+        kept.retain(|kept| now_ms() < kept.until_ms && nodes.iter().all(|n| n.id != kept.node.id));
+        kept.drain(..kept.len().saturating_sub(KEPT_VOLUMES_MAX));
+    }
+
+    /// The node that is left of two voters, as during the replacement of a single node. Each commit
+    /// needed both, so it has every acknowledged write.
+    pub fn complete_survivor(&self) -> Option<u64> {
+        let voters = self.seen.service.nodes.iter().filter(|node| node.voter);
+        let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|node| node.lost);
+        let ([_], [survivor]) = (&lost[..], &left[..]) else {
+            return None;
+        };
+        // With a third node, the survivor's list of voters could be outdated.
+        let is_complete =
+            self.state.nodes.len() == 2 && !survivor.witness && survivor.last.is_some();
+        is_complete.then_some(survivor.id)
+    }
+
+    async fn warn_of_failure(&self, text: String) {
+        // Alerts that were written for earlier releases know only the second reason.
+        for reason in [reason::RESTORE_FAILED, reason::PROBLEM] {
+            self.ctx.warn(self.cache, reason, text.clone()).await;
+        }
     }
 
     async fn restore_of(&mut self, point: &Point) -> Result<Origin, RestoreError> {
@@ -165,6 +263,16 @@ impl Pass<'_> {
     }
 
     fn recovery_of(&self, id: u64) -> Result<Origin, RestoreError> {
+        if let Some(kept) = self.state.kept_volume(id) {
+            let names = names(self.cache);
+            let claim = ObjectRef::new(&names.node(id)).within(names.namespace);
+            let deleted = || RestoreError::Refused(format!("the volume of node {id} was deleted"));
+            self.ctx.stores.claims.get(&claim).ok_or_else(deleted)?;
+            return Ok(Origin::Recover {
+                from: kept.cluster.clone(),
+            });
+        }
+
         let service = &self.seen.service;
         let node = service.nodes.iter().find(|node| node.id == id);
         let why = match node {
@@ -202,37 +310,57 @@ impl Pass<'_> {
         format!("restored{index}{time}; later writes are not included{expired}")
     }
 
-    /// Returns to the previous cluster if a requested restore has failed. Any other restore has
-    /// nothing to return to, and Kubernetes keeps retrying its pod. True if the state changed.
+    /// Returns to the previous cluster if a requested restore has failed, or was withdrawn while it
+    /// could not start. Any other restore has nothing to return to, and Kubernetes keeps retrying
+    /// its pod. True if the state changed.
     pub async fn undo_failed_restore(&mut self) -> anyhow::Result<bool> {
-        let mut exits = self.seen.placed.values().filter_map(|placed| placed.exit());
-        let failed = exits.find(|e| e.exit_code == exit::RESTORE_FAILED);
-        let Some(failed) = failed.filter(|_| self.state.is_restoring()) else {
+        if !self.state.is_restoring() {
             return Ok(false);
-        };
-        let why = failed
-            .message
-            .as_deref()
-            .unwrap_or("see the pod's log")
-            .trim()
-            .to_string();
-        self.state.restore.get_or_insert_default().error = Some(why.clone());
+        }
         let request = self.cache.spec.restore_in_place.clone();
-        let was_requested = |previous: &mut Previous| {
-            request
-                .as_ref()
-                .is_some_and(|r| r.cluster_id == previous.cluster)
+        let is_named =
+            |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
+        let is_withdrawn = request.is_none() && self.state.previous.iter().any(|p| p.is_requested);
+        let is_recovery = self.state.nodes.iter().any(NodeRecord::has_data);
+        let is_waiting = !is_recovery && self.seen.placed.values().any(|p| self.is_blocked(p));
+
+        let mut exits = self.seen.placed.values().filter_map(|placed| placed.exit());
+        let is_too_large =
+            |exit: &ContainerStateTerminated| exit.reason.as_deref() == Some("OOMKilled");
+        let why = match exits
+            .find(|e| e.exit_code == exit::RESTORE_FAILED || is_too_large(e) && !is_recovery)
+        {
+            Some(exit) if is_too_large(exit) => "the backup does not fit; raise spec.memory".into(),
+            Some(exit) => exit
+                .message
+                .as_deref()
+                .unwrap_or("see the pod's log")
+                .trim()
+                .to_string(),
+            None if is_withdrawn && is_waiting => "spec.restoreInPlace was removed".into(),
+            None => return Ok(false),
         };
-        let Some(previous) = self.state.previous.take_if(was_requested) else {
+        self.state.restore.get_or_insert_default().error = Some(why.clone());
+
+        let Some(previous) = self
+            .state
+            .previous
+            .take_if(|p| p.is_requested || is_named(p))
+        else {
             self.problems
                 .push(format!("the restore failed and is being retried: {why}"));
             return Ok(false);
         };
-        (self.state.cluster, self.state.nodes) = (previous.cluster, previous.nodes);
-        (self.state.has_served, self.state.failed_request) = (true, request);
+        self.state.cluster = previous.cluster;
+        self.state.nodes = previous.nodes;
+        self.state.namespace = previous.namespace;
+        self.state.memory_mib = self.state.memory_mib.max(self.state.needed_mib);
+        self.state.has_served = true;
+        self.state.failed_request = request;
         self.save().await?;
+
         let text = format!("the restore failed, so the cache returns to its previous data: {why}");
-        self.ctx.warn(self.cache, reason::PROBLEM, text).await;
+        self.warn_of_failure(text).await;
         Ok(true)
     }
 

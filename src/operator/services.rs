@@ -1,5 +1,4 @@
-//! The objects around a cache's pods: Services, EndpointSlices, permissions, the NetworkPolicy and
-//! the disruption budget.
+//! The objects around a cache's pods: Services, EndpointSlices and the disruption budget.
 //!
 //! Always: the operator never puts an address into a slice. It only names the cluster whose primary
 //! may, which shuts out the nodes of every earlier cluster.
@@ -15,6 +14,7 @@ use pontoon_kube::launch::Restored;
 use pontoon_kube::names::{self, label, slice};
 
 use crate::context::names;
+use crate::nodes::labelled;
 use crate::owned::{Kind, metadata};
 use crate::reconcile::Pass;
 
@@ -127,6 +127,7 @@ impl Pass<'_> {
             "spec": {
                 "type": external.unwrap_or("ClusterIP"),
                 "externalTrafficPolicy": external.map(|_| policy),
+                "loadBalancerSourceRanges": options.load_balancer_source_ranges,
                 "ports": [port(names::CLIENT_PORT_NAME, names::CLIENT_PORT)],
             },
         });
@@ -146,14 +147,26 @@ impl Pass<'_> {
         let (ctx, cache, name) = (self.ctx, &**self.cache, service.name_any());
         let mut metadata = metadata(cache, &name);
         if let Some(current) = ctx.get(cache, Kind::EndpointSlice, &name).await? {
-            if current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster) {
+            let is_current = current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster);
+            if is_current && !self.is_copied_slice(&current) {
                 return self.drop_stale_endpoints(&current).await.map(|()| current);
             }
-            metadata["resourceVersion"] = json!(current.metadata.resource_version);
+            // Adopting a copied slice has just changed its version.
+            let adopted = if current.owner_references().is_empty() {
+                ctx.fetch(cache, Kind::EndpointSlice, &name).await?
+            } else {
+                None
+            };
+            let replaced = adopted.as_ref().unwrap_or(&current);
+            metadata["resourceVersion"] = json!(replaced.metadata.resource_version);
         }
         metadata["labels"]["kubernetes.io/service-name"] = json!(name);
         metadata["labels"]["endpointslice.kubernetes.io/managed-by"] = json!("pontoon.dev");
-        metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: "0" });
+        // A copy of the slice would send the copy's clients to these pods.
+        metadata["labels"]["velero.io/exclude-from-backup"] = json!("true");
+        // A term above 0 keeps a pod with an empty volume from creating the cluster again.
+        let term = if self.state.has_served { "1" } else { "0" };
+        metadata["annotations"] = json!({ slice::CLUSTER: self.state.cluster, slice::TERM: term });
         let empty = json!({
             "metadata": metadata,
             "addressType": service.data["spec"]["ipFamilies"][0].as_str().unwrap_or("IPv4"),
@@ -162,6 +175,21 @@ impl Pass<'_> {
         });
         let created = ctx.create(cache, Kind::EndpointSlice, empty).await?;
         Ok(Arc::new(created))
+    }
+
+    /// Whether a slice was written for other pods. Its term may then be beyond the nodes' own.
+    fn is_copied_slice(&self, slice: &DynamicObject) -> bool {
+        let address = slice.data["endpoints"][0]["addresses"][0].as_str();
+        let is_own = |address: &str| {
+            let pods = labelled(&self.ctx.stores.pods, self.cache);
+            let mut own = pods
+                .iter()
+                .filter_map(|pod| pod.status.as_ref()?.pod_ip.as_deref());
+            own.any(|ip| ip == address)
+        };
+        let is_adopted = slice.owner_references().is_empty();
+        self.is_copy() && address.is_some()
+            || is_adopted && self.state.has_served && !address.is_some_and(is_own)
     }
 
     /// Removes the addresses of pods that are gone, which may pass to somebody else's pods. No node
@@ -186,62 +214,6 @@ impl Pass<'_> {
         self.ctx
             .patch(self.cache, Kind::EndpointSlice, &name, patch)
             .await
-    }
-
-    /// Lets the pods write their two slices and nothing else, and admits only them and the operator
-    /// to the peer port.
-    pub async fn ensure_access(&self) -> anyhow::Result<()> {
-        const RBAC: &str = "rbac.authorization.k8s.io";
-        let (ctx, cache, names) = (self.ctx, &**self.cache, names(self.cache));
-        let name = names.nodes();
-        let metadata = metadata(cache, &name);
-        let role = json!({
-            "metadata": metadata,
-            "rules": [{
-                "apiGroups": ["discovery.k8s.io"],
-                "resources": ["endpointslices"],
-                "resourceNames": [names.primary(), names.replica()],
-                "verbs": ["get", "list", "watch", "update"],
-            }],
-        });
-        let binding = json!({
-            "metadata": metadata,
-            "roleRef": { "apiGroup": RBAC, "kind": "Role", "name": name },
-            "subjects": [{ "kind": "ServiceAccount", "name": name, "namespace": names.namespace }],
-        });
-        let own_pods = json!({ "matchLabels": { label::CACHE: names.cache } });
-        let operator = json!({
-            "namespaceSelector": {
-                "matchLabels": { "kubernetes.io/metadata.name": ctx.options.namespace },
-            },
-            "podSelector": {
-                "matchLabels": { "app.kubernetes.io/name": "pontoon", label::COMPONENT: "operator" },
-            },
-        });
-        let ports = |ports: &[u16]| Vec::from_iter(ports.iter().map(|p| json!({ "port": p })));
-        let policy = json!({
-            "metadata": metadata,
-            "spec": {
-                "podSelector": own_pods,
-                "policyTypes": ["Ingress"],
-                "ingress": [
-                    { "ports": ports(&[names::CLIENT_PORT, names::METRICS_PORT]) },
-                    {
-                        "ports": ports(&[names::PEER_PORT, names::PROBE_PORT]),
-                        "from": [{ "podSelector": own_pods }, operator],
-                    },
-                ],
-            },
-        });
-        for (kind, object) in [
-            (Kind::ServiceAccount, json!({ "metadata": metadata })),
-            (Kind::Role, role),
-            (Kind::RoleBinding, binding),
-            (Kind::NetworkPolicy, policy),
-        ] {
-            ctx.apply(cache, kind, object).await?;
-        }
-        Ok(())
     }
 
     /// One budget for all voters. A node counts from the moment that it could be promoted.

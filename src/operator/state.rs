@@ -27,6 +27,8 @@ const VERSION: u32 = 1;
 const KEY: &str = "state.json";
 /// The annotation of a claim that holds its [`Volume`], as JSON.
 pub const VOLUME: &str = "pontoon.dev/volume";
+/// The annotation of a claim with [`State::namespace`].
+pub const NAMESPACE: &str = "pontoon.dev/namespace";
 
 /// The recorded state of a cache.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -44,6 +46,12 @@ pub struct State {
     pub stopped: bool,
     /// The memory of a data node. It lags behind the spec while the data would not fit.
     pub memory_mib: u64,
+    /// The least memory that held the data when a primary was last seen; 0 if that is unknown.
+    pub needed_mib: u64,
+    /// The namespace that the cluster's nodes have their addresses in.
+    pub namespace: String,
+    /// Volumes of replaced clusters whose log is not completely in the archive, oldest first.
+    pub kept: Vec<KeptVolume>,
     /// The last value of the restart annotation.
     pub restart: String,
     /// The cluster that a restore in progress replaces. Its volumes are kept until the new one
@@ -83,9 +91,26 @@ pub struct Volume {
 
 /// A cluster that is being replaced.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Previous {
     pub cluster: String,
     pub nodes: Vec<NodeRecord>,
+    /// Its [`State::namespace`].
+    #[serde(default)]
+    pub namespace: String,
+    /// Whether the spec asked for the restore, so that it can also withdraw it.
+    #[serde(default)]
+    pub is_requested: bool,
+}
+
+/// A volume of a cluster that a restore has replaced.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeptVolume {
+    pub cluster: String,
+    pub node: NodeRecord,
+    /// When it is deleted, in Unix milliseconds.
+    pub until_ms: u64,
 }
 
 /// A setting from the spec that has been applied.
@@ -144,10 +169,15 @@ impl State {
         self.nodes.iter().find(|node| node.id == id)
     }
 
+    pub fn kept_volume(&self, id: u64) -> Option<&KeptVolume> {
+        self.kept.iter().find(|kept| kept.node.id == id)
+    }
+
     /// Whether a node's volume is still needed, if only to undo a restore.
     pub fn keeps_volume(&self, id: u64) -> bool {
         let previous = self.previous.iter().flat_map(|previous| &previous.nodes);
         self.nodes.iter().chain(previous).any(|node| node.id == id)
+            || self.kept_volume(id).is_some()
     }
 
     /// Whether the only node is restoring a backup or recovering its volume.
@@ -188,6 +218,8 @@ impl State {
             previous: older.last().cloned().map(|(cluster, _)| Previous {
                 cluster,
                 nodes: records(older),
+                namespace: String::new(),
+                is_requested: false,
             }),
             cluster,
             has_served: true,

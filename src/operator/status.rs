@@ -9,15 +9,19 @@ use anyhow::Context as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use kube::api::{Api, ApiResource, DynamicObject};
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
 use pontoon_control::colocation::sharing;
 use pontoon_control::planner::NodeStatus;
+use pontoon_kube::image;
+use pontoon_kube::names::CONTAINER;
 use pontoon_kube::names::reason;
 use pontoon_kube::status::{NodeReport, condition};
 use pontoon_kube::{Cache, CacheStatus};
 
+use crate::backups::Archiving;
 use crate::context::names;
 use crate::machines::ZONE;
 use crate::pods::MEMORY;
@@ -28,6 +32,9 @@ const LAG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long a cache may be without a primary before it is reported as down.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
+
+/// The reason of the conditions of a cache whose spec cannot be read.
+const INVALID_SPEC: &str = "InvalidSpec";
 
 /// Whether a condition holds, its reason and its message.
 type Verdict = (bool, &'static str, String);
@@ -48,9 +55,15 @@ impl Pass<'_> {
             .cloned()
             .unwrap_or_default();
         let state = &self.state;
-        let serves = |id: &str| state.has_served && !state.stopped && id == state.cluster;
+        let serves = |id: &str| state.has_served && self.should_run() && id == state.cluster;
         let cluster = self.seen.cluster.as_ref().filter(|c| serves(&c.id));
-        let (backup, archiving) = self.memory.backups.tend(ctx, cache, cluster).await;
+        let (backup, archiving) = match cache.spec.unreadable {
+            Some(_) => (
+                old.backup.clone(),
+                Archiving::off(INVALID_SPEC, "the spec is invalid"),
+            ),
+            None => self.memory.backups.tend(ctx, cache, cluster).await,
+        };
 
         self.problems
             .extend(error.map(|error| format!("{error:#}")));
@@ -71,7 +84,14 @@ impl Pass<'_> {
             return Ok(());
         }
         let patch = json!({ "metadata": { "uid": cache.uid() }, "status": status });
-        let (api, params) = (ctx.api::<Cache>(cache), PatchParams::default());
+        // The reply contains the spec, which may be unreadable.
+        let kind = ApiResource::erase::<Cache>(&());
+        let api = Api::<DynamicObject>::namespaced_with(
+            ctx.client.clone(),
+            names(cache).namespace,
+            &kind,
+        );
+        let params = PatchParams::default();
         match api
             .patch_status(names(cache).cache, &params, &Patch::Merge(patch))
             .await
@@ -79,6 +99,8 @@ impl Pass<'_> {
             Err(kube::Error::Api(response)) if response.is_not_found() => return Ok(()),
             result => result.context("cannot write the status")?,
         };
+
+        self.report_outage(&old, &status).await;
         self.memory.status = Some((status, Instant::now()));
         let degraded = old
             .conditions
@@ -92,16 +114,49 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Records an event when the cache goes down, and another when that ends.
+    async fn report_outage(&self, old: &CacheStatus, new: &CacheStatus) {
+        let down = |status: &CacheStatus| {
+            let ready = status
+                .conditions
+                .iter()
+                .find(|c| c.type_ == condition::READY);
+            ready.filter(|ready| ready.reason == "Down").cloned()
+        };
+        match (down(old), down(new)) {
+            (None, Some(outage)) => {
+                let start = outage.last_transition_time.0;
+                let text = format!(
+                    "the cache has been down since {start:.0}: {}",
+                    outage.message
+                );
+                self.ctx.warn(self.cache, reason::OUTAGE, text).await;
+            }
+            (Some(outage), None) => {
+                let start = outage.last_transition_time.0;
+                let text = format!(
+                    "the cache was down from {start:.0} to {:.0}, and is now {}",
+                    Timestamp::now(),
+                    new.phase
+                );
+                self.ctx.note(self.cache, reason::OUTAGE_ENDED, text).await;
+            }
+            _ => {}
+        }
+    }
+
     /// The status after a pass that failed before it saw the nodes, which says nothing about them.
     fn unobserved(old: &CacheStatus, new: CacheStatus) -> CacheStatus {
         let mut status = old.clone();
-        let is_degraded = |c: &Condition| c.type_ == condition::DEGRADED;
-        let degraded = new.conditions.into_iter().find(is_degraded);
-        if let (Some(old), Some(new)) = (
-            status.conditions.iter_mut().find(|c| is_degraded(c)),
-            degraded,
-        ) {
-            *old = new;
+        let is_known = |c: &Condition| c.type_ == condition::DEGRADED || c.reason == INVALID_SPEC;
+        for known in new.conditions.into_iter().filter(is_known) {
+            if let Some(old) = status
+                .conditions
+                .iter_mut()
+                .find(|c| c.type_ == known.type_)
+            {
+                *old = known;
+            }
         }
         status.message = new.message;
         status
@@ -127,14 +182,17 @@ impl Pass<'_> {
         let zone = self
             .machine(&machine)
             .and_then(|m| m.labels().get(ZONE).cloned());
-        let container = placed
-            .pod
-            .as_ref()
-            .and_then(|pod| pod.spec.as_ref()?.containers.first());
-        let tag = container.and_then(|c| Some(c.image.as_ref()?.rsplit_once(':')?.1));
+        let container = placed.pod.as_ref().and_then(|pod| {
+            pod.spec
+                .as_ref()?
+                .containers
+                .iter()
+                .find(|c| c.name == CONTAINER)
+        });
+        let tag = container.and_then(|c| Some(image::split(c.image.as_ref()?)?.1));
         let ready = node.voter && node.answers;
         let message = match self.seen.answer(node.id) {
-            _ if self.state.stopped => "is stopped".into(),
+            _ if !self.should_run() => "is stopped".into(),
             Some(status) if status.state.starts_with("disk") => format!("reports {}", status.state),
             _ if ready => String::new(),
             Some(_) if placed.is_terminating() => placed.trouble(),
@@ -201,7 +259,7 @@ impl Pass<'_> {
         let is_starting =
             !state.has_served || was_starting && (primary.is_some() || state.primary.is_none());
         let phase = match () {
-            () if state.stopped => "Stopped",
+            () if !self.should_run() => "Stopped",
             () if state.is_restoring() => "Restoring",
             () if !is_ready && is_starting && !is_hurt => "Starting",
             () if !is_ready => "Down",
@@ -221,10 +279,11 @@ impl Pass<'_> {
         let voters = nodes.iter().filter(|node| node.voter && node.running);
         let shared = sharing(voters.map(|node| (node.id, node.machine.as_str()))).join("; ");
         let is_progressing =
-            matches!(phase, "Starting" | "Restoring") || is_changing && !state.stopped;
+            matches!(phase, "Starting" | "Restoring") || is_changing && self.should_run();
         let archive_fails = !archiving.0
             && !["NoBackupStore", "FirstBackupPending", "Stopped"].contains(&archiving.1);
         let degraded = match phase {
+            _ if self.cache.spec.unreadable.is_some() => (true, INVALID_SPEC, problems),
             _ if !problems.is_empty() => (true, "NeedsAttention", problems),
             "Down" => (true, "NoPrimary", troubles),
             "Degraded" => (true, "NodeUnavailable", troubles),
@@ -233,12 +292,13 @@ impl Pass<'_> {
             _ => (false, "Healthy", String::new()),
         };
         let message = match degraded {
-            (true, "NeedsAttention", _) => degraded.2.clone(),
+            (true, "NeedsAttention" | INVALID_SPEC, _) => degraded.2.clone(),
             _ if activity.is_empty() => degraded.2.clone(),
             _ => activity.clone(),
         };
         let ready = match primary.filter(|_| is_ready) {
             Some(id) => (true, "Serving", format!("node {id} is the primary")),
+            None if self.is_copy() => (false, "Copy", message.clone()),
             None => (false, phase, message.clone()),
         };
         let progressing = if is_progressing {

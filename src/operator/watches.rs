@@ -5,12 +5,15 @@
 //! a change to a cache's status wakes nothing. A cache at rest therefore costs no API requests.
 
 use std::collections::HashMap;
+use std::convert::identity;
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::sync::Arc;
 
 use futures_util::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Secret};
+use kube::api::ApiResource;
 use kube::api::{Api, DynamicObject};
 use kube::runtime::WatchStreamExt;
 use kube::runtime::reflector::store::Writer;
@@ -21,9 +24,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use pontoon_kube::Cache;
+use pontoon_kube::CacheSpec;
 use pontoon_kube::names::{OPERATOR, label};
 
 use crate::owned::Kind;
+use crate::readiness::Readiness;
 use crate::{Options, machines};
 
 /// The sender of requests to reconcile a cache.
@@ -48,7 +53,12 @@ enum Concerns {
 }
 
 /// Starts the watches, and returns once each has listed its objects. Every cache is then woken.
-pub async fn start(client: &Client, options: &Options, wakes: &Wakes) -> Stores {
+pub async fn start(
+    client: &Client,
+    options: &Options,
+    wakes: &Wakes,
+    readiness: &Arc<Readiness>,
+) -> Stores {
     let namespace = options.watch_namespace.as_deref();
     let ours = watcher::Config::default().labels(&format!("{}={OPERATOR}", label::MANAGED_BY));
     let all = watcher::Config::default();
@@ -56,6 +66,7 @@ pub async fn start(client: &Client, options: &Options, wakes: &Wakes) -> Stores 
     let watch = Watch {
         caches: caches.as_reader(),
         wakes: wakes.clone(),
+        readiness: readiness.clone(),
     };
     let (pods, claims) = (Writer::<Pod>::default(), Writer::default());
     let (secrets, nodes) = (Writer::<Secret>::default(), Writer::<Node>::default());
@@ -74,31 +85,43 @@ pub async fn start(client: &Client, options: &Options, wakes: &Wakes) -> Stores 
         _ => Concerns::All,
     };
     let api = Api::all(client.clone());
-    watch.spawn(api, &all, (nodes, ()), machines::trim, machine_changed);
-    watch.spawn(scoped(client, namespace), &ours, (pods, ()), |_| {}, owner);
+    watch.spawn(
+        api,
+        &all,
+        (nodes, ()),
+        |mut machine| {
+            machines::trim(&mut machine);
+            machine
+        },
+        machine_changed,
+    );
+    watch.spawn(
+        scoped(client, namespace),
+        &ours,
+        (pods, ()),
+        identity,
+        owner,
+    );
     watch.spawn(
         scoped(client, namespace),
         &ours,
         (claims, ()),
-        |_| {},
+        identity,
         owner,
     );
     watch.spawn(
         scoped(client, namespace),
         &ours,
         (secrets, ()),
-        |_| {},
+        identity,
         owner,
     );
     for kind in Kind::WATCHED {
         let resource = kind.resource();
-        let api = match namespace {
-            Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
-            None => Api::all_with(client.clone(), &resource),
-        };
+        let api = untyped(client, namespace, &resource);
         let writer = Writer::new(resource.clone());
         stores.others.insert(kind, writer.as_reader());
-        watch.spawn(api, &ours, (writer, resource), |_| {}, owner);
+        watch.spawn(api, &ours, (writer, resource), identity, owner);
     }
     // A writer is dropped only when the runtime shuts down.
     let _ = stores.machines.wait_until_ready().await;
@@ -108,13 +131,8 @@ pub async fn start(client: &Client, options: &Options, wakes: &Wakes) -> Stores 
     for store in stores.others.values() {
         let _ = store.wait_until_ready().await;
     }
-    watch.spawn(
-        scoped(client, namespace),
-        &all,
-        (caches, ()),
-        |_| {},
-        edited,
-    );
+    let api = untyped(client, namespace, &ApiResource::erase::<Cache>(&()));
+    watch.spawn(api, &all, (caches, ()), decode, edited);
     let _ = stores.caches.wait_until_ready().await;
     stores
 }
@@ -126,6 +144,27 @@ where
     match namespace {
         Some(namespace) => Api::namespaced(client.clone(), namespace),
         None => Api::all(client.clone()),
+    }
+}
+
+fn untyped(client: &Client, namespace: Option<&str>, kind: &ApiResource) -> Api<DynamicObject> {
+    match namespace {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, kind),
+        None => Api::all_with(client.clone(), kind),
+    }
+}
+
+/// Never fails, because one unreadable resource would otherwise stop the watch of all.
+fn decode(mut object: DynamicObject) -> Cache {
+    let spec = serde_path_to_error::deserialize(object.data["spec"].take());
+    let spec = spec.unwrap_or_else(|error| CacheSpec {
+        unreadable: Some(format!("spec.{error}")),
+        ..CacheSpec::default()
+    });
+    Cache {
+        metadata: object.metadata,
+        spec,
+        status: serde_json::from_value(object.data["status"].take()).ok(),
     }
 }
 
@@ -156,38 +195,48 @@ fn edited(old: Option<&Cache>, new: &Cache) -> Concerns {
 struct Watch {
     caches: Store<Cache>,
     wakes: Wakes,
+    readiness: Arc<Readiness>,
 }
 
 impl Watch {
     /// Fills a store for ever. `concerns` gets the previous version of an object, which is `None`
     /// if the object was created or deleted.
-    fn spawn<K>(
+    fn spawn<Raw, K>(
         &self,
-        api: Api<K>,
+        api: Api<Raw>,
         config: &watcher::Config,
         (mut writer, kind): (Writer<K>, K::DynamicType),
-        trim: fn(&mut K),
+        convert: fn(Raw) -> K,
         concerns: fn(Option<&K>, &K) -> Concerns,
     ) where
-        K: Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
+        Raw: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
+        K: Resource + Clone + Send + Sync + 'static,
         K::DynamicType: Eq + Hash + Clone + Send + Sync,
     {
         let events = watcher(api, config.clone()).default_backoff();
-        let events = events.modify(move |object| {
-            object.meta_mut().managed_fields = None;
-            trim(object);
-        });
+        let events = events.modify(|object| object.meta_mut().managed_fields = None);
         let (mut events, watch) = (events.boxed(), self.clone());
         tokio::spawn(async move {
             let store = writer.as_reader();
+            let name = K::kind(&kind);
             while let Some(event) = events.next().await {
                 let event = match event {
-                    Ok(event) => event,
+                    Ok(Event::Apply(object)) => Event::Apply(convert(object)),
+                    Ok(Event::Delete(object)) => Event::Delete(convert(object)),
+                    Ok(Event::InitApply(object)) => Event::InitApply(convert(object)),
+                    Ok(Event::Init) => Event::Init,
+                    Ok(Event::InitDone) => Event::InitDone,
                     Err(error) => {
-                        tracing::warn!(kind = %K::kind(&kind), %error, "watch failed; retrying");
+                        tracing::warn!(kind = %name, %error, "watch failed; retrying");
+                        watch.readiness.note_failure(&name);
                         continue;
                     }
                 };
+                match event {
+                    Event::Init | Event::InitApply(_) => watch.readiness.note_listing(&name),
+                    _ => watch.readiness.note_current(&name),
+                }
+
                 let concerned = match &event {
                     Event::Apply(new) => {
                         let old = store.get(&ObjectRef::from_obj_with(new, kind.clone()));

@@ -8,13 +8,18 @@ use anyhow::{Context as _, anyhow, bail};
 
 use pontoon_backup::key::MasterKey;
 use pontoon_backup::stall::stalled;
-use pontoon_backup::{Error, MASTER_KEY, Repository, StoreCredentials};
+use pontoon_backup::{Error, MASTER_KEY, Repository, StoreCredentials, WorkloadIdentity};
 use pontoon_kube::launch::{ArchiveSource, Verified, path};
 
 use crate::{pod, termination};
 
 pub async fn open(source: &ArchiveSource) -> Result<Repository, Error> {
-    let credentials = StoreCredentials::from_dir(Path::new(path::STORE_CREDENTIALS))?;
+    let mut credentials = StoreCredentials::from_dir(Path::new(path::STORE_CREDENTIALS))?;
+    if let Some(identity) = WorkloadIdentity::of(&credentials, &source.store) {
+        let token = Path::new(path::IDENTITY).join(identity.scheme);
+        identity.use_token(&mut credentials, &token);
+    }
+
     let file = Path::new(path::MASTER_KEY).join(MASTER_KEY);
     let key = pontoon_common::input::read_text(&file);
     let key = MasterKey::parse(&key.map_err(|e| Error::Io(file.display().to_string(), e))?)?;

@@ -37,9 +37,24 @@ pub fn launch<T: DeserializeOwned>() -> anyhow::Result<T> {
     serde_json::from_str(&text).with_context(|| format!("{} is invalid", env::LAUNCH))
 }
 
+/// A pod that was copied into another namespace would join the original's nodes.
+fn refuse_copy(launch: &NodeLaunch) -> anyhow::Result<()> {
+    let actual = std::fs::read_to_string("/var/run/secrets/kubernetes.io/serviceaccount/namespace");
+    anyhow::ensure!(
+        actual
+            .iter()
+            .all(|actual| actual.trim() == launch.namespace),
+        "this pod is a copy of one in the namespace {}; see the status of its Cache",
+        launch.namespace
+    );
+    Ok(())
+}
+
 impl Pod {
     pub fn from_env() -> anyhow::Result<Pod> {
         let launch = launch()?;
+        refuse_copy(&launch)?;
+
         let ip = variable(env::IP)?;
         let invalid = || format!("{}={ip:?} is not an IP address", env::IP);
         Ok(Pod {

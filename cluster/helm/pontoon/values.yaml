@@ -5,6 +5,8 @@ image:
   repository: pontoon
   # The default is the chart's appVersion. A Cache without spec.version follows this tag.
   tag: ""
+  # Such as sha256:0123... It pins the image, whatever the tag refers to later.
+  digest: ""
   pullPolicy: IfNotPresent
 
 # Such as [{ name: registry }]. The nodes use them too, so each Secret must also exist in every
@@ -16,6 +18,13 @@ watchNamespace: ""
 
 # Lets the built-in roles view, edit and admin read or change Caches.
 aggregateRoles: true
+
+# On OpenShift, pods get no fixed user ID, and nodes may publish pod addresses. true, false or auto.
+openshift: auto
+
+networkPolicy:
+  # A Cache's NetworkPolicy then admits only the clients and scrapers in its spec.networkPolicy.
+  defaultDeny: false
 
 # text or json.
 logFormat: text

@@ -2,21 +2,31 @@
 //!
 //! Always: Secrets are read when they are needed, so a rotation takes effect with the next job.
 
-use k8s_openapi::api::core::v1::Secret;
+use std::path::PathBuf;
+
+use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
+use kube::api::PostParams;
 use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
 
 use pontoon_backup::key::MasterKey;
-use pontoon_backup::{MASTER_KEY, Repository, StoreCredentials};
+use pontoon_backup::{MASTER_KEY, Repository, StoreCredentials, WorkloadIdentity};
 use pontoon_kube::launch::ArchiveSource;
 
 use super::error::Error;
 use super::ledger::value_of;
 use super::record::Timeline;
+use crate::owned::digest;
+
+/// The lifetime of a token, which limits the duration of one job.
+const TOKEN_LIFETIME_S: u32 = 86_400;
 
 pub struct Access<'a> {
     pub secrets: Api<Secret>,
     /// The Secret with the generated master key, if it has been read already.
     pub own: Option<&'a Secret>,
+    /// The ServiceAccount for workload identity.
+    pub account: Option<&'a str>,
 }
 
 impl Access<'_> {
@@ -33,7 +43,43 @@ impl Access<'_> {
         let name = &source.credentials_secret;
         let data = self.secret(name).await?.data.into_iter().flatten();
         let pairs = data.map(|(key, value)| (key, text_of(&value.0)));
-        StoreCredentials::from_pairs(pairs).map_err(|e| Error::Other(format!("Secret {name}: {e}")))
+        let invalid = |error| Error::Other(format!("Secret {name}: {error}"));
+        let mut credentials = StoreCredentials::from_pairs(pairs).map_err(invalid)?;
+
+        if let Some(identity) = WorkloadIdentity::of(&credentials, &source.store)
+            && let Some(account) = self.account
+        {
+            identity.use_token(&mut credentials, &self.token(account, identity).await?);
+        }
+        Ok(credentials)
+    }
+
+    /// Requests a token of `account` that only the cloud accepts, and returns its file. The file is
+    /// replaced by each job, and stays because the store's client reads it again.
+    async fn token(&self, account: &str, identity: WorkloadIdentity) -> Result<PathBuf, Error> {
+        let namespace = self.secrets.namespace().unwrap_or_default();
+        let accounts =
+            Api::<ServiceAccount>::namespaced(self.secrets.clone().into_client(), namespace);
+        let request = json!({
+            "apiVersion": "authentication.k8s.io/v1",
+            "kind": "TokenRequest",
+            "spec": { "audiences": [identity.audience], "expirationSeconds": TOKEN_LIFETIME_S },
+        });
+        let reply = accounts
+            .create_subresource("token", account, &PostParams::default(), &request)
+            .await;
+        let action = format!("get a token of the ServiceAccount {account}");
+        let reply: Value = reply.map_err(|error| Error::api(&action, &error))?;
+        let token = reply["status"]["token"].as_str().unwrap_or_default();
+
+        let name = digest(&json!(account));
+        let path = std::env::temp_dir().join(format!("{namespace}.{name}.{}", identity.scheme));
+        let written = tempfile::NamedTempFile::new().and_then(|file| {
+            std::fs::write(&file, token)?;
+            Ok(file.persist(&path)?)
+        });
+        written.map_err(|error| Error::Other(format!("cannot store a token: {error}")))?;
+        Ok(path)
     }
 
     pub async fn master_key(&self, source: &ArchiveSource) -> Result<MasterKey, Error> {
@@ -56,6 +102,13 @@ impl Access<'_> {
     pub async fn delete(&self, timeline: &Timeline) -> Result<Option<String>, Error> {
         let source = &timeline.source;
         let (store, cluster) = (&source.store, &source.timeline);
+        if timeline.is_inherited {
+            return Ok(Some(format!(
+                "this cache no longer needs {store}/{cluster}; delete it from the store if the \
+                 cache that wrote it is gone"
+            )));
+        }
+
         let deleted = async {
             let credentials = self.credentials(source).await?;
             Ok(Repository::remove_with(store, &credentials, cluster).await?)

@@ -15,9 +15,11 @@ use super::record::{Record, Timeline};
 /// The most ranges that an error lists.
 const RANGES_LISTED_MAX: usize = 4;
 
-/// Refuses a time or an index if only the newest state is retained.
+/// Refuses a time or an index if only the newest state is retained, unless a restore replaced it.
 pub fn check_offered(record: &Record, target: Target) -> Result<(), String> {
-    if target == Target::Newest || record.retention_days > 0 {
+    let is_offered = |(timeline, window)| has_history(record, timeline) && covers(window, target);
+    if target == Target::Newest || record.retention_days > 0 || record.restorable().any(is_offered)
+    {
         return Ok(());
     }
     let offers = |name: &&str| {
@@ -26,11 +28,35 @@ pub fn check_offered(record: &Record, target: Target) -> Result<(), String> {
     };
     let plans: Vec<&str> = Plan::NAMES.iter().copied().filter(offers).collect();
     Err(format!(
-        "cache {} retains only its newest state, so omit the time or index; point-in-time restore \
-         is available with the plans {}, or with spec.backup.retentionDays above 0",
+        "cache {} retains only its newest state, so omit the time or index, or set fullBackup; \
+         point-in-time restore is available with the plans {}, or with \
+         spec.backup.retentionDays above 0",
         record.cache,
         plans.join(", ")
     ))
+}
+
+/// Whether earlier points in a timeline can be restored.
+fn has_history(record: &Record, timeline: &Timeline) -> bool {
+    record.retention_days > 0 || timeline.kept_until_ms > 0
+}
+
+/// The newest full backup in `chain` up to `limit`, as a target.
+pub fn full_backup(chain: &[Manifest], limit: Target) -> Result<Target, String> {
+    let parts = chain.iter().map(|manifest| &manifest.part);
+    let bases = parts.filter(|part| part.kind == Kind::Base && is_within(part, limit));
+    let index = bases.map(|base| base.last.index).max();
+    Ok(Target::Index(
+        index.ok_or("the archive has no full backup")?,
+    ))
+}
+
+fn is_within(part: &Part, target: Target) -> bool {
+    match target {
+        Target::Newest => true,
+        Target::Index(index) => part.last.index <= index,
+        Target::Time(ms) => part.last_time_ms <= ms,
+    }
 }
 
 fn covers(window: Coverage, target: Target) -> bool {
@@ -63,7 +89,9 @@ pub fn choose(record: &Record, target: Target, shift_expiry: bool) -> Result<Res
     let find = |cluster: Option<&str>, target| match (cluster, target) {
         (Some(cluster), Target::Newest) => record.furthest(cluster),
         _ => record.restorable().rfind(|(timeline, window)| {
-            cluster.is_none_or(|id| id == timeline.source.timeline) && covers(*window, target)
+            cluster.map_or(has_history(record, timeline), |id| {
+                id == timeline.source.timeline
+            }) && covers(*window, target)
         }),
     };
     let is_newest = target == Target::Newest;
@@ -99,18 +127,13 @@ pub fn choose(record: &Record, target: Target, shift_expiry: bool) -> Result<Res
 /// Checks that a full backup and an unbroken log in `chain` lead to `target`.
 pub fn check_reachable(chain: &[Manifest], target: Target) -> Result<(), String> {
     let coverage = Coverage::of(chain).ok_or("the archive has no full backup")?;
-    let is_within = |part: &Part| match target {
-        Target::Newest => true,
-        Target::Index(index) => part.last.index <= index,
-        Target::Time(ms) => part.last_time_ms <= ms,
-    };
     let of = |kind| {
         chain
             .iter()
             .map(|m| &m.part)
             .filter(move |p| p.kind == kind)
     };
-    let bases = of(Kind::Base).filter(|base| is_within(base));
+    let bases = of(Kind::Base).filter(|base| is_within(base, target));
     let is_beyond = matches!(target, Target::Index(index) if index > coverage.to_index);
     let Some(mut last) = bases.max_by_key(|base| base.last).filter(|_| !is_beyond) else {
         return Err(format!(
@@ -123,7 +146,7 @@ pub fn check_reachable(chain: &[Manifest], target: Target) -> Result<(), String>
         }
     }
     let index = last.last.index;
-    if !is_within(last) || index == coverage.to_index || target == Target::Index(index) {
+    if !is_within(last, target) || index == coverage.to_index || target == Target::Index(index) {
         return Ok(());
     }
     Err(format!(

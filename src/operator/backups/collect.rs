@@ -2,29 +2,27 @@
 //!
 //! Always: nothing is deleted on the word of a watch, only after the API server has confirmed that
 //! the cache is gone. The Secret is deleted last, so an interrupted deletion is resumed. An archive
-//! that another record lists is left alone.
+//! that another record lists is left alone, and so is a key that anything else still needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, ResourceExt};
 
 use pontoon_backup::now_ms;
-use pontoon_backup::schedule::DAY_MS;
 use pontoon_kube::Cache;
+use pontoon_kube::names::slice;
 
 use super::access::Access;
 use super::error::Error;
 use super::forks;
 use super::ledger::{BACKUPS_OF, Stored};
-use super::record::Record;
+use super::record::{GRACE_MS, Record};
 use crate::context::Context;
 
-/// How long the backups of a deleted cache are kept.
-pub const GRACE_MS: u64 = 7 * DAY_MS;
 /// How often the watched Secrets are inspected. This sends no request.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
@@ -59,10 +57,11 @@ pub async fn collect(ctx: Arc<Context>) {
         let secrets = ctx.stores.secrets.state_filter(is_record);
         let decode = |secret: &Arc<Secret>| Stored::decode((**secret).clone()).ok();
         let records: Vec<Stored> = secrets.iter().filter_map(decode).collect();
-        for Stored { secret, record } in &records {
+        for stored @ Stored { secret, record } in &records {
             let (now, namespace) = (now_ms(), secret.metadata.namespace.as_deref());
             if live.contains(&record.uid)
                 || step(record, now).is_none()
+                || is_needed(&ctx, stored, &records)
                 || failed.contains_key(&secret.metadata.uid)
                 || record.gone_ms.is_some()
                     && forks::are_reading(&ctx, namespace, &record.cache, now)
@@ -79,6 +78,35 @@ pub async fn collect(ctx: Arc<Context>) {
     }
 }
 
+/// Whether the Secret of a cache that is gone must stay regardless: other backups use its key, or
+/// the cache's volumes were orphaned and a new `Cache` may adopt them.
+fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
+    let name = stored.secret.name_any();
+    let namespace = &stored.secret.metadata.namespace;
+
+    let neighbors = records.iter().filter(|other| {
+        other.secret.metadata.namespace == *namespace && other.record.uid != stored.record.uid
+    });
+    let mut timelines = neighbors.flat_map(|other| &other.record.timelines);
+    let names_key = |cache: &Cache| {
+        let key = cache
+            .spec
+            .backup
+            .as_ref()
+            .and_then(|backup| backup.master_key_secret.as_ref());
+        cache.metadata.namespace == *namespace && key == Some(&name)
+    };
+    let is_orphan = |claim: &PersistentVolumeClaim| {
+        claim.metadata.namespace == *namespace
+            && claim.owner_references().is_empty()
+            && claim.annotations().get(slice::CLUSTER) == Some(&stored.record.cluster)
+    };
+
+    timelines.any(|timeline| timeline.source.master_key_secret == name)
+        || ctx.stores.caches.find(names_key).is_some()
+        || ctx.stores.claims.find(is_orphan).is_some()
+}
+
 async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), Error> {
     let (name, namespace) = (watched.name_any(), watched.namespace().unwrap_or_default());
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
@@ -89,7 +117,7 @@ async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), 
     let mut stored = Stored::decode(secret)?;
     let cache = stored.record.cache.clone();
     let caches: Api<Cache> = Api::namespaced(ctx.client.clone(), &namespace);
-    let found = caches.get_opt(&cache).await;
+    let found = caches.get_metadata_opt(&cache).await;
     let found = found.map_err(|error| Error::api("read the cache", &error))?;
     if found.is_some_and(|found| found.metadata.uid.as_ref() == Some(&stored.record.uid)) {
         return Ok(());
@@ -112,13 +140,17 @@ async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), 
             let access = Access {
                 secrets: secrets.clone(),
                 own: None,
+                account: stored.record.service_account.as_deref(),
             };
             for timeline in &stored.record.timelines {
                 let is_shared = records.iter().any(|other| {
-                    other.record.uid != stored.record.uid
+                    other.secret.metadata.uid != stored.secret.metadata.uid
                         && other.record.find(&timeline.source).is_some()
                 });
-                if !is_shared && let Some(warning) = access.delete(timeline).await? {
+                if !is_shared
+                    && !stored.is_copy()
+                    && let Some(warning) = access.delete(timeline).await?
+                {
                     tracing::warn!(namespace, cache, "{warning}");
                 }
             }

@@ -110,7 +110,10 @@ impl Job {
 
     async fn back_up(&self) -> Result<(), Error> {
         let log_turn = LOGS.acquire().await;
-        let target = self.open().await?;
+        let target = match self.open().await? {
+            Some(target) => target,
+            None => self.branch_off().await?,
+        };
         let chain = target.repository.chain(target.source.seen).await?;
         let mut needs_base = Coverage::of(&chain).is_none();
         if !needs_base {
@@ -143,12 +146,30 @@ impl Job {
         Ok(())
     }
 
-    /// Opens the archive that the spec names, and makes it the current timeline.
-    async fn open(&self) -> Result<Target, Error> {
+    /// Starts an archive of the cache's own.
+    async fn branch_off(&self) -> Result<Target, Error> {
+        let now = now_ms();
+        self.work.update(|s| s.record.branch_off(now)).await?;
+        let taken = || Error::Other("the path for a new archive is in use".into());
+        let target = self.open().await?.ok_or_else(taken)?;
+
+        let text = format!(
+            "the archive of {} has another writer or another history, as after a recovery from \
+             copied volumes, and is left as it is; new backups go to {}",
+            self.cluster.id, target.source.store
+        );
+        self.work.warn(reason::PROBLEM, text).await;
+        Ok(target)
+    }
+
+    /// Opens the archive that the spec names, and makes it the current timeline. `None` if it has
+    /// another writer or another history.
+    async fn open(&self) -> Result<Option<Target>, Error> {
         let (work, id) = (&self.work, self.cluster.id.as_str());
         let no_store = || Error::Other("spec.backup is not set".into());
-        let mut source = destination(&work.cache, id).ok_or_else(no_store)?;
+        let source = destination(&work.cache, id).ok_or_else(no_store)?;
         let stored = work.update(|s| s.follow(&work.cache, Some(id))).await?;
+        let mut source = stored.record.branched(source);
         let access = work.access(&stored);
         let credentials = access.credentials(&source).await?;
         let key = access.master_key(&source).await?;
@@ -160,7 +181,15 @@ impl Job {
         source.seen = known.map_or(0, |timeline| timeline.source.seen);
         let (store, key_secret) = (&source.store, &source.master_key_secret);
         let open = |make| Repository::open_with(store, &credentials, &key, id, make);
+
+        // A timeline is recorded before its archive is created, so an unknown one is somebody else's.
+        let is_unknown = stored
+            .record
+            .timelines
+            .iter()
+            .all(|t| t.source.timeline != id);
         let repository = match open(false).await {
+            Ok(_) | Err(backup::Error::WrongKey(_)) if is_unknown => return Ok(None),
             Err(backup::Error::Reach(_)) if source.seen == 0 => {
                 work.update(|s| s.record.begin(&source)).await?;
                 open(true).await?
@@ -186,9 +215,15 @@ impl Job {
             }
             opened => opened?,
         };
-        work.update(|s| s.record.begin(&source)).await?;
+
         let manifests = work.shared.manifests(&source);
         let repository = repository.of_console(*RUN).knowing(manifests);
+        let chain = repository.chain(source.seen).await?;
+        if backup::continuity::diverges(&repository, &chain, &self.sources().await?).await? {
+            return Ok(None);
+        }
+
+        work.update(|s| s.record.begin(&source)).await?;
         if !work.shared.is_swept.swap(true, Relaxed)
             && let Err(error) = repository.remove_unfinished(source.seen).await
         {
@@ -196,7 +231,7 @@ impl Job {
             let (cache, error) = (work.cache.name_any(), error.redacted());
             tracing::warn!(cache, error, "cannot remove unfinished backup files");
         }
-        Ok(Target { repository, source })
+        Ok(Some(Target { repository, source }))
     }
 
     async fn archive_log(&self, target: &Target) -> Result<(), Error> {

@@ -91,8 +91,47 @@ impl Stored {
         data.insert(key.into(), ByteString(value));
     }
 
+    /// Whether the Secret was copied, so that its archives may still have another writer.
+    pub fn is_copy(&self) -> bool {
+        if self.record.secret_uid.is_some() {
+            return self.record.secret_uid != self.secret.metadata.uid;
+        }
+
+        // Earlier releases recorded no UID. An original is older than its backups.
+        let created = self.secret.creation_timestamp();
+        let created_ms = created.map_or(0, |at| at.0.as_millisecond().unsigned_abs());
+        self.last_backup_ms() < Some(created_ms)
+    }
+
+    fn last_backup_ms(&self) -> Option<u64> {
+        let timelines = self.record.timelines.iter();
+        timelines.map(|t| t.archived_ms.max(t.base_ms)).max()
+    }
+
+    /// Takes over the backups, the generated key and the rules of an earlier `Cache` resource that
+    /// had the same cluster.
+    pub fn adopt(&mut self, earlier: &Stored, now: u64) {
+        self.secret.data.clone_from(&earlier.secret.data);
+        self.record = Record {
+            uid: self.record.uid.clone(),
+            gone_ms: None,
+            ..earlier.record.clone()
+        };
+
+        let sources = self.record.timelines.iter_mut().map(|t| &mut t.source);
+        for source in sources.filter(|s| s.master_key_secret == earlier.secret.name_any()) {
+            source.master_key_secret = self.secret.name_any();
+        }
+        if earlier.is_copy() {
+            self.record.branch_off(now);
+        }
+    }
+
     /// Brings the content in line with the spec, and with the cache's cluster if it has one.
     pub fn follow(&mut self, cache: &Cache, cluster: Option<&str>) {
+        if cluster.is_some_and(|cluster| cluster != self.record.cluster) {
+            self.record.keep_replaced(pontoon_backup::now_ms());
+        }
         self.record.follow(&cache.spec, cluster);
         let mut backup = cache.spec.backup.iter();
         let needs_key = backup.any(|backup| backup.master_key_secret.is_none());
@@ -125,6 +164,21 @@ pub fn watched(ctx: &Context, cache: &Cache) -> Result<Option<Stored>, Error> {
     let key = ObjectRef::new(&name).within(&cache.namespace().unwrap_or_default());
     let secret = ctx.stores.secrets.get(&key);
     secret.map(|s| Stored::decode((*s).clone())).transpose()
+}
+
+/// The latest record of an earlier `Cache` resource of this name whose cluster `is_own`.
+pub fn predecessor(ctx: &Context, cache: &Cache, is_own: impl Fn(&str) -> bool) -> Option<Stored> {
+    let secrets = ctx.stores.secrets.state_filter(|secret| {
+        secret.metadata.namespace == cache.metadata.namespace
+            && secret.labels().get(BACKUPS_OF) == cache.metadata.name.as_ref()
+    });
+    let records = secrets
+        .iter()
+        .filter_map(|secret| Stored::decode((**secret).clone()).ok());
+    records
+        .filter(|stored| Some(&stored.record.uid) != cache.metadata.uid.as_ref())
+        .filter(|stored| is_own(&stored.record.cluster) && !stored.record.timelines.is_empty())
+        .max_by_key(|stored| (stored.last_backup_ms(), stored.secret.creation_timestamp()))
 }
 
 /// Reads and writes the Secret of one cache.
@@ -162,6 +216,7 @@ impl Ledger {
             let exists = before.secret.metadata.resource_version.is_some();
             let mut after = (*before).clone();
             change(&mut after);
+            after.record.secret_uid = after.secret.uid();
             if exists && after == *before {
                 *self.known.lock() = Some(before.clone());
                 return Ok(before);

@@ -43,11 +43,13 @@ use pontoon_kube::status::BackupReport;
 
 pub use collect::collect;
 pub use error::RestoreError;
+pub use record::GRACE_MS;
 pub use report::Archiving;
 pub use restore::source_of;
 
 use crate::context::Context;
 use crate::observe::Cluster;
+use crate::state::State;
 use error::Error;
 use job::{Job, Requests};
 use ledger::{Stored, destination};
@@ -150,6 +152,7 @@ impl Backups {
             let message = "no backups are taken, because spec.backup is not set";
             return (None, Archiving::off("NoBackupStore", message));
         };
+        let destination = record.branched(destination);
         let timeline = record.current(&destination);
         if let Some(cluster) = cluster.filter(|cluster| cluster.topology.primary.is_some()) {
             self.start_job(&work, cluster, record, timeline, now);
@@ -163,6 +166,41 @@ impl Backups {
         };
         let report = report::report(record, destination.master_key_secret);
         (Some(report), archiving)
+    }
+
+    /// Takes over the backups of the cluster if its `Cache` resource was created again, as after
+    /// `kubectl delete --cascade=orphan` or a restore of the namespace.
+    pub async fn adopt(
+        &mut self,
+        ctx: &Arc<Context>,
+        cache: &Arc<Cache>,
+        state: &State,
+    ) -> Result<(), Error> {
+        let work = self.work(ctx, cache);
+        let is_empty =
+            |own: Option<Arc<Stored>>| own.is_none_or(|own| own.record.timelines.is_empty());
+        if !self.shared.ledger.get(ctx, cache).is_ok_and(is_empty) {
+            return Ok(());
+        }
+        let is_own =
+            |id: &str| id == state.cluster || state.previous.iter().any(|p| p.cluster == id);
+        let Some(earlier) = ledger::predecessor(ctx, cache, is_own) else {
+            return Ok(());
+        };
+
+        self.backup.slot.stop().await;
+        work.update(|stored| stored.adopt(&earlier, now_ms()))
+            .await?;
+
+        let mut text = format!(
+            "adopted the backups in the Secret {}",
+            earlier.secret.name_any()
+        );
+        if earlier.is_copy() {
+            text += "; it is a copy, so they are only read, and new backups start another archive";
+        }
+        work.note(reason::BACKUP, text).await;
+        Ok(())
     }
 
     /// Whether the cache has any full backup. Sends no request.

@@ -68,6 +68,10 @@ async fn prune_timeline(
         }
         return Ok(has_deleted);
     }
+    if timeline.is_inherited || now_ms() < timeline.kept_until_ms {
+        return Ok(false);
+    }
+
     let repository = access.open(source).await?;
     let deleted = repository.prune(source.seen, from).await?;
     let (chain, now) = (repository.chain(source.seen).await?, now_ms());

@@ -1,8 +1,8 @@
 //! The durable record of a cache's backups, and the changes that are made to it. No I/O.
 //!
 //! Always: a timeline is recorded before anything is written to its archive, and is forgotten only
-//! after the archive has been deleted. Only the cache's own clusters have timelines here. Times are
-//! Unix milliseconds.
+//! after the archive has been deleted. An inherited timeline is the exception: it is only read.
+//! Times are Unix milliseconds.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,10 +15,13 @@ use pontoon_kube::status::{BackupFile, RequestReport};
 
 /// The version of the record's format. Fields can be added within a version.
 pub const VERSION: u32 = 1;
+/// How long the backups of a deleted cache, and what a restore has replaced, are kept.
+pub const GRACE_MS: u64 = 7 * DAY_MS;
 /// The most files that the record and the status list.
 pub const FILES_MAX: usize = 64;
 /// The most timelines that are retained. Beyond that, the oldest expire early.
 const TIMELINES_MAX: usize = 128;
+const BRANCH_PREFIX: &str = "recovered-";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -26,6 +29,13 @@ pub struct Record {
     pub version: u32,
     pub cache: String,
     pub uid: String,
+    /// The UID of the Secret that holds this record. A copy of the Secret has another.
+    pub secret_uid: Option<String>,
+    /// From the spec, for deleting the backups after the cache.
+    pub service_account: Option<String>,
+    /// A path below the store for the current cluster's backups, because its archive in the store
+    /// itself has another writer or another history.
+    pub branch: Option<String>,
     /// From the spec, for a restore after the cache has been deleted.
     pub retention_days: u32,
     /// The ID of the cache's cluster.
@@ -70,6 +80,12 @@ pub struct Timeline {
     pub unverified: Option<u64>,
     /// The archive is being deleted.
     pub is_expired: bool,
+    /// The cache was copied from the archive's writer, which may still exist.
+    #[serde(default)]
+    pub is_inherited: bool,
+    /// After a restore has replaced its cluster, nothing in it is deleted before this time.
+    #[serde(default)]
+    pub kept_until_ms: u64,
     /// The full backups, then the log as one range.
     pub files: Vec<BackupFile>,
 }
@@ -134,9 +150,11 @@ impl Record {
     pub fn follow(&mut self, spec: &CacheSpec, cluster: Option<&str>) {
         if let (Some(backup), Ok(plan)) = (&spec.backup, spec.plan()) {
             self.retention_days = spec.retention_days(plan);
+            self.service_account.clone_from(&spec.service_account_name);
             let store = canonical(&backup.store);
             let sources = self.timelines.iter_mut().map(|t| &mut t.source);
-            for source in sources.filter(|source| source.store == store) {
+            let branches = format!("{store}/{BRANCH_PREFIX}");
+            for source in sources.filter(|s| s.store == store || s.store.starts_with(&branches)) {
                 source.credentials_secret = backup.credentials_secret.clone();
             }
         }
@@ -148,6 +166,38 @@ impl Record {
         let is_recovered = in_place.any(|r| r.node.is_some() && r.cluster_id == self.cluster);
         self.origin = self.prepared.take().filter(|_| !is_recovered);
         self.cluster = cluster.into();
+        self.branch = None;
+    }
+
+    /// Keeps all backups of the current cluster for the grace period.
+    pub fn keep_replaced(&mut self, now: u64) {
+        let replaced = self
+            .timelines
+            .iter_mut()
+            .filter(|t| t.source.timeline == self.cluster);
+        replaced.for_each(|timeline| timeline.kept_until_ms = now + GRACE_MS);
+    }
+
+    /// Leaves the existing archives to their writer, and sends new backups to another path.
+    pub fn branch_off(&mut self, now: u64) {
+        self.keep_replaced(now);
+        for timeline in &mut self.timelines {
+            timeline.is_inherited = true;
+            timeline.unverified = None;
+        }
+        self.branch = Some(format!("{BRANCH_PREFIX}{now}"));
+    }
+
+    /// The archive that takes the place of `source`, which the spec names.
+    pub fn branched(&self, mut source: ArchiveSource) -> ArchiveSource {
+        if let Some(branch) = self
+            .branch
+            .as_ref()
+            .filter(|_| source.timeline == self.cluster)
+        {
+            source.store = format!("{}/{branch}", source.store);
+        }
+        source
     }
 
     pub fn find(&self, source: &ArchiveSource) -> Option<&Timeline> {
@@ -188,6 +238,8 @@ impl Record {
                 base_number: 0,
                 unverified: None,
                 is_expired: false,
+                is_inherited: false,
+                kept_until_ms: 0,
                 files: Vec::new(),
             },
         };
@@ -215,7 +267,8 @@ impl Record {
         let own = self
             .restorable()
             .filter(|(t, _)| t.source.timeline == cluster);
-        own.max_by_key(|(_, window)| window.to_index)
+        // The indexes of inherited timelines belong to other histories, so the last of them counts.
+        own.max_by_key(|(timeline, window)| (!timeline.is_inherited).then_some(window.to_index))
     }
 
     /// Marks the timelines that have expired, and returns the earliest time that must stay
@@ -233,7 +286,8 @@ impl Record {
         let from = now.saturating_sub(u64::from(self.retention_days) * DAY_MS);
         let excess = (older.len() + 1).saturating_sub(TIMELINES_MAX);
         for (at, timeline) in older.iter_mut().enumerate() {
-            let is_old = |window: Coverage| is_verified && window.to_ms < from;
+            let is_kept = now < timeline.kept_until_ms;
+            let is_old = |window: Coverage| is_verified && window.to_ms < from && !is_kept;
             if at < excess || timeline.window().is_none_or(is_old) {
                 timeline.expire();
             }

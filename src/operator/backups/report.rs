@@ -24,7 +24,7 @@ pub struct Archiving {
 }
 
 impl Archiving {
-    pub(super) fn off(reason: &'static str, message: impl Into<String>) -> Archiving {
+    pub fn off(reason: &'static str, message: impl Into<String>) -> Archiving {
         Archiving {
             ok: false,
             reason,
@@ -59,6 +59,11 @@ pub fn report(record: &Record, master_key_secret: String) -> BackupReport {
         last_archived: latest(|timeline| timeline.archived_ms),
         last_verified: time(record.verified_ms),
         master_key_secret,
+        store: record
+            .timelines
+            .last()
+            .map(|t| t.source.store.clone())
+            .unwrap_or_default(),
         files: files.cloned().collect(),
         backup_request: record.backup_request.clone(),
         archive_request: record.archive_request.clone(),

@@ -20,7 +20,7 @@ use pontoon_kube::names::reason;
 use pontoon_kube::spec::{Point, RestoreFrom};
 
 use super::access::Access;
-use super::choose::{check_offered, check_reachable, choose, needs_log};
+use super::choose::{check_offered, check_reachable, choose, full_backup, needs_log};
 use super::error::RestoreError::{Refused, Retry};
 use super::error::{Error, RestoreError};
 use super::forks;
@@ -85,6 +85,10 @@ pub async fn in_place(
         if let Err(error) = done.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
             let text = format!("cannot archive the latest log before the restore: {error}");
             work.warn(reason::BACKUP_FAILED, text).await;
+        } else if target == Target::Newest && point.full_backup != Some(true) {
+            let text = "this restore changes nothing, because the newest state is the current one; \
+                        to undo writes, restore with fullBackup, a time or an index";
+            work.warn(reason::PROBLEM, text.into()).await;
         }
     }
     let rules = RulesCopy::read(cluster).await.ok().flatten();
@@ -126,9 +130,10 @@ pub async fn source_of(
             let access = Access {
                 secrets: ctx.api(cache),
                 own: None,
+                account: cache.spec.service_account_name.as_deref(),
             };
             let chain = read_chain(&access, &source).await?;
-            check_reachable(&chain, target).map_err(Refused)?;
+            let target = resolve(&chain, target, &from.point)?;
             let seen = chain.last().map_or(0, |manifest| manifest.number);
             Ok(Restore {
                 source: ArchiveSource { seen, ..source },
@@ -228,6 +233,7 @@ async fn from_record(
     let access = Access {
         secrets: ctx.api(cache),
         own: Some(&stored.secret),
+        account: cache.spec.service_account_name.as_deref(),
     };
     let mut record = stored.record.clone();
     // An operator may have been killed after storing the first full backup.
@@ -248,9 +254,22 @@ async fn from_record(
         restore.source.master_key_secret = wanted.master_key_secret;
         chain = read_chain(&access, &restore.source).await.or(chain);
     }
-    check_reachable(&chain?, restore.target).map_err(Refused)?;
+    restore.target = resolve(&chain?, restore.target, point)?;
     restore.rules_secret = Some(stored.secret.name_any());
     Ok(restore)
+}
+
+/// Where a restore from `chain` stops, if it can reach that point.
+fn resolve(
+    chain: &[backup::manifest::Manifest],
+    target: Target,
+    point: &Point,
+) -> Result<Target, RestoreError> {
+    if point.full_backup == Some(true) {
+        return full_backup(chain, target).map_err(Refused);
+    }
+    check_reachable(chain, target).map_err(Refused)?;
+    Ok(target)
 }
 
 async fn read_chain(

@@ -13,7 +13,7 @@ use pontoon_kube::launch::{ArchiveSource, Verified};
 use pontoon_kube::names::request;
 
 use super::choose::{check_reachable, choose, needs_log};
-use super::collect::{GRACE_MS, Step, step};
+use super::collect::{Step, step};
 use super::ledger::{secret_name, value_of};
 use super::record::{FILES_MAX, RestorePoint, VERSION, canonical};
 use super::*;
@@ -388,7 +388,9 @@ fn a_verification_ends_with_its_pod() {
         verify::outcome(Some(&pod), Duration::from_secs(minutes * 60), 64 << 30)
     };
     let exited = |exit: Value| {
-        let status = json!({ "containerStatuses": [{ "state": { "terminated": exit } }] });
+        let sidecar = json!({ "name": "mesh", "state": { "running": {} } });
+        let own = json!({ "name": "pontoon", "state": { "terminated": exit } });
+        let status = json!({ "containerStatuses": [sidecar, own] });
         outcome(status, 0).unwrap()
     };
     let verified = exited(json!({ "exitCode": 0, "message": r#"{"index":7,"keys":3}"# }));
@@ -405,4 +407,43 @@ fn a_verification_ends_with_its_pod() {
     assert_eq!(outcome(json!({ "phase": "Running" }), 20 * 60), None);
     assert!(outcome(json!({ "phase": "Running" }), 30 * 60).is_some());
     assert!(outcome(Value::Null, 1).unwrap().is_err());
+}
+
+#[test]
+fn what_a_restore_replaces_stays_restorable_without_retention() {
+    let mut record = record();
+    record.keep_replaced(time_of(60));
+    back_up(&mut record, "b", &[(10, 10), (11, 45)]);
+    record.retention_days = 0;
+
+    record.expire(time_of(59) + GRACE_MS);
+    assert_eq!(chosen(&record, Index(40)), Ok(("a".into(), Index(40))));
+
+    record.expire(time_of(60) + GRACE_MS);
+    assert!(chosen(&record, Index(40)).is_err());
+}
+
+#[test]
+fn a_branch_is_the_newest_state_although_its_log_is_shorter() {
+    let mut record = record();
+    record.branch_off(START);
+    let branch = record.branched(source("a"));
+    record.begin(&branch);
+    record.change(&branch, |t| t.absorb(&chain(&[(20, 20)]), START));
+
+    assert_ne!(branch.store, source("a").store);
+    assert_eq!(
+        choose(&record, Newest, false).unwrap().source.store,
+        branch.store
+    );
+}
+
+#[test]
+fn a_copied_record_of_an_earlier_release_is_recognized_by_its_age() {
+    for (created_ms, is_copy) in [(START - 1000, false), (START + 1000, true)] {
+        let mut stored = stored(record());
+        let created = json!(pontoon_common::time::stamp(created_ms));
+        stored.secret.metadata.creation_timestamp = serde_json::from_value(created).unwrap();
+        assert_eq!(stored.is_copy(), is_copy);
+    }
 }

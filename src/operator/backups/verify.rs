@@ -17,6 +17,7 @@ use pontoon_backup::now_ms;
 use pontoon_backup::schedule::VERIFY_TIMEOUT;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{ArchiveSource, Verified};
+use pontoon_kube::names::CONTAINER;
 use pontoon_kube::names::{label, reason};
 
 use super::error::Error;
@@ -67,11 +68,10 @@ impl Unverified {
 
 /// A verification pod of the cache that is no longer needed.
 pub fn leftover(work: &Work, wanted: Option<&Unverified>) -> Option<Arc<Pod>> {
-    let uid = work.cache.uid().unwrap_or_default();
     let wanted = wanted.map(|backup| backup.pod_name(&work.cache));
     work.ctx.stores.pods.find(|pod| {
-        pod.labels().contains_key(label::VERIFIES)
-            && pod.owner_references().iter().any(|owner| owner.uid == uid)
+        pod.labels().get(label::VERIFIES) == work.cache.metadata.name.as_ref()
+            && pod.metadata.namespace == work.cache.metadata.namespace
             && pod.metadata.deletion_timestamp.is_none()
             && pod.metadata.name != wanted
     })
@@ -149,7 +149,9 @@ pub fn outcome(
         return (age >= APPEAR_TIMEOUT).then(|| Err("the pod was deleted".into()));
     };
     let mut containers = status.container_statuses.iter().flatten();
-    let state = containers.find_map(|container| container.state.as_ref());
+    let state = containers
+        .find(|container| container.name == CONTAINER)
+        .and_then(|container| container.state.as_ref());
     if let Some(exit) = state.and_then(|state| state.terminated.as_ref()) {
         let message = exit.message.as_deref().unwrap_or_default().trim();
         return Some(match (exit.exit_code, message) {

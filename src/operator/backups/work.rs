@@ -58,6 +58,7 @@ impl Work {
         Access {
             secrets: self.ctx.api(&self.cache),
             own: Some(&stored.secret),
+            account: stored.record.service_account.as_deref(),
         }
     }
 

@@ -175,6 +175,21 @@ def test_the_binary_knows_the_flags(everything, component):
     assert f" {component} [OPTIONS]" in pontoon(*container["args"], "--help").stdout
 
 
+def test_openshift_is_detected_and_a_digest_pins_the_image(helm):
+    digest = "sha256:" + "a" * 64
+    values = {"image": {"digest": digest}, "networkPolicy": {"defaultDeny": True}}
+    done = run(helm, "template", "pontoon", "-a", "security.openshift.io/v1", values=values)
+    objects = list(filter(None, yaml.safe_load_all(done.stdout)))
+    pod = pod_of(objects, "operator")["spec"]
+    (container,) = pod["containers"]
+
+    assert "runAsUser" not in pod["securityContext"]
+    assert (None, "endpointslices/restricted", "create") in rights(objects, "operator")
+    assert container["image"].endswith(f"@{digest}")
+    assert {"--openshift", "--default-deny"} < set(container["args"])
+    pontoon(*container["args"], "--help")
+
+
 def test_a_single_operator_has_no_disruption_budget(helm):
     objects = render(helm, {"operator": {"replicas": 1}})
     assert "PodDisruptionBudget" not in {o["kind"] for o in objects}

@@ -45,9 +45,15 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 {{- define "pontoon.image" -}}
 {{- $repository := .Values.image.repository -}}
 {{- if regexMatch "[:@][^/]*$" $repository -}}
-{{- fail (printf "image.repository %q has a tag or a digest; put the tag in image.tag" $repository) -}}
+{{- fail (printf "image.repository %q has a tag or a digest; put the tag in image.tag and the digest in image.digest" $repository) -}}
 {{- end -}}
-{{ $repository }}:{{ include "pontoon.tag" . }}
+{{ $repository }}:{{ include "pontoon.tag" . }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
+{{- end }}
+
+{{/* Not empty on OpenShift. */}}
+{{- define "pontoon.openshift" -}}
+{{- $isDetected := .Capabilities.APIVersions.Has "security.openshift.io/v1" -}}
+{{- if ternary .Values.openshift $isDetected (kindIs "bool" .Values.openshift) }}true{{ end -}}
 {{- end }}
 
 {{/* Takes (list $ VALUES), where VALUES is .Values.operator or .Values.console. */}}
@@ -56,9 +62,11 @@ helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace 
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
+  {{- if not (include "pontoon.openshift" (first .)) }}
   runAsUser: 10001
   runAsGroup: 10001
   fsGroup: 10001
+  {{- end }}
   # Otherwise every start would make the private keys on a volume readable by the group.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }

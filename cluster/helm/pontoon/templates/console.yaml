@@ -144,6 +144,9 @@ spec:
           env:
             # As a variable, it also applies to `kubectl exec ... -- pontoon service`.
             - { name: PONTOON_CONSOLE_DIR, value: /var/lib/pontoon/console }
+            # With an IPv6 address, the pod listens on [::] instead.
+            - name: POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
             {{- with $console.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -48,6 +48,12 @@ spec:
             {{- with .Values.watchNamespace }}
             - --watch-namespace={{ . }}
             {{- end }}
+            {{- if include "pontoon.openshift" . }}
+            - --openshift
+            {{- end }}
+            {{- if (.Values.networkPolicy).defaultDeny }}
+            - --default-deny
+            {{- end }}
             - --listen=0.0.0.0:8080
             - --log-format={{ .Values.logFormat }}
           env:
@@ -55,6 +61,9 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            # With an IPv6 address, the pod listens on [::] instead.
+            - name: POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
             {{- with $operator.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

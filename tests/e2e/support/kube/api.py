@@ -14,14 +14,17 @@ import urllib.parse
 from .layout import API_PORT, PLANE_IP
 
 GROUPS = {
+    "admissionregistration.k8s.io/v1": ["mutatingwebhookconfigurations"],
+    "apiextensions.k8s.io/v1": ["customresourcedefinitions"],
     "apps/v1": ["deployments"],
+    "authentication.k8s.io/v1": ["tokenreviews"],
     "authorization.k8s.io/v1": ["subjectaccessreviews"],
     "coordination.k8s.io/v1": ["leases"],
     "discovery.k8s.io/v1": ["endpointslices"],
     "networking.k8s.io/v1": ["networkpolicies"],
     "policy/v1": ["poddisruptionbudgets"],
     "pontoon.dev/v1alpha1": ["caches"],
-    "rbac.authorization.k8s.io/v1": ["roles", "rolebindings"],
+    "rbac.authorization.k8s.io/v1": ["clusterroles", "roles", "rolebindings"],
     "storage.k8s.io/v1": ["storageclasses"],
 }
 PREFIXES = {kind: f"/apis/{group}" for group, kinds in GROUPS.items() for kind in kinds}

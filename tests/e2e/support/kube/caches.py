@@ -37,8 +37,8 @@ def cache_resource(name, spec):
 class Namespace(Api):
     """A new namespace that enforces the restricted Pod Security profile."""
 
-    def __init__(self, cluster):
-        self.cluster, self.name = cluster, f"test-{uuid.uuid4().hex[:6]}"
+    def __init__(self, cluster, name=None):
+        self.cluster, self.name = cluster, name or f"test-{uuid.uuid4().hex[:6]}"
         super().__init__(cluster.state, self.name)
         cluster.api.create("namespaces", {"metadata": {"name": self.name, "labels": RESTRICTED}})
         wait_for("the default service account", lambda: self.get("serviceaccounts", "default"))
@@ -149,6 +149,25 @@ class Cache:
 
     def status(self):
         return self.resource().get("status", {})
+
+    def condition(self, kind):
+        return {c["type"]: c for c in self.status()["conditions"]}[kind]
+
+    def command(self, *words):
+        """Runs a command that may be repeated, once the Service leads to a primary."""
+
+        def attempt():
+            with self.client() as client:
+                return [client.execute_command(*words)]
+
+        return wait_for(words[0], attempt, transient=(*TRANSIENT, redis.RedisError))[0]
+
+    def restore(self, **request):
+        """Restores in place, and waits until the new cluster is complete."""
+        replaced = self.status()["clusterId"]
+        unset = dict.fromkeys(("node", "time", "index", "fullBackup"))
+        self.change(restoreInPlace={**unset, "clusterId": replaced, **request})
+        return self.wait_ready(lambda status: status["clusterId"] != replaced)
 
     def change(self, **spec):
         self.namespace.patch("caches", self.name, {"spec": spec})

@@ -141,13 +141,13 @@ class Kubernetes:
         return self.run("nsenter", f"--net=/proc/{pid}/ns/net", "iptables-save", "-t", "nat").stdout
 
     def container_cgroup(self, pod):
-        """The cgroup of a pod's only container."""
-        container = pod["status"]["containerStatuses"][0]["containerID"].split("//")[1]
+        """The cgroup of a pod's container. The tests give sidecars names that come before it."""
+        container = pod["status"]["containerStatuses"][-1]["containerID"].split("//")[1]
         root = self.state.cgroup.readlink()
         return next(root.glob(f"*/kubepods/**/{container}"))
 
     def pid_of(self, pod):
-        """The host's ID of the first process in a pod's only container."""
+        """The host's ID of the first process in a pod's container."""
         return int((self.container_cgroup(pod) / "cgroup.procs").read_text().split()[0])
 
     def bucket(self):

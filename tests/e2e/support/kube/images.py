@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 
-from .layout import PAUSE
+from .layout import PAUSE, State
 from .programs import busybox
 
 PONTOON = "localhost/pontoon"
@@ -102,6 +102,8 @@ def save_pontoon(path, binary, tags):
     layer.add_program("/usr/local/bin/pontoon", stripped)
     layer.add_program("/usr/local/bin/openssl", shutil.which("openssl"))
     layer.files[str(ROOT_CERTIFICATES)] = ROOT_CERTIFICATES
+    # The archive is in the cluster's directory, whose CA signs the certificates of the mocks.
+    layer.files["/etc/ssl/certs/mocks.pem"] = State(path.parent).pki / "ca.crt"
     names = [f"{PONTOON}:{tag}" for tag in tags]
     layer.save(path, names, Entrypoint=["pontoon"], Env=["MALLOC_MMAP_THRESHOLD_=1048576"])
     stripped.unlink()

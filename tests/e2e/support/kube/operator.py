@@ -23,10 +23,14 @@ class Operator:
     def __init__(self, cluster):
         self.cluster, self.api = cluster, Api(cluster.state, OPERATOR_NAMESPACE)
 
-    def install(self, tag=TAGS[0]):
-        release = ["pontoon", CHART, "--namespace", OPERATOR_NAMESPACE, "--create-namespace"]
+    def install(self, tag=TAGS[0], *flags, chart=CHART):
+        release = ["pontoon", chart, "--namespace", OPERATOR_NAMESPACE, "--create-namespace"]
         image = f"image.repository={PONTOON},image.tag={tag}"
-        self.cluster.helm("upgrade", "--install", *release, "--set-string", image, "--wait")
+        self.cluster.helm("upgrade", "--install", *release, "--set-string", image, "--wait", *flags)
+        wait_for(
+            "the previous pods to exit",
+            lambda: not any("deletionTimestamp" in pod["metadata"] for pod in self.pods()),
+        )
 
     def is_installed(self):
         return bool(self.api.list("deployments", LABELS))

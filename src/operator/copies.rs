@@ -1,0 +1,62 @@
+//! Recognizes a cache whose objects and volumes were copied from another namespace.
+//!
+//! The copy's logs hold the addresses of the original's nodes, and its certificates are valid there.
+//!
+//! Always: a copy runs no pod until a restore or a recovery gives it a cluster ID of its own.
+
+use kube::ResourceExt;
+
+use crate::context::names;
+use crate::nodes;
+use crate::reconcile::Pass;
+use crate::state::NAMESPACE;
+
+/// The namespace in a connection Secret's `fallback-uri`, whose host is `NAME-any.NAMESPACE.svc`.
+fn namespace_in(uri: &str) -> Option<String> {
+    let uri = url::Url::parse(uri).ok()?;
+    uri.host_str()?.split('.').nth(1).map(String::from)
+}
+
+impl Pass<'_> {
+    pub fn is_copy(&self) -> bool {
+        !["", names(self.cache).namespace].contains(&self.state.namespace.as_str())
+    }
+
+    /// Finds the cluster's namespace if the state is new, rebuilt, or from an earlier release.
+    pub async fn locate_cluster(&mut self) -> anyhow::Result<()> {
+        let names = names(self.cache);
+        if self.state.cluster.is_empty() {
+            self.state.namespace = names.namespace.into();
+        }
+        if !self.state.namespace.is_empty() {
+            return Ok(());
+        }
+
+        let claims = nodes::labelled(&self.ctx.stores.claims, self.cache);
+        let of_claims = claims
+            .iter()
+            .find_map(|claim| claim.annotations().get(NAMESPACE).cloned());
+        let connection = self.ctx.own_secret(self.cache, &names.connection()).await?;
+        let found = of_claims.or_else(|| namespace_in(connection.get("fallback-uri")));
+
+        self.state.namespace = found.unwrap_or_else(|| names.namespace.into());
+        Ok(())
+    }
+
+    /// Says why a copy is stopped, and how to start it.
+    pub fn copy_advice(&self) -> String {
+        let state = &self.state;
+        let data_nodes = state.nodes.iter().filter(|node| !node.witness);
+        let best = data_nodes
+            .map(|node| node.id)
+            .min_by_key(|id| Some(*id) != state.primary);
+        format!(
+            "this is a copy of a cache in the namespace {}, and is stopped so that it cannot reach \
+             that cache's nodes or backups. To make it a fork, set spec.restoreInPlace to \
+             {{clusterId: {}, node: {}}}",
+            state.namespace,
+            state.cluster,
+            best.unwrap_or_default()
+        )
+    }
+}

@@ -1,0 +1,56 @@
+//! Starts the creation of a cluster again if it cannot finish. The planner repairs only a cluster
+//! that has a primary, and the bootstrap needs every member.
+//!
+//! Always: only nodes that have never held data of their own are discarded.
+
+use pontoon_kube::launch::Origin;
+use pontoon_kube::names::reason;
+
+use crate::reconcile::Pass;
+
+impl Pass<'_> {
+    /// True if the state changed.
+    pub async fn restart_creation(&mut self) -> anyhow::Result<bool> {
+        if self.state.has_served || self.seen.primary().is_some() || !self.should_run() {
+            return Ok(false);
+        }
+        let Some(origin) = self.state.nodes.first().map(|node| node.origin.clone()) else {
+            return Ok(false);
+        };
+
+        let gone = self.seen.service.nodes.iter().find(|n| n.lost || n.away);
+        let why = match gone {
+            Some(node) => format!("node {} {}", node.id, self.seen.placed[&node.id].trouble()),
+            None if origin == Origin::Bootstrap && self.is_plan_outdated() => {
+                "the plan changed".into()
+            }
+            None => return Ok(false),
+        };
+
+        let volume = self.volume();
+        match origin {
+            Origin::Bootstrap => self.state.bootstrap(self.plan, &volume),
+            Origin::Restore(_) => {
+                self.state.start_cluster();
+                self.state.add_node(false, origin, &volume, None);
+            }
+            _ => return Ok(false),
+        }
+
+        let text = format!("starting over with new nodes, because {why}");
+        self.commit(reason::REPLACEMENT, text).await?;
+        Ok(true)
+    }
+
+    /// Whether the plan has changed while a node still waits for a volume or a machine.
+    fn is_plan_outdated(&self) -> bool {
+        let nodes = &self.state.nodes;
+        let witnesses = nodes.iter().filter(|node| node.witness).count();
+        let is_waiting = self
+            .seen
+            .placed
+            .values()
+            .any(|p| !p.is_bound() || self.is_blocked(p));
+        is_waiting && (nodes.len() - witnesses, witnesses) != self.plan.shape()
+    }
+}

@@ -1,0 +1,111 @@
+//! What a cache's pods may do, and who may connect to them.
+//!
+//! Always: the pods can write their two EndpointSlices and nothing else. The NetworkPolicy admits
+//! only them and the operator to the peer port.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use pontoon_kube::names::{CLIENT_PORT, METRICS_PORT, PEER_PORT, PROBE_PORT, label};
+
+use crate::context::names;
+use crate::nodes::labelled;
+use crate::owned::{Kind, metadata};
+use crate::reconcile::Pass;
+
+impl Pass<'_> {
+    /// Creates the ServiceAccount, its rights and the NetworkPolicy.
+    pub async fn ensure_access(&mut self) -> anyhow::Result<()> {
+        let name = names(self.cache).nodes();
+        for (kind, mut object) in [
+            (Kind::ServiceAccount, json!({})),
+            (Kind::Role, self.pod_rights()),
+            (Kind::RoleBinding, self.role_binding()),
+            (Kind::NetworkPolicy, self.network_policy()),
+        ] {
+            object["metadata"] = metadata(self.cache, &name);
+            match self.ctx.apply(self.cache, kind, object).await {
+                // A rejected change, such as an invalid selector, must not block repairs.
+                Err(error) if self.state.has_served => self.problems.push(format!("{error:#}")),
+                applied => drop(applied?),
+            }
+        }
+        Ok(())
+    }
+
+    fn pod_rights(&self) -> Value {
+        let names = names(self.cache);
+        let rule = |resource: &str, verbs: &[&str]| {
+            json!({
+                "apiGroups": ["discovery.k8s.io"],
+                "resources": [resource],
+                "resourceNames": [names.primary(), names.replica()],
+                "verbs": verbs,
+            })
+        };
+
+        let mut rules = vec![rule("endpointslices", &["get", "list", "watch", "update"])];
+        if self.ctx.options.openshift {
+            // OpenShift requires this of whoever writes a pod's address into a slice.
+            rules.push(rule("endpointslices/restricted", &["create"]));
+        }
+        json!({ "rules": rules })
+    }
+
+    fn role_binding(&self) -> Value {
+        let names = names(self.cache);
+
+        // After a change of the account, the nodes keep the previous one until they restart.
+        let pods = labelled(&self.ctx.stores.pods, self.cache);
+        let in_use = pods
+            .iter()
+            .filter_map(|pod| pod.spec.as_ref()?.service_account_name.clone());
+        let mut accounts = BTreeSet::from([names.nodes()]);
+        accounts.extend(in_use.chain(self.cache.spec.service_account_name.clone()));
+
+        let subject =
+            |name| json!({ "kind": "ServiceAccount", "name": name, "namespace": names.namespace });
+        json!({
+            "roleRef": {
+                "apiGroup": "rbac.authorization.k8s.io",
+                "kind": "Role",
+                "name": names.nodes(),
+            },
+            "subjects": Vec::from_iter(accounts.iter().map(subject)),
+        })
+    }
+
+    fn network_policy(&self) -> Value {
+        let options = &self.ctx.options;
+        let access = self.cache.spec.network_policy.clone().unwrap_or_default();
+        let own_pods = json!({ "matchLabels": { label::CACHE: names(self.cache).cache } });
+        let operator = json!({
+            "namespaceSelector": {
+                "matchLabels": { "kubernetes.io/metadata.name": options.namespace },
+            },
+            "podSelector": {
+                "matchLabels": { "app.kubernetes.io/name": "pontoon", label::COMPONENT: "operator" },
+            },
+        });
+
+        let mut ingress = Vec::new();
+        for (port, from) in [
+            (CLIENT_PORT, access.clients_from),
+            (METRICS_PORT, access.metrics_from),
+        ] {
+            // A rule without sources admits everybody, so admitting nobody means having no rule.
+            if !from.as_ref().map_or(options.default_deny, Vec::is_empty) {
+                ingress.push(json!({ "ports": [{ "port": port }], "from": from }));
+            }
+        }
+        ingress.push(json!({
+            "ports": [{ "port": PEER_PORT }, { "port": PROBE_PORT }],
+            "from": [{ "podSelector": own_pods }, operator],
+        }));
+
+        json!({
+            "spec": { "podSelector": own_pods, "policyTypes": ["Ingress"], "ingress": ingress },
+        })
+    }
+}

@@ -1,0 +1,65 @@
+//! Whether the operator's watches work, which its readiness probe reports.
+//!
+//! A replica that waits for the Lease has no watches, and is ready.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// A watch resumes without an event, so it counts as working once it has not failed for longer than
+/// the delay between its attempts.
+const RECOVERED_AFTER: Duration = Duration::from_secs(75);
+
+#[derive(Default)]
+struct Health {
+    has_listed: bool,
+    /// The failures since the last event. A single one is routine.
+    failures: u32,
+    failed_at: Option<Instant>,
+}
+
+impl Health {
+    fn recent_failures(&self) -> u32 {
+        let is_recent = self
+            .failed_at
+            .is_some_and(|at| at.elapsed() < RECOVERED_AFTER);
+        if is_recent { self.failures } else { 0 }
+    }
+}
+
+/// The health of each watch, by the kind of its objects.
+#[derive(Default)]
+pub struct Readiness(Mutex<BTreeMap<String, Health>>);
+
+impl Readiness {
+    /// The watch has started to list its objects.
+    pub fn note_listing(&self, kind: &str) {
+        self.0.lock().insert(kind.into(), Health::default());
+    }
+
+    /// The watch has listed its objects or has seen a change.
+    pub fn note_current(&self, kind: &str) {
+        let health = Health {
+            has_listed: true,
+            ..Health::default()
+        };
+        self.0.lock().insert(kind.into(), health);
+    }
+
+    pub fn note_failure(&self, kind: &str) {
+        let mut watches = self.0.lock();
+        let health = watches.entry(kind.into()).or_default();
+        health.failures = health.recent_failures().saturating_add(1);
+        health.failed_at = Some(Instant::now());
+    }
+
+    /// The kinds whose watch does not work.
+    pub fn failing(&self) -> Vec<String> {
+        let watches = self.0.lock();
+        let failing = watches
+            .iter()
+            .filter(|(_, health)| !health.has_listed || health.recent_failures() > 1);
+        failing.map(|(kind, _)| kind.clone()).collect()
+    }
+}
