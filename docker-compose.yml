@@ -27,11 +27,7 @@
 
 x-pontoon: &pontoon
   image: "pontoon:${PONTOON_TAG:-local}"
-  build:
-    context: .
-    args:
-      BASE: "${PONTOON_BASE:-debian:bookworm-slim}"
-      RUST: "${PONTOON_RUST:-rust:1-bookworm}"
+  pull_policy: never
   user: "0:0"
   security_opt: ["no-new-privileges:true"]
   cap_drop: [ALL]
@@ -39,6 +35,12 @@ x-pontoon: &pontoon
 services:
   console:
     <<: *pontoon
+    # Only this service builds the image: two builds of one tag can fail each other.
+    build:
+      context: .
+      args:
+        BASE: "${PONTOON_BASE:-debian:bookworm-slim}"
+        RUST: "${PONTOON_RUST:-rust:1-bookworm}"
     entrypoint: [sh, -euc]
     # Nodes listen at the address by which containers reach this host.
     command:

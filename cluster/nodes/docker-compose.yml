@@ -1,5 +1,6 @@
 # Three nodes and a gateway, each in a container, without a console or access to the Docker socket.
 # A node that loses its volume must be replaced by hand, with `pontoon admin replace`.
+# For backups, see "Nodes started by hand" in docs/backup-restore.md.
 #
 #   cd cluster/nodes
 #   docker compose up -d --build        (or docker-compose 1.29 and later)
@@ -13,6 +14,7 @@
 #
 # Variables:
 #   PONTOON_BIND, PONTOON_PORT  where the host listens
+#   PONTOON_CLUSTER_ID          the cluster's id; a restored cluster needs a new one
 #   PONTOON_HOST                this host's name in the URI
 #   PONTOON_TAG                 the image's tag
 #   PONTOON_BASE, PONTOON_RUST  the base images
@@ -20,11 +22,7 @@
 
 x-pontoon: &pontoon
   image: "pontoon:${PONTOON_TAG:-local}"
-  build:
-    context: ../..
-    args:
-      BASE: "${PONTOON_BASE:-debian:bookworm-slim}"
-      RUST: "${PONTOON_RUST:-rust:1-bookworm}"
+  pull_policy: never
   networks: [pontoon]
   security_opt: ["no-new-privileges:true"]
   cap_drop: [ALL]
@@ -41,7 +39,7 @@ x-running: &running
     setup: { condition: service_completed_successfully }
 
 x-keys: &keys
-  PONTOON_CLUSTER_ID: compose
+  PONTOON_CLUSTER_ID: "${PONTOON_CLUSTER_ID:-compose}"
   PONTOON_DATA_DIR: /var/lib/pontoon/node
   PONTOON_PASSWORD_FILE: /etc/pontoon/password
   PONTOON_TLS_CERT: /etc/pontoon/server.pem
@@ -55,10 +53,17 @@ x-keys: &keys
 services:
   setup:
     <<: *pontoon
+    # Only this service builds the image: two builds of one tag can fail each other.
+    build:
+      context: ../..
+      args:
+        BASE: "${PONTOON_BASE:-debian:bookworm-slim}"
+        RUST: "${PONTOON_RUST:-rust:1-bookworm}"
     entrypoint: [sh, -euc]
     command:
       - |
-        pontoon certs --dir /etc/pontoon --cluster-id compose --node 1 --node 2 --node 3 \
+        pontoon certs --dir /etc/pontoon --cluster-id "${PONTOON_CLUSTER_ID:-compose}" \
+            --node 1 --node 2 --node 3 \
             --name "$$HOST" --name gateway --name node1 --name node2 --name node3
         printf 'rediss://default:%s@%s:%s\n' "$$(cat /etc/pontoon/password)" "$$HOST" "$$PORT" > /etc/pontoon/uri
     environment: { HOST: "${PONTOON_HOST:-localhost}", PORT: "${PONTOON_PORT:-6379}" }
@@ -106,7 +111,7 @@ services:
     <<: *running
     command: [gateway, --listen, "0.0.0.0:6379"]
     environment:
-      PONTOON_CLUSTER_ID: compose
+      PONTOON_CLUSTER_ID: "${PONTOON_CLUSTER_ID:-compose}"
       PONTOON_ADMIN_CA: /etc/pontoon/ca.pem
       PONTOON_ADMIN_CERT: /etc/pontoon/admin.pem
       PONTOON_ADMIN_KEY: /etc/pontoon/admin.key
