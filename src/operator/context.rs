@@ -26,6 +26,8 @@ use crate::{Options, limits};
 
 /// How often the memory of deleted caches is dropped, which stops their backups.
 const FORGET_INTERVAL: Duration = Duration::from_secs(1);
+/// The action of an ordinary event.
+const RECONCILE: &str = "Reconcile";
 /// How long the API server may take to accept an event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -128,22 +130,27 @@ impl Context {
             namespace,
         } = names(cache);
         tracing::info!(namespace, cache = name, reason, "{text}");
-        self.event(cache, "Normal", reason, text).await;
+        self.event(cache, "Normal", reason, RECONCILE, text).await;
     }
 
     /// Records a warning event.
     pub async fn warn(&self, cache: &Cache, reason: &str, text: String) {
+        self.warn_with_cause(cache, reason, RECONCILE, text).await;
+    }
+
+    /// Records a warning event whose `action` field has a cause that programs can read.
+    pub async fn warn_with_cause(&self, cache: &Cache, reason: &str, cause: &str, text: String) {
         let Names {
             cache: name,
             namespace,
         } = names(cache);
         tracing::warn!(namespace, cache = name, reason, "{text}");
-        self.event(cache, "Warning", reason, text).await;
+        self.event(cache, "Warning", reason, cause, text).await;
     }
 
     /// kube's `Recorder` is not used, because it merges events that have the same reason and keeps
     /// only the first text.
-    async fn event(&self, cache: &Cache, kind: &str, reason: &str, mut text: String) {
+    async fn event(&self, cache: &Cache, kind: &str, reason: &str, action: &str, mut text: String) {
         text.truncate(text.floor_char_boundary(limits::EVENT_LEN_MAX));
         let now = Timestamp::now();
         let event = json!({
@@ -152,7 +159,7 @@ impl Context {
             "eventTime": MicroTime(now),
             "reportingController": OPERATOR,
             "reportingInstance": self.options.identity,
-            "action": "Reconcile",
+            "action": action,
             "type": kind,
             "reason": reason,
             "note": text,

@@ -130,7 +130,9 @@ impl Pass<'_> {
                     "the cache has been down since {start:.0}: {}",
                     outage.message
                 );
-                self.ctx.warn(self.cache, reason::OUTAGE, text).await;
+                self.ctx
+                    .warn_with_cause(self.cache, reason::OUTAGE, self.outage_cause(), text)
+                    .await;
             }
             (Some(outage), None) => {
                 let start = outage.last_transition_time.0;
@@ -142,6 +144,18 @@ impl Pass<'_> {
                 self.ctx.note(self.cache, reason::OUTAGE_ENDED, text).await;
             }
             _ => {}
+        }
+    }
+
+    fn outage_cause(&self) -> &'static str {
+        let voters = || self.state.nodes.iter().filter(|node| node.has_data());
+        match voters()
+            .filter_map(|node| self.seen.answer(node.id))
+            .count()
+        {
+            0 => "unreachable",
+            answers if answers * 2 <= voters().count() => "no-majority",
+            _ => "no-primary",
         }
     }
 
