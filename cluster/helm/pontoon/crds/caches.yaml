@@ -70,7 +70,7 @@ spec:
                   credentialsSecret:
                     description: >-
                       A Secret with the store's credentials, such as AWS_ACCESS_KEY_ID and
-                      AWS_SECRET_ACCESS_KEY.
+                      AWS_SECRET_ACCESS_KEY, or AWS_ROLE_ARN for workload identity.
                     maxLength: 253
                     type: string
                     x-kubernetes-validations:
@@ -156,6 +156,139 @@ spec:
                   rule: >-
                     isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('128Mi'))
                     >= 0 && quantity(string(self)).compareTo(quantity('4Ti')) <= 0
+              networkPolicy:
+                description: Who may connect to the pods.
+                properties:
+                  clientsFrom:
+                    description: >-
+                      The sources for the client port, as in a NetworkPolicy. An empty list leaves
+                      that to your own policies. The default is everybody, unless the chart sets
+                      networkPolicy.defaultDeny.
+                    items:
+                      properties:
+                        ipBlock:
+                          properties:
+                            cidr:
+                              type: string
+                            except:
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          properties:
+                            matchExpressions:
+                              items:
+                                properties:
+                                  key:
+                                    type: string
+                                  operator:
+                                    type: string
+                                  values:
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              type: object
+                          type: object
+                        podSelector:
+                          properties:
+                            matchExpressions:
+                              items:
+                                properties:
+                                  key:
+                                    type: string
+                                  operator:
+                                    type: string
+                                  values:
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                  metricsFrom:
+                    description: The same for the metrics port.
+                    items:
+                      properties:
+                        ipBlock:
+                          properties:
+                            cidr:
+                              type: string
+                            except:
+                              items:
+                                type: string
+                              type: array
+                          required:
+                          - cidr
+                          type: object
+                        namespaceSelector:
+                          properties:
+                            matchExpressions:
+                              items:
+                                properties:
+                                  key:
+                                    type: string
+                                  operator:
+                                    type: string
+                                  values:
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              type: object
+                          type: object
+                        podSelector:
+                          properties:
+                            matchExpressions:
+                              items:
+                                properties:
+                                  key:
+                                    type: string
+                                  operator:
+                                    type: string
+                                  values:
+                                    items:
+                                      type: string
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              type: object
+                          type: object
+                      type: object
+                    type: array
+                type: object
               passwordOverlapSeconds:
                 description: How long the previous password stays valid after a change. The default is 3600.
                 format: int64
@@ -181,6 +314,29 @@ spec:
                 x-kubernetes-validations:
                 - message: must be one of hobbyist, startup, business, premium
                   rule: self.lowerAscii() in ["hobbyist","startup","business","premium"]
+              podAnnotations:
+                additionalProperties:
+                  type: string
+                description: Further annotations for the pods. A change restarts the nodes one at a time.
+                maxProperties: 64
+                type: object
+                x-kubernetes-validations:
+                - message: keys must be NAME or DOMAIN/NAME, and the domain pontoon.dev is reserved
+                  rule: >-
+                    self.all(key,
+                    key.matches('^([-a-z0-9.]+/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && !key.startsWith('pontoon.dev/'))
+              podLabels:
+                additionalProperties:
+                  pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?)?$
+                  type: string
+                description: Further labels for the pods. A change restarts the nodes one at a time.
+                maxProperties: 64
+                type: object
+                x-kubernetes-validations:
+                - message: keys must be NAME or DOMAIN/NAME, and the domain pontoon.dev is reserved
+                  rule: >-
+                    self.all(key,
+                    key.matches('^([-a-z0-9.]+/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && !key.startsWith('pontoon.dev/'))
               restore:
                 description: A backup to create this cache from. It is used once, when the cache is created.
                 properties:
@@ -235,6 +391,9 @@ spec:
                     - message: "must be the name of a Cache: lower-case letters, digits, hyphens and dots"
                       rule: >-
                         self.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$')
+                  fullBackup:
+                    description: Restores the newest full backup, without the log that was archived after it.
+                    type: boolean
                   index:
                     description: Restores up to this log index.
                     format: int64
@@ -260,6 +419,8 @@ spec:
                 x-kubernetes-validations:
                 - message: set either time or index, not both
                   rule: "!(has(self.time) && has(self.index))"
+                - message: fullBackup cannot be combined with time or index
+                  rule: "!(has(self.fullBackup) && self.fullBackup && (has(self.time) || has(self.index)))"
                 - message: set either cache or archive
                   rule: has(self.cache) != has(self.archive)
               restoreInPlace:
@@ -277,15 +438,16 @@ spec:
                     x-kubernetes-validations:
                     - message: must be a cluster ID, as in status.clusterId
                       rule: self.matches(r'^([-a-z0-9]+)$')
+                  fullBackup:
+                    description: Restores the newest full backup, without the log that was archived after it.
+                    type: boolean
                   index:
                     description: Restores up to this log index.
                     format: int64
                     minimum: 0
                     type: integer
                   node:
-                    description: >-
-                      After the loss of a majority, continues with this node's volume instead of a
-                      backup.
+                    description: "Continues with this node's volume instead of a backup: after the loss of a majority, in a copy of a cache, or with a volume that an earlier restore has kept."
                     format: int64
                     minimum: 0
                     type: integer
@@ -311,8 +473,12 @@ spec:
                 x-kubernetes-validations:
                 - message: set either time or index, not both
                   rule: "!(has(self.time) && has(self.index))"
+                - message: fullBackup cannot be combined with time or index
+                  rule: "!(has(self.fullBackup) && self.fullBackup && (has(self.time) || has(self.index)))"
                 - message: node cannot be combined with time, index or shiftExpiry
                   rule: "!has(self.node) || !(has(self.time) || has(self.index) || has(self.shiftExpiry))"
+                - message: node cannot be combined with fullBackup
+                  rule: "!(has(self.node) && has(self.fullBackup) && self.fullBackup)"
               scheduling:
                 description: Where the pods may run.
                 properties:
@@ -361,6 +527,8 @@ spec:
                                   type: object
                                 weight:
                                   format: int32
+                                  maximum: 2147483647
+                                  minimum: -2147483648
                                   type: integer
                               required:
                               - preference
@@ -482,6 +650,8 @@ spec:
                                   type: object
                                 weight:
                                   format: int32
+                                  maximum: 2147483647
+                                  minimum: -2147483648
                                   type: integer
                               required:
                               - podAffinityTerm
@@ -628,6 +798,8 @@ spec:
                                   type: object
                                 weight:
                                   format: int32
+                                  maximum: 2147483647
+                                  minimum: -2147483648
                                   type: integer
                               required:
                               - podAffinityTerm
@@ -769,9 +941,13 @@ spec:
                           type: array
                         maxSkew:
                           format: int32
+                          maximum: 2147483647
+                          minimum: -2147483648
                           type: integer
                         minDomains:
                           format: int32
+                          maximum: 2147483647
+                          minimum: -2147483648
                           type: integer
                         nodeAffinityPolicy:
                           type: string
@@ -807,6 +983,18 @@ spec:
                     x-kubernetes-validations:
                     - message: must be a host name or an IPv4 address, without a scheme or a port
                       rule: self.matches(r'^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?)$')
+                  loadBalancerSourceRanges:
+                    description: >-
+                      The CIDR blocks from which the load balancers accept clients. The default is
+                      all.
+                    items:
+                      maxLength: 64
+                      type: string
+                      x-kubernetes-validations:
+                      - message: must be a CIDR block, such as 10.0.0.0/8
+                        rule: isCIDR(self)
+                    maxItems: 256
+                    type: array
                   replicaAnnotations:
                     additionalProperties:
                       type: string
@@ -827,6 +1015,19 @@ spec:
                     - message: must be one of ClusterIP, NodePort, LoadBalancer
                       rule: self.lowerAscii() in ["clusterip","nodeport","loadbalancer"]
                 type: object
+                x-kubernetes-validations:
+                - message: loadBalancerSourceRanges needs type LoadBalancer; otherwise use spec.allowList
+                  rule: "!has(self.loadBalancerSourceRanges) || (has(self.type) && self.type.lowerAscii() == 'loadbalancer')"
+              serviceAccountName:
+                description: >-
+                  A ServiceAccount of yours that the pods run as. With workload identity, the
+                  backup store is accessed as this account.
+                maxLength: 253
+                type: string
+                x-kubernetes-validations:
+                - message: "must be the name of a ServiceAccount: lower-case letters, digits, hyphens and dots"
+                  rule: >-
+                    self.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$')
               settings:
                 description: Settings that take effect without a restart. Omitted settings are left alone.
                 properties:
@@ -924,13 +1125,14 @@ spec:
                     self.matches(r'^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)$')
               version:
                 description: >-
-                  The tag of the Pontoon image that the nodes run. The default is the operator's
-                  own tag.
-                maxLength: 128
+                  The tag of the Pontoon image that the nodes run, a digest (sha256:...), or
+                  TAG@DIGEST. The default is the operator's own image.
+                maxLength: 200
                 type: string
                 x-kubernetes-validations:
-                - message: must be an image tag, such as "0.2.0"
-                  rule: self.matches(r'^([A-Za-z0-9_][-A-Za-z0-9_.]*)$')
+                - message: must be an image tag, such as "0.2.0", a sha256 digest, or TAG@DIGEST
+                  rule: >-
+                    self.matches(r'^([A-Za-z0-9_][-A-Za-z0-9_.]{0,127}(@sha256:[0-9a-f]{64})?|sha256:[0-9a-f]{64})$')
             required:
             - plan
             type: object
@@ -1030,6 +1232,11 @@ spec:
                         minimum: 0
                         type: integer
                     type: object
+                  store:
+                    description: >-
+                      Where new backups go. After a recovery from copied volumes, it is below
+                      spec.backup.store.
+                    type: string
                 type: object
               clusterId:
                 description: >-
