@@ -56,7 +56,8 @@ def main(args):
     elif args.command == "load":
         cluster.load(images.save_pontoon, args.binary, args.tags)
     else:
-        Operator(cluster).install(args.tag)
+        with cluster.network():
+            Operator(cluster).install(args.tag)
 
 
 main(parse_arguments())
