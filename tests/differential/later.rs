@@ -227,7 +227,7 @@ const RULES: &[Rule] = &[
     Rule {
         name: "Redis reworded an error",
         peers: REDIS,
-        commands: &["msetex", "xread"],
+        commands: &["eval", "msetex", "xread"],
         applies: |e| {
             [
                 ("invalid numkeys value", "invalid numkeys value"),
