@@ -12,9 +12,8 @@ from harness import BIN, connect, pontoon, stop_process, wait_for
 from ports import STEADY, free_port
 
 
-@pytest.mark.parametrize(
-    "is_archive_lost", [False, pytest.param(True, marks=pytest.mark.long)], ids=["log", "full"]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("is_archive_lost", [False, True], ids=["log", "full"])
 def test_a_restore_in_place_keeps_unarchived_writes(new_cluster, backup, tmp_path, is_archive_lost):
     cluster = new_cluster()
     old_id = cluster.status()["cluster_id"]
@@ -138,6 +137,7 @@ class ManualCluster:
         return wait_for(f"admin {args[0]}", lambda: pontoon("admin", *args, *self.flags))
 
 
+@pytest.mark.long
 def test_nodes_started_by_hand_are_backed_up_and_restored(launch, backup, tmp_path):
     old = ManualCluster(tmp_path, "c-1")
     nodes = [launch(Node, old.variables(node)) for node in (1, 2)]

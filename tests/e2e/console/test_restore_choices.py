@@ -159,7 +159,7 @@ def fill(shop):
 @pytest.mark.long
 def test_a_plan_that_is_too_small_is_refused_on_every_path(new_console, tmp_path):
     catalog = tmp_path / "catalog.toml"
-    sizes = PLAN.format("startup-small", 32, 0) + PLAN.format("startup-large", 64, 0)
+    sizes = PLAN.format("startup-small", 64, 0) + PLAN.format("startup-large", 96, 0)
     catalog.write_text(PLACE + sizes)
     console = new_console("--catalog", catalog)
     shop = Managed(console, "startup-large")
@@ -168,7 +168,7 @@ def test_a_plan_that_is_too_small_is_refused_on_every_path(new_console, tmp_path
 
     def assert_refused(verb, *args):
         done = shop.cli(verb, *args, "--wait", check=False)
-        assert done.returncode == 1 and "allows only 22 MiB" in done.stderr, done
+        assert done.returncode == 1 and "allows only 44 MiB" in done.stderr, done
 
     fork = ["fork", "--name", "copy", "--plan", "startup-small"]
     assert_refused(*fork)
