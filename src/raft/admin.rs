@@ -33,6 +33,8 @@ use super::witness;
 const LAG_MAX: u64 = 1000;
 /// How long a voter may take to lead after it was told to.
 const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a membership change that waits for its commit checks that there is still a majority.
+const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The admin service of one member.
 #[derive(Clone)]
@@ -300,12 +302,27 @@ impl Service {
         }
         self.0.knows_enough(r.id, held).await.map_err(refused)?;
         let done = self
-            .0
-            .raft
-            .add_learner(r.id, node, false)
-            .await
+            .while_majority(self.0.raft.add_learner(r.id, node, false))
+            .await?
             .map_err(|e| refused(e.to_string()))?;
         Ok(done.log_id.index)
+    }
+
+    /// Waits for a membership change, but releases the caller once the majority is gone: Raft would
+    /// keep it waiting until the majority is back.
+    async fn while_majority<T>(&self, change: impl Future<Output = T>) -> Result<T, Status> {
+        let mut change = std::pin::pin!(change);
+        loop {
+            if let Ok(done) = tokio::time::timeout(MAJORITY_CHECK_INTERVAL, &mut change).await {
+                return Ok(done);
+            }
+            if !self.0.lease.is_own() && self.0.is_refused() {
+                return Err(Status::deadline_exceeded(
+                    "the primary cannot reach a majority of the nodes; the change may still take \
+                     effect when they are back, so check the cluster status then",
+                ));
+            }
+        }
     }
 
     /// A task of its own: whoever asked may go away between the two steps of a change of voters.
@@ -319,8 +336,9 @@ impl Service {
             }
             done
         });
-        let done = changing
-            .await
+        let done = self
+            .while_majority(changing)
+            .await?
             .map_err(|e| Status::internal(e.to_string()))?
             .map_err(|e| refused(e.to_string()))?;
         Ok(done.log_id.index)

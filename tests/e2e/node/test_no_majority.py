@@ -5,8 +5,11 @@ import re
 import signal
 import socket
 import ssl
+from concurrent.futures import ThreadPoolExecutor
 
-from harness import metrics, wait_for
+import pytest
+
+from harness import metrics, pontoon, wait_for
 from resp import encode
 
 
@@ -57,3 +60,27 @@ def test_sessions_are_released(new_cluster):
             os.kill(node["pid"], signal.SIGCONT)
 
     wait_for("an admin command", lambda: cluster.command("SET", "key", "value"))
+
+
+@pytest.mark.alone
+@pytest.mark.long
+def test_a_membership_change_returns(new_cluster):
+    cluster = new_cluster("business")
+    others = [cluster.standby(), *cluster.nodes("witness")]
+
+    with ThreadPoolExecutor() as pool:
+        try:
+            with socket.create_server(("127.0.0.1", 0)) as new_node:
+                address = f"127.0.0.1:{new_node.getsockname()[1]}"
+                flags = ["--dir", cluster.dir, "--peer-addr", address, "--client-addr", address]
+                adding = pool.submit(pontoon, "admin", "add", "--id", 4, *flags, check=False)
+
+                # The primary contacts the new node just before it proposes the change.
+                with new_node.accept()[0]:
+                    for node in others:
+                        os.kill(node["pid"], signal.SIGSTOP)
+
+            assert "cannot reach a majority" in adding.result(30).stderr
+        finally:
+            for node in others:
+                os.kill(node["pid"], signal.SIGCONT)
