@@ -66,6 +66,7 @@ def test_a_lost_majority_is_one_outage_across_a_console_restart(new_console):
     console.wait_running(service_id)
 
 
+@pytest.mark.alone
 @pytest.mark.long
 def test_closed_epochs_are_reported_and_summarized(new_console):
     console = new_console()
