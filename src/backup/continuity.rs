@@ -6,13 +6,69 @@
 //! Invariant: divergence is reported only on evidence. A node that lags, or that has purged the
 //! entries in question, does not diverge.
 
+use std::io::Read;
+
+use pontoon_keyspace::mutation::entry as mutation;
 use pontoon_proto::{Empty, EntriesRequest, StatusReply};
-use pontoon_wal::{Entry, Id};
+use pontoon_wal::{Entry, Id, KIND_NORMAL, Log};
 
 use crate::download::read_part;
 use crate::manifest::{Kind, Manifest, Part};
 use crate::source::{Client, MESSAGE_LEN, receive};
 use crate::{Error, Repository, format, time_of};
+
+/// How many entries before a full backup may have been void, as those of a closed epoch are.
+const VOID_ENTRIES_MAX: u64 = 256;
+
+/// Where a log is read from.
+enum Source<'a> {
+    Node(Client),
+    Disk(&'a Log),
+}
+
+impl Source<'_> {
+    async fn entry(&self, index: u64) -> Option<Entry> {
+        match self {
+            Source::Node(node) => entry_at(node.clone(), index).await,
+            Source::Disk(log) => log.read(index..index + 1, 1).ok()?.pop(),
+        }
+    }
+}
+
+/// The end of the archived log, and the newest full backup if that reaches further.
+fn ends(chain: &[Manifest]) -> Vec<&Part> {
+    let newest = |kind| {
+        let parts = chain.iter().map(|manifest| &manifest.part);
+        parts
+            .filter(|part| part.kind == kind)
+            .max_by_key(|part| part.last)
+    };
+    let log = newest(Kind::Log);
+    let base = newest(Kind::Base).filter(|base| log.is_none_or(|log| log.last < base.last));
+    log.into_iter().chain(base).collect()
+}
+
+/// Whether the log of a stopped node has another history than the archive.
+pub(crate) async fn disk_diverges(
+    repository: &Repository,
+    chain: &[Manifest],
+    log: &Log,
+) -> Result<bool, Error> {
+    let source = Source::Disk(log);
+    for part in ends(chain) {
+        if differs(repository, chain, part, part.last.index, &source).await? {
+            return Ok(true);
+        }
+    }
+
+    // A log that ends within the archive must be a prefix of it.
+    let last = log.last().map_or(0, |id| id.index);
+    let mut parts = chain.iter().map(|manifest| &manifest.part);
+    match parts.find(|part| (part.first.index..=part.last.index).contains(&last)) {
+        Some(part) => differs(repository, chain, part, last, &source).await,
+        None => Ok(false),
+    }
+}
 
 /// Whether one of `nodes` has another history than the archive, whose manifests are `chain`.
 pub async fn diverges(
@@ -20,14 +76,7 @@ pub async fn diverges(
     chain: &[Manifest],
     nodes: &[Client],
 ) -> Result<bool, Error> {
-    let newest = |kind| {
-        let parts = chain.iter().map(|manifest| &manifest.part);
-        parts
-            .filter(|part| part.kind == kind)
-            .max_by_key(|part| part.last)
-    };
-
-    for part in [Kind::Log, Kind::Base].into_iter().filter_map(newest) {
+    for part in ends(chain) {
         for node in nodes {
             if contradicts(repository, chain, part, node.clone()).await? {
                 return Ok(true);
@@ -72,22 +121,75 @@ async fn contradicts(
         return Ok(true);
     }
 
-    let Some(entry) = entry_at(node, part.last.index).await else {
+    differs(
+        repository,
+        chain,
+        part,
+        part.last.index,
+        &Source::Node(node),
+    )
+    .await
+}
+
+/// Whether `source` is known to have another entry at `index` than `part`.
+async fn differs(
+    repository: &Repository,
+    chain: &[Manifest],
+    part: &Part,
+    index: u64,
+    source: &Source<'_>,
+) -> Result<bool, Error> {
+    let Some(entry) = source.entry(index).await else {
         return Ok(false);
     };
-    if entry.id.term != part.last.term {
+    if !(part.first.term..=part.last.term).contains(&entry.id.term) {
         return Ok(true);
     }
-    let has_same_time = time_of(&entry).is_ok_and(|time| time == Some(part.last_time_ms));
-    if has_same_time || part.kind == Kind::Base {
+    if has_time_of(&entry, part) {
         return Ok(false);
     }
+    if part.kind == Kind::Base {
+        return Ok(differs_from_base(entry, part, source).await);
+    }
 
-    let archived = read_part(repository, part, chain, |file| {
-        std::iter::from_fn(|| format::read_entry(file).transpose())
-            .try_fold(None, |_, entry| entry.map(Some))
-    });
-    Ok(archived.await?.is_some_and(|last| last.body != entry.body))
+    let compare = move |file: &mut dyn Read| {
+        let mut differs = false;
+        while let Some(archived) = format::read_entry(file)? {
+            differs |= archived.id.index == index && archived.body != entry.body;
+        }
+        Ok(differs)
+    };
+    read_part(repository, part, chain, compare).await
+}
+
+fn has_time_of(entry: &Entry, part: &Part) -> bool {
+    time_of(entry).is_ok_and(|time| time == Some(part.last_time_ms))
+}
+
+/// A full backup has no entries, only the digest and the time of the last one that took effect.
+async fn differs_from_base(entry: Entry, base: &Part, source: &Source<'_>) -> bool {
+    let decoded = (entry.kind == KIND_NORMAL).then(|| mutation::decode(&entry.body));
+    let digest = match decoded {
+        Some(Ok(mutation::Entry::Batch(header, _))) if !header.more => header.digest,
+        _ => return false,
+    };
+    if base
+        .digest
+        .iter()
+        .all(|known| *known == hex::encode(digest.to_be_bytes()))
+    {
+        return false;
+    }
+
+    let index = entry.id.index;
+    for earlier in (index.saturating_sub(VOID_ENTRIES_MAX)..index).rev() {
+        match source.entry(earlier).await {
+            Some(earlier) if has_time_of(&earlier, base) => return false,
+            Some(_) => {}
+            None => break,
+        }
+    }
+    true
 }
 
 /// Whether a node is the primary, and not a deposed one that has yet to find out.

@@ -5,39 +5,54 @@
 //!
 //! Invariant: a directory that was only moved, or is reached through a link, is not a copy.
 
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 
-/// The directory of which `dir` is a copy, if that still holds the cluster `cluster_id`.
-fn original_of(dir: &Path, cluster_id: &str, config: &Path) -> Option<PathBuf> {
-    let config = std::fs::read_to_string(config).ok()?;
+use pontoon_common::{lock_file, preflight};
+
+/// The directory for which a node's configuration was written, unless that is `dir`.
+fn previous_location(dir: &Path, id: u64) -> Option<PathBuf> {
+    let config = std::fs::read_to_string(dir.join(format!("node-{id}/node.toml"))).ok()?;
     let line = config.lines().find(|line| line.starts_with("peer_ca "))?;
     let setting: toml::Table = line.parse().ok()?;
-    let original = Path::new(setting.get("peer_ca")?.as_str()?).parent()?;
+    let previous = Path::new(setting.get("peer_ca")?.as_str()?).parent()?;
 
     let identity = |dir: &Path| dir.metadata().ok().map(|found| (found.dev(), found.ino()));
-    if identity(original)? == identity(dir)? {
-        return None;
-    }
-
-    let spec = std::fs::read(original.join("cluster.json")).ok()?;
-    let spec: serde_json::Value = serde_json::from_slice(&spec).ok()?;
-    (spec["cluster_id"] == cluster_id).then(|| original.into())
+    (identity(previous) != identity(dir)).then(|| previous.into())
 }
 
-/// Fails if `dir`, which has the node `id`, is a copy.
-pub(crate) fn refuse(dir: &Path, cluster_id: &str, id: u64) -> anyhow::Result<()> {
-    let config = dir.join(format!("node-{id}/node.toml"));
-    let Some(original) = original_of(dir, cluster_id, &config) else {
+fn holds_cluster(dir: &Path, cluster_id: &str) -> bool {
+    let spec = std::fs::read(dir.join("cluster.json")).unwrap_or_default();
+    serde_json::from_slice(&spec)
+        .is_ok_and(|spec: serde_json::Value| spec["cluster_id"] == cluster_id)
+}
+
+/// Fails if `dir`, whose node `id` would listen on `peer_addr`, is a copy.
+pub(crate) fn refuse(
+    dir: &Path,
+    cluster_id: &str,
+    id: u64,
+    peer_addr: SocketAddr,
+) -> anyhow::Result<()> {
+    // Without certificates, as below `replaced/`, a directory reaches nothing.
+    let Some(previous) = previous_location(dir, id).filter(|_| dir.join("ca.pem").exists()) else {
+        return Ok(());
+    };
+
+    let original = if holds_cluster(&previous, cluster_id) {
+        format!("the cluster in {}", previous.display())
+    } else if !lock_file::held(&dir.join("lock")) && preflight::is_in_use(peer_addr) {
+        format!("a cluster that runs at {peer_addr}")
+    } else {
         return Ok(());
     };
     bail!(
-        "{dir} is a copy of the cluster in {original}, and would reach that cluster's nodes. To \
-         make it a fork, run `pontoon admin recover --dir {dir} --id {id} --port PORT`. If the \
-         cluster has moved, stop it and rename or delete {original}",
+        "{dir} is a copy of {original}, and would reach that cluster's nodes. To make it a fork, \
+         run `pontoon admin recover --dir {dir} --id {id} --port PORT`. If the cluster has moved, \
+         stop the original and rename or delete its directory",
         dir = dir.display(),
-        original = original.display(),
     )
 }

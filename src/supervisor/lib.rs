@@ -52,7 +52,7 @@ pub use replica_port::SERVICE_PORTS;
 pub use run::run;
 pub use spec::{
     ExternalCert, Node as NodeSpec, Spec, SpecOverrides, free_ports, new_cluster_id, read_spec,
-    refuse_copy, replace,
+    refuse_copies, replace,
 };
 pub use status_file::StatusFile;
 

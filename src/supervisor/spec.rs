@@ -297,7 +297,9 @@ impl Spec {
 
     fn refuse_copy(&self, dir: &Path) -> anyhow::Result<()> {
         let mut data_nodes = self.nodes.iter().filter(|node| !self.is_witness(node));
-        data_nodes.try_for_each(|node| crate::copies::refuse(dir, &self.cluster_id, node.id))
+        data_nodes.try_for_each(|node| {
+            crate::copies::refuse(dir, &self.cluster_id, node.id, self.peer_bind(node))
+        })
     }
 
     /// Moves the service endpoint to `port`, and the nodes to other free ports.
@@ -310,7 +312,7 @@ impl Spec {
         );
         let mut taken = [ports_beside(dir), self.ports()].concat();
         ensure!(
-            !taken.contains(&port),
+            !taken.contains(&port) && TcpListener::bind((self.bind, port)).is_ok(),
             "port {port} is taken; choose another --port"
         );
         taken.push(port);
@@ -551,8 +553,14 @@ pub fn read_spec(dir: &Path) -> anyhow::Result<Option<Spec>> {
     Ok(spec)
 }
 
+/// Fails if one of the cluster directories in `parent` is a copy.
+pub fn refuse_copies(parent: &Path) -> anyhow::Result<()> {
+    let mut entries = parent.read_dir().into_iter().flatten().flatten();
+    entries.try_for_each(|entry| refuse_copy(&entry.path()))
+}
+
 /// Fails only if `dir` is a copy of another cluster directory.
-pub fn refuse_copy(dir: &Path) -> anyhow::Result<()> {
+pub(super) fn refuse_copy(dir: &Path) -> anyhow::Result<()> {
     let spec = read_unchecked(dir).ok().flatten();
     spec.map_or(Ok(()), |spec| spec.refuse_copy(dir))
 }

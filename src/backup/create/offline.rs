@@ -12,7 +12,7 @@ use pontoon_wal::{self as wal, Id, Log};
 
 use super::{Sealing, ends};
 use crate::manifest::{Kind, LogPosition, Manifest, Part};
-use crate::{Repository, format, time_of};
+use crate::{Repository, continuity, format, time_of};
 
 /// Bytes that are read at once.
 const READ_LEN: usize = 1 << 20;
@@ -86,10 +86,16 @@ fn continues(log: &Log, position: LogPosition) -> bool {
         .any(|id| position_of(id) == position)
 }
 
-/// Adds the entries of `log` that follow the archive. `None` if there are none, or if the log does
-/// not continue the archive.
+/// Adds the entries of `log` that follow the archive. `None` if there are none, or if the log
+/// does not reach back to the archive. Fails if it has another history.
 pub async fn archive(repository: &Repository, log: &Log) -> anyhow::Result<Option<Manifest>> {
     let chain = repository.chain(0).await?;
+    anyhow::ensure!(
+        !continuity::disk_diverges(repository, &chain, log).await?,
+        "the nodes' log does not continue the archive, as after a rollback to older disks, so \
+         nothing was added and the disks are kept"
+    );
+
     let Some((log_end, newest)) = ends(&chain).filter(|(_, end)| continues(log, *end)) else {
         return Ok(None);
     };

@@ -36,11 +36,7 @@ pub fn all(args: &Args) -> anyhow::Result<()> {
 /// What the console cannot start without.
 pub fn required(args: &Args) -> anyhow::Result<()> {
     ensure_no_cluster(&args.dir)?;
-    let services = args.dir.join("services").read_dir();
-    for service in services.into_iter().flatten().flatten() {
-        pontoon_supervisor::refuse_copy(&service.path())?;
-    }
-
+    pontoon_supervisor::refuse_copies(&args.dir.join("services"))?;
     of_flag("--dir", preflight::directory(&args.dir))?;
     if let Some(path) = &args.log_file {
         of_flag("--log-file", preflight::log_file(path))?;

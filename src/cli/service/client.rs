@@ -89,7 +89,11 @@ impl Where {
 
     fn recorded_address(&self) -> anyhow::Result<Option<SocketAddr>> {
         match (&self.url, &self.dir) {
-            (None, Some(dir)) => address::read(dir),
+            (None, Some(dir)) => {
+                // A copy of a console's directory has the original's address and token.
+                pontoon_supervisor::refuse_copies(&dir.join("services"))?;
+                address::read(dir)
+            }
             _ => Ok(None),
         }
     }

@@ -60,6 +60,9 @@ def test_an_archive_has_one_writer(new_cluster, backup, tmp_path):
     # As on another machine, the copy cannot see its original.
     original.dir.rename(tmp_path / "elsewhere")
     moved = new_cluster(directory=copy)
+    assert (
+        "a copy" in pontoon("admin", "status", "--dir", tmp_path / "elsewhere", check=False).stderr
+    )
 
     for verb in ("archive", "create"):
         assert "is a copy" in backup(verb, "--dir", copy, check=False).stderr
@@ -69,21 +72,22 @@ def test_an_archive_has_one_writer(new_cluster, backup, tmp_path):
     backup("create", "--dir", copy)
 
 
-def test_an_archive_refuses_a_log_that_does_not_continue_it(new_cluster, backup, tmp_path):
+@pytest.mark.parametrize("last", ["archive", "create"])
+def test_an_archive_refuses_a_log_that_does_not_continue_it(new_cluster, backup, tmp_path, last):
     cluster = new_cluster()
     backup("create", "--dir", cluster.dir)
     cluster.stop()
     data = cluster.dir / "node-1/data"
     snapshot = copy_of(data, "snapshot")
 
-    def write(count):
+    def write(key, count):
         client = cluster.client()
         for _ in range(count):
-            client.incr("writes")
+            client.incr(key)
 
     cluster.start()
-    write(50)
-    backup("archive", "--dir", cluster.dir)
+    write("first", 50)
+    backup(last, "--dir", cluster.dir)
     before = backup("list").stdout
     cluster.stop()
     data.rename(tmp_path / "discarded")
@@ -92,7 +96,24 @@ def test_an_archive_refuses_a_log_that_does_not_continue_it(new_cluster, backup,
 
     # Both histories have the same term. This one is shorter at first, and then longer.
     for count in (0, 300):
-        write(count)
+        write("second", count)
         for verb in ("archive", "create"):
             assert "does not continue" in backup(verb, "--dir", cluster.dir, check=False).stderr
+
+    replaced = ["--dir", cluster.dir, "--replaced", cluster.status()["cluster_id"]]
+    cluster.stop()
+    backup("restore", "--in-place", cluster.dir)
+    assert "does not continue" in backup("archive", *replaced, check=False).stderr
     assert backup("list").stdout == before
+
+
+def test_a_copy_of_a_console_does_not_reach_the_original(new_console):
+    console = new_console()
+    service = console.create("hobbyist")
+    console.stop()
+    copy = copy_of(console.dir, "copy")
+    console.start()
+
+    for command in (["console", "--check"], ["service", "delete", service, "--yes"]):
+        assert "is a copy" in pontoon(*command, "--dir", copy, check=False).stderr
+    console.wait_running(service)
