@@ -11,7 +11,7 @@ from kube.api import wait_for
 from kube.caches import CLIENT_PORT, column
 from kube.cluster import TAGS
 from kube.images import PONTOON
-from kube.mocks import sidecar_injector, token_service
+from kube.mocks import arbitrary_user, sidecar_injector, token_service
 from ports import free_port
 
 
@@ -91,13 +91,16 @@ def test_on_openshift_with_a_default_deny(operator, namespace):
     operator.install(TAGS[0], "--set=openshift=true,networkPolicy.defaultDeny=true")
     try:
         cache = namespace.new_cache("cache", "hobbyist")
-        cache.wait_ready()
-        context = cache.pods()["cache-1"]["spec"]["securityContext"]
+        context = wait_for("the pod", lambda: cache.pods()["cache-1"])["spec"]["securityContext"]
         rules = namespace.get("roles", "cache-nodes")["rules"]
 
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(context)
         assert ["endpointslices/restricted"] in [rule["resources"] for rule in rules]
         assert CLIENT_PORT not in sources_by_port(cache)
+
+        with arbitrary_user(namespace):
+            namespace.delete("pods", "cache-1")
+            cache.wait_ready(seconds=90)
     finally:
         operator.install()
 

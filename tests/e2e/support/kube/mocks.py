@@ -1,4 +1,4 @@
-"""HTTPS servers in the test's process that stand in for a service mesh and for a cloud."""
+"""HTTPS servers in the test's process that stand in for a service mesh, OpenShift and a cloud."""
 
 import base64
 import contextlib
@@ -60,20 +60,33 @@ def token_service(cluster, account, callers):
     return serve(cluster, answer)
 
 
-@contextlib.contextmanager
 def sidecar_injector(namespace):
     """Puts a container before the others in each new pod of the namespace."""
-    cluster = namespace.cluster
-    probe = client_pod("probe", ["sh", "-c", "trap exit TERM; sleep 3600 & wait"], "none")
+    pod = client_pod("mesh", ["sh", "-c", "trap exit TERM; sleep 3600 & wait"], "none")
     sidecar = {
-        **probe["spec"]["containers"][0],
+        **pod["spec"]["containers"][0],
         "name": "a-mesh",
         "volumeMounts": [],
         "resources": {},
     }
-    patch = json.dumps([{"op": "add", "path": "/spec/containers/0", "value": sidecar}])
+    return pod_webhook(namespace, {"/spec/containers/0": sidecar})
+
+
+def arbitrary_user(namespace):
+    """Chooses the user and the volumes' group of each new pod, as OpenShift does."""
+    paths = [f"/spec/securityContext/{field}" for field in ("runAsUser", "fsGroup")]
+    return pod_webhook(namespace, dict.fromkeys(paths, 1_000_680_000))
+
+
+@contextlib.contextmanager
+def pod_webhook(namespace, additions):
+    """Adds values, by their JSON pointers, to each new pod of the namespace."""
+    cluster = namespace.cluster
+    patch = json.dumps([{"op": "add", "path": k, "value": v} for k, v in additions.items()])
+    called = threading.Event()
 
     def answer(_, body):
+        called.set()
         review = json.loads(body)
         review["response"] = {
             "uid": review.pop("request")["uid"],
@@ -84,7 +97,8 @@ def sidecar_injector(namespace):
         return 200, json.dumps(review)
 
     def injects():
-        return len(namespace.create("pods", probe, dryRun="All")["spec"]["containers"]) == 2
+        namespace.create("pods", client_pod("probe", ["true"], "none"), dryRun="All")
+        return called.is_set()
 
     with serve(cluster, answer) as url:
         authority = base64.b64encode((cluster.state.pki / "ca.crt").read_bytes()).decode()
