@@ -141,7 +141,7 @@ pub struct Point {
     #[arg(long, conflicts_with_all = ["index", "time"])]
     full_backup: bool,
     /// Restore from a timeline that an earlier restore replaced; see `pontoon service backups`
-    #[arg(long, value_name = "ID", value_parser = pontoon_config::parse_cluster_id)]
+    #[arg(long, value_name = "ID", value_parser = parse_timeline)]
     timeline: Option<String>,
     /// Give keys the TTL that they had at the restore point, instead of their original expiry time
     #[arg(long)]
@@ -387,6 +387,12 @@ async fn finish_fork(
     );
     service.console.print(&forked, &text);
     Ok(())
+}
+
+fn parse_timeline(text: &str) -> Result<String, &'static str> {
+    pontoon_config::parse_cluster_id(text).or(Err(
+        "expected a timeline that `pontoon service backups` lists",
+    ))
 }
 
 #[cfg(test)]

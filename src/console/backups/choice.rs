@@ -288,7 +288,12 @@ impl Console {
         let files = self.known_backups(id).await.unwrap_or_default();
         let timelines = self.timelines_in(id, &files).unwrap_or_default();
         let alternative = match timelines.first() {
-            Some(timeline) => timeline.full_backup().description,
+            // The restore starts a new timeline, whose first full backup has the same state again.
+            Some(timeline) => format!(
+                "{} (--timeline {} --full-backup)",
+                timeline.full_backup().description,
+                timeline.name()
+            ),
             None => "an earlier state".into(),
         };
         Some(format!(

@@ -312,6 +312,11 @@ async fn prove_and_prune(console: &Console, service: &Service, doubt: &mut Optio
     let Err(error) = done else {
         return;
     };
+    // The service was deleted meanwhile.
+    if matches!(console.store.service(id), Ok(None)) {
+        return;
+    }
+
     let text = format!("{what}: {error}");
     let gist = gist(&text);
     // Of each base once, however often it is tried.

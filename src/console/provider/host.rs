@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use pontoon_config::open_files::OWN_FILES;
 use pontoon_common::rlimit::ensure_open_files;
+use pontoon_config::open_files::OWN_FILES;
 
 use crate::catalog::{Plan, mib_text};
 
