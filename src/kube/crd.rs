@@ -311,6 +311,8 @@ fn restrict_backups(schema: &mut Schema) {
     schema.name("spec.restore.cache", "the name of a Cache");
     for path in [
         "spec.restore.archive.timeline",
+        "spec.restore.timeline",
+        "spec.restoreInPlace.timeline",
         "spec.restoreInPlace.clusterId",
     ] {
         let message = "must be a cluster ID, as in status.clusterId";
@@ -335,6 +337,12 @@ fn restrict_backups(schema: &mut Schema) {
     }
     let rule = "has(self.cache) != has(self.archive)";
     schema.rule("spec.restore", rule, "set either cache or archive");
+    let rule = "!(has(self.archive) && has(self.timeline))";
+    schema.rule(
+        "spec.restore",
+        rule,
+        "with archive, set archive.timeline instead",
+    );
     schema.rule(
         "spec.restoreInPlace",
         "!has(self.node) || !(has(self.time) || has(self.index) || has(self.shiftExpiry))",
@@ -342,8 +350,8 @@ fn restrict_backups(schema: &mut Schema) {
     );
     schema.rule(
         "spec.restoreInPlace",
-        "!(has(self.node) && has(self.fullBackup) && self.fullBackup)",
-        "node cannot be combined with fullBackup",
+        "!has(self.node) || !(has(self.timeline) || has(self.fullBackup) && self.fullBackup)",
+        "node cannot be combined with timeline or fullBackup",
     );
     // Until then, a source with a mistake in it can be corrected.
     schema.rule(

@@ -348,6 +348,9 @@ pub struct Point {
     /// Restores the newest full backup, without the log that was archived after it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full_backup: Option<bool>,
+    /// Restores from the backups of this earlier cluster ID, as listed in status.backup.files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<String>,
     /// Gives each key the time to live that it had at that point, instead of its expiry time.
     pub shift_expiry: Option<bool>,
 }

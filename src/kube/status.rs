@@ -35,6 +35,8 @@ pub struct CacheStatus {
     pub cluster_id: String,
     /// The pod of the primary.
     pub primary: Option<String>,
+    /// During an outage, when the cache was last seen to serve.
+    pub down_since: Option<String>,
     /// The number of ready nodes and the number that the plan has, such as 3/3.
     pub ready_nodes: String,
     /// The address of the Service's load balancer, if it has one.

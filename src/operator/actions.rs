@@ -92,6 +92,15 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        let mut request = self.cache.spec.restore_in_place.iter();
+        if is_off
+            && self.state.failed_request.is_none()
+            && request.any(|r| r.cluster_id == self.state.cluster)
+        {
+            self.problems
+                .push("spec.restoreInPlace waits until the cache is started".into());
+        }
+
         self.observe_archive();
         let action = planner::next(&spec, &self.seen.service);
         let has_clients = self.retire(action.as_ref()).await?;

@@ -46,17 +46,22 @@ impl Pass<'_> {
     /// Says why a copy is stopped, and how to start it.
     pub fn copy_advice(&self) -> String {
         let state = &self.state;
-        let data_nodes = state.nodes.iter().filter(|node| !node.witness);
+        let data_nodes = self
+            .seen
+            .service
+            .nodes
+            .iter()
+            .filter(|node| !node.witness && !node.lost);
         let best = data_nodes
             .map(|node| node.id)
             .min_by_key(|id| Some(*id) != state.primary);
         format!(
             "this is a copy of a cache in the namespace {}, and is stopped so that it cannot reach \
              that cache's nodes or backups. To make it a fork, set spec.restoreInPlace to \
-             {{clusterId: {}, node: {}}}",
+             {{clusterId: {}{}}}",
             state.namespace,
             state.cluster,
-            best.unwrap_or_default()
+            best.map_or(String::new(), |id| format!(", node: {id}"))
         )
     }
 }

@@ -21,7 +21,7 @@ use crate::observe::{Loss, Placed};
 use crate::owned::{DIGEST, Kind};
 use crate::pods::{STRICT_SPREAD, Template};
 use crate::reconcile::Pass;
-use crate::state::{NAMESPACE, NodeRecord, VOLUME};
+use crate::state::{KEPT, NAMESPACE, NodeRecord, VOLUME};
 
 /// The watched objects that have the cache's label.
 pub fn labelled<K>(store: &Store<K>, cache: &Cache) -> Vec<Arc<K>>
@@ -169,7 +169,7 @@ impl Pass<'_> {
         for claim in labelled(&ctx.stores.claims, cache) {
             let kind = Kind::PersistentVolumeClaim;
             match node_id(&*claim, cache) {
-                Some(id) if state.keeps_volume(id) => ctx.own(cache, kind, &claim.metadata).await?,
+                Some(id) if state.keeps_volume(id) => self.keep_claim(&claim, id).await?,
                 Some(_) => ctx.delete(cache, kind, &claim.metadata, false).await?,
                 None => {}
             }
@@ -181,6 +181,25 @@ impl Pass<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Adopts a claim that is still needed, and marks it while it is a kept volume.
+    async fn keep_claim(&self, claim: &PersistentVolumeClaim, id: u64) -> anyhow::Result<()> {
+        let kind = Kind::PersistentVolumeClaim;
+        self.ctx.own(self.cache, kind, &claim.metadata).await?;
+
+        let kept = self
+            .state
+            .kept_volume(id)
+            .filter(|_| self.state.node(id).is_none());
+        let mark = kept.map(|kept| json!(kept).to_string());
+        if claim.annotations().get(KEPT) == mark.as_ref() {
+            return Ok(());
+        }
+        let patch = json!({ "metadata": { "annotations": { KEPT: mark } } });
+        self.ctx
+            .patch(self.cache, kind, &claim.name_any(), patch)
+            .await
     }
 
     /// Creates what each node lacks, and deletes pods that will never run as they are.

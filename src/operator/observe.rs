@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{
-    ContainerStateTerminated, ContainerStatus, PersistentVolumeClaim, Pod, PodCondition,
+    ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, PersistentVolumeClaim, Pod,
+    PodCondition,
 };
 use kube::ResourceExt;
 
@@ -135,6 +136,17 @@ impl Placed {
         matches!(phase, Some("Failed" | "Succeeded"))
     }
 
+    /// Why the container is not being started, as for a missing image.
+    pub fn obstacle(&self) -> Option<&ContainerStateWaiting> {
+        let waiting = self.container()?.state.as_ref()?.waiting.as_ref();
+        waiting.filter(|w| {
+            !matches!(
+                w.reason.as_deref(),
+                Some("ContainerCreating" | "PodInitializing")
+            )
+        })
+    }
+
     /// Why the scheduler cannot place the pod.
     pub fn unschedulable(&self) -> Option<String> {
         let condition = self
@@ -195,10 +207,6 @@ impl Placed {
 
     /// Why the node does not answer, as far as Kubernetes knows; completes a sentence.
     pub fn trouble(&self) -> String {
-        let waiting = self
-            .container()
-            .and_then(|c| c.state.as_ref()?.waiting.as_ref());
-        let waiting = waiting.filter(|w| w.reason.as_deref() != Some("ContainerCreating"));
         if let Some(loss) = &self.loss {
             loss.text()
         } else if let Some(why) = self.unschedulable() {
@@ -212,7 +220,7 @@ impl Placed {
             let reason = exit.reason.as_deref().filter(|reason| *reason != "Error");
             let why = reason.or(last_line).unwrap_or("see its log");
             format!("exited with code {}: {why}", exit.exit_code)
-        } else if let Some(waiting) = waiting {
+        } else if let Some(waiting) = self.obstacle() {
             let why = waiting.message.as_ref().or(waiting.reason.as_ref());
             format!("cannot start: {}", why.map_or("", String::as_str))
         } else if self.is_running() {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use futures_util::FutureExt;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
 
@@ -58,6 +59,8 @@ pub struct Memory {
     pub history: History,
     pub majority_lost_since: Option<Instant>,
     pub unready_since: Option<Instant>,
+    /// When a pass last found the cache ready, unless it has been stopped since.
+    pub ready_at: Option<Timestamp>,
     pub backups: Backups,
     /// The status as last written, and when.
     pub status: Option<(CacheStatus, Instant)>,

@@ -322,7 +322,19 @@ impl Pass<'_> {
             |previous: &Previous| request.iter().any(|r| r.cluster_id == previous.cluster);
         let is_withdrawn = request.is_none() && self.state.previous.iter().any(|p| p.is_requested);
         let is_recovery = self.state.nodes.iter().any(NodeRecord::has_data);
-        let is_waiting = !is_recovery && self.seen.placed.values().any(|p| self.is_blocked(p));
+        // A recovery may already have changed its volume, which matters if that is to serve again.
+        let is_separate = !is_recovery
+            || self
+                .state
+                .nodes
+                .iter()
+                .all(|n| self.state.kept_volume(n.id).is_some());
+        let is_waiting = is_separate
+            && self
+                .seen
+                .placed
+                .values()
+                .any(|p| self.is_blocked(p) || p.obstacle().is_some());
 
         let mut exits = self.seen.placed.values().filter_map(|placed| placed.exit());
         let is_too_large =

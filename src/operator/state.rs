@@ -29,6 +29,8 @@ const KEY: &str = "state.json";
 pub const VOLUME: &str = "pontoon.dev/volume";
 /// The annotation of a claim with [`State::namespace`].
 pub const NAMESPACE: &str = "pontoon.dev/namespace";
+/// The annotation of the claim of a [`KeptVolume`], which holds that as JSON.
+pub const KEPT: &str = "pontoon.dev/kept";
 
 /// The recorded state of a cache.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -193,7 +195,8 @@ impl State {
     }
 
     /// Rebuilds a lost state from the cache's claims, so that an empty cluster never takes the
-    /// place of one that has data. The newest claim decides which cluster it is.
+    /// place of one that has data. The newest claim that is not merely kept decides
+    /// which cluster it is.
     pub fn from_claims<'a>(claims: impl Iterator<Item = &'a PersistentVolumeClaim>) -> State {
         let record = |claim: &PersistentVolumeClaim| {
             let node = NodeRecord {
@@ -206,7 +209,24 @@ impl State {
             };
             Some((claim.annotations().get(slice::CLUSTER)?.clone(), node))
         };
-        let mut found: Vec<_> = claims.filter_map(record).collect();
+
+        let mut found = Vec::new();
+        let mut kept = Vec::<KeptVolume>::new();
+        for claim in claims {
+            match claim
+                .annotations()
+                .get(KEPT)
+                .map(|text| serde_json::from_str(text))
+            {
+                Some(Ok(volume)) => kept.push(volume),
+                _ => found.extend(record(claim)),
+            }
+        }
+        kept.sort_by_key(|volume| volume.until_ms);
+        if found.is_empty() {
+            found.extend(kept.pop().map(|volume| (volume.cluster, volume.node)));
+        }
+
         found.sort_by_key(|(_, node)| node.id);
         let Some((cluster, newest)) = found.last().cloned() else {
             return State::default();
@@ -224,7 +244,11 @@ impl State {
             cluster,
             has_served: true,
             nodes: records(nodes),
-            last_id: newest.id,
+            last_id: kept
+                .iter()
+                .map(|volume| volume.node.id)
+                .fold(newest.id, u64::max),
+            kept,
             ..State::default()
         }
     }

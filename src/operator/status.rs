@@ -72,6 +72,7 @@ impl Pass<'_> {
             status = Self::unobserved(&old, status);
         }
         status.backup = backup;
+        status.down_since = self.down_since(&old, &status);
         if self.is_changing_primary(&old, &status) {
             self.is_busy = true;
             return Ok(());
@@ -114,33 +115,32 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Records an event when the cache goes down, and another when that ends.
+    /// An outage lasts until the cache serves or is stopped, so it includes a restore that ends it.
+    fn down_since(&mut self, old: &CacheStatus, new: &CacheStatus) -> Option<String> {
+        if new.is(condition::READY) || new.phase == "Stopped" {
+            self.memory.ready_at = new.is(condition::READY).then(Timestamp::now);
+            return None;
+        }
+
+        // A new cache may need a second election before it is ready.
+        let has_started = new.phase == "Down" && old.phase != "Starting";
+        let start = self.memory.ready_at.unwrap_or_else(Timestamp::now);
+        old.down_since
+            .clone()
+            .or(has_started.then(|| format!("{start:.0}")))
+    }
+
+    /// Records an event when an outage starts, and another when it ends.
     async fn report_outage(&self, old: &CacheStatus, new: &CacheStatus) {
-        let down = |status: &CacheStatus| {
-            let ready = status
-                .conditions
-                .iter()
-                .find(|c| c.type_ == condition::READY);
-            ready.filter(|ready| ready.reason == "Down").cloned()
-        };
-        match (down(old), down(new)) {
-            (None, Some(outage)) => {
-                let start = outage.last_transition_time.0;
-                let text = format!(
-                    "the cache has been down since {start:.0}: {}",
-                    outage.message
-                );
+        match (&old.down_since, &new.down_since) {
+            (None, Some(start)) => {
+                let text = format!("the cache has been down since {start}: {}", new.message);
                 self.ctx
                     .warn_with_cause(self.cache, reason::OUTAGE, self.outage_cause(), text)
                     .await;
             }
-            (Some(outage), None) => {
-                let start = outage.last_transition_time.0;
-                let text = format!(
-                    "the cache was down from {start:.0} to {:.0}, and is now {}",
-                    Timestamp::now(),
-                    new.phase
-                );
+            (Some(start), None) => {
+                let text = format!("the cache was down from {start} to {:.0}", Timestamp::now());
                 self.ctx.note(self.cache, reason::OUTAGE_ENDED, text).await;
             }
             _ => {}
@@ -339,6 +339,7 @@ impl Pass<'_> {
             external_address: self.endpoints.external.clone(),
             external_replica_address: self.endpoints.external_replica.clone(),
             nodes,
+            down_since: None,
             backup: None,
             restore: state.restore.clone(),
         }

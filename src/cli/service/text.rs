@@ -187,9 +187,11 @@ pub fn left_of(seen: &Json) -> String {
 /// What backups hold.
 pub fn parts_of(all: &Json) -> String {
     let mut rows = vec![
-        ["number", "kind", "first", "last", "time", "bytes"]
-            .map(String::from)
-            .to_vec(),
+        [
+            "number", "kind", "first", "last", "time", "bytes", "timeline",
+        ]
+        .map(String::from)
+        .to_vec(),
     ];
     for b in items(all) {
         rows.push(vec![
@@ -202,6 +204,7 @@ pub fn parts_of(all: &Json) -> String {
             b["last"].to_string(),
             rfc3339(&b["time_ms"]),
             b["bytes"].to_string(),
+            word(b, "timeline").into(),
         ]);
     }
     table(&rows)

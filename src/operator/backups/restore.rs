@@ -85,10 +85,16 @@ pub async fn in_place(
         if let Err(error) = done.unwrap_or_else(|_| Err(Error::Other("timed out".into()))) {
             let text = format!("cannot archive the latest log before the restore: {error}");
             work.warn(reason::BACKUP_FAILED, text).await;
-        } else if target == Target::Newest && point.full_backup != Some(true) {
-            let text = "this restore changes nothing, because the newest state is the current one; \
-                        to undo writes, restore with fullBackup, a time or an index";
-            work.warn(reason::PROBLEM, text.into()).await;
+        } else if target == Target::Newest
+            && point.full_backup != Some(true)
+            && point.timeline.is_none()
+        {
+            let text = format!(
+                "this restore changes nothing, because the newest state is the current one; to go \
+                 back, restore with {{timeline: {}, fullBackup: true}}",
+                cluster.id
+            );
+            work.warn(reason::PROBLEM, text).await;
         }
     }
     let rules = RulesCopy::read(cluster).await.ok().flatten();
@@ -242,6 +248,16 @@ async fn from_record(
     {
         last.absorb(&chain, now_ms());
     }
+    if let Some(timeline) = &point.timeline {
+        record.timelines.retain(|t| t.source.timeline == *timeline);
+        record.cluster.clone_from(timeline);
+        if !record.has_backups() {
+            return Err(Refused(format!(
+                "there are no backups of the timeline {timeline}; see status.backup.files"
+            )));
+        }
+    }
+
     let shift_expiry = point.shift_expiry == Some(true);
     let mut restore = choose(&record, target, shift_expiry).map_err(Refused)?;
     let mut chain = read_chain(&access, &restore.source).await;

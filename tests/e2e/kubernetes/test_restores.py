@@ -110,13 +110,13 @@ def test_backups_are_verified_and_outlive_their_cache(namespace):
 
 
 @pytest.mark.long
-def test_what_a_restore_replaces_stays_restorable_on_hobbyist(namespace):
+def test_what_a_restore_replaces_stays_restorable_on_hobbyist(operator, namespace):
     cache = namespace.new_cache("cache", "hobbyist", backup=namespace.backup_store())
     cache.wait_ready()
     cache.command("SET", "key", "backed up")
     cache.back_up("backup")
     cache.command("SET", "key", "archived")
-    index = cache.back_up()["recoveryWindow"]["toIndex"]
+    timeline = cache.back_up()["files"][-1]["timeline"]
 
     # Without a store in the spec, the restore cannot archive the latest log.
     backup = cache.resource()["spec"]["backup"]
@@ -129,10 +129,22 @@ def test_what_a_restore_replaces_stays_restorable_on_hobbyist(namespace):
     verified = len(cache.events("BackupVerified"))
     cache.change(backup=backup)
     wait_for("a new backup", lambda: len(cache.events("BackupVerified")) > verified)
-    cache.restore(index=index)
+    cache.restore(timeline=timeline)
     assert cache.command("GET", "key") == "archived"
 
-    cache.restore(node=1)
+    cache.change(backup=None)
+    cache.wait_ready()
+    cache.command("SET", "key", "abandoned")
+    cluster_id = cache.restore(node=1)["clusterId"]
+    assert cache.command("GET", "key") == "only on the volume"
+
+    # The claim with the highest ID is now a kept one, which a rebuilt state must not choose.
+    with operator.stopped():
+        namespace.delete("configmaps", "cache-state")
+    assert cluster_id in str(
+        wait_for("the state", lambda: namespace.get("configmaps", "cache-state"))
+    )
+    assert cache.wait_ready()["clusterId"] == cluster_id
     assert cache.command("GET", "key") == "only on the volume"
 
 

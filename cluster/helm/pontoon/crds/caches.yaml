@@ -415,6 +415,15 @@ spec:
                       rule: >-
                         self.matches(r'^((?i)\d{4}-(0[1-9]|1[0-2])-[0-3]\d[T
                         ][0-2]\d:[0-5]\d:[0-5]\d(\.\d+)?(Z|[-+]\d\d:\d\d))$')
+                  timeline:
+                    description: >-
+                      Restores from the backups of this earlier cluster ID, as listed in
+                      status.backup.files.
+                    maxLength: 40
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a cluster ID, as in status.clusterId
+                      rule: self.matches(r'^([-a-z0-9]+)$')
                 type: object
                 x-kubernetes-validations:
                 - message: set either time or index, not both
@@ -423,6 +432,8 @@ spec:
                   rule: "!(has(self.fullBackup) && self.fullBackup && (has(self.time) || has(self.index)))"
                 - message: set either cache or archive
                   rule: has(self.cache) != has(self.archive)
+                - message: with archive, set archive.timeline instead
+                  rule: "!(has(self.archive) && has(self.timeline))"
               restoreInPlace:
                 description: >-
                   Replaces this cache's data with one of its own backups or with one node's
@@ -467,6 +478,15 @@ spec:
                       rule: >-
                         self.matches(r'^((?i)\d{4}-(0[1-9]|1[0-2])-[0-3]\d[T
                         ][0-2]\d:[0-5]\d:[0-5]\d(\.\d+)?(Z|[-+]\d\d:\d\d))$')
+                  timeline:
+                    description: >-
+                      Restores from the backups of this earlier cluster ID, as listed in
+                      status.backup.files.
+                    maxLength: 40
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a cluster ID, as in status.clusterId
+                      rule: self.matches(r'^([-a-z0-9]+)$')
                 required:
                 - clusterId
                 type: object
@@ -477,8 +497,8 @@ spec:
                   rule: "!(has(self.fullBackup) && self.fullBackup && (has(self.time) || has(self.index)))"
                 - message: node cannot be combined with time, index or shiftExpiry
                   rule: "!has(self.node) || !(has(self.time) || has(self.index) || has(self.shiftExpiry))"
-                - message: node cannot be combined with fullBackup
-                  rule: "!(has(self.node) && has(self.fullBackup) && self.fullBackup)"
+                - message: node cannot be combined with timeline or fullBackup
+                  rule: "!has(self.node) || !(has(self.timeline) || has(self.fullBackup) && self.fullBackup)"
               scheduling:
                 description: Where the pods may run.
                 properties:
@@ -1272,6 +1292,9 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              downSince:
+                description: During an outage, when the cache was last seen to serve.
+                type: string
               externalAddress:
                 description: The address of the Service's load balancer, if it has one.
                 type: string

@@ -165,7 +165,7 @@ class Cache:
     def restore(self, **request):
         """Restores in place, and waits until the new cluster is complete."""
         replaced = self.status()["clusterId"]
-        unset = dict.fromkeys(("node", "time", "index", "fullBackup"))
+        unset = dict.fromkeys(("node", "time", "index", "fullBackup", "timeline"))
         self.change(restoreInPlace={**unset, "clusterId": replaced, **request})
         return self.wait_ready(lambda status: status["clusterId"] != replaced)
 
