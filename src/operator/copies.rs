@@ -43,6 +43,25 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Recognizes a copy that an earlier release started, by the peers that its nodes connect to.
+    pub fn note_foreign_peers(&mut self) {
+        if self.seen.primary().is_some() {
+            return;
+        }
+
+        // An address is POD.NAME-nodes.NAMESPACE.svc:PORT.
+        let answers = self
+            .state
+            .nodes
+            .iter()
+            .filter_map(|node| self.seen.answer(node.id));
+        let peers = answers.flat_map(|status| status.members.iter().filter(|m| m.id != status.id));
+        let mut namespaces = peers.filter_map(|peer| peer.peer_addr.split('.').nth(2));
+        if let Some(foreign) = namespaces.find(|found| *found != names(self.cache).namespace) {
+            self.state.namespace = foreign.into();
+        }
+    }
+
     /// Says why a copy is stopped, and how to start it.
     pub fn copy_advice(&self) -> String {
         let state = &self.state;

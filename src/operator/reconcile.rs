@@ -183,6 +183,7 @@ impl Pass<'_> {
             return Ok(());
         }
 
+        self.note_foreign_peers();
         self.note_nodes();
         self.adopt_memory();
         self.expire_kept_volumes();
