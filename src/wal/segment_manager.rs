@@ -279,6 +279,8 @@ fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
             if looked.elapsed() >= SPACE_POLL_INTERVAL {
                 looked = Instant::now();
                 space::measure(shared);
+                // A new node must not be without its reserve for as long as this segment takes.
+                space::create_ballast(shared);
             }
         })
     };
