@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 /// The operations whose failure or loss the log must survive, or stop at.
 pub trait Disk: Send + Sync + 'static {
@@ -33,6 +34,14 @@ pub fn quota_estimate(quota: Arc<Quota>) -> FreeEstimate {
     Arc::new(move |dir| quota.free_estimate(dir))
 }
 
+/// Time added to each sync, at most 65 ms. `pontoon bench cloud` imitates a network disk with it.
+static SYNC_DELAY: LazyLock<Option<Duration>> = LazyLock::new(|| {
+    let text = std::env::var("PONTOON_BENCH_SYNC_DELAY_US").ok()?;
+    let delay_us = text.parse::<u16>().ok().filter(|us| *us > 0)?;
+    tracing::warn!(delay_us, "PONTOON_BENCH_SYNC_DELAY_US delays log syncs");
+    Some(Duration::from_micros(delay_us.into()))
+});
+
 /// The operating system's.
 pub struct Os;
 
@@ -42,6 +51,9 @@ impl Disk for Os {
     }
 
     fn sync(&self, file: &File, _: &Path) -> io::Result<()> {
+        if let Some(delay) = *SYNC_DELAY {
+            std::thread::sleep(delay);
+        }
         Ok(rustix::fs::fdatasync(file)?)
     }
 
