@@ -1,5 +1,7 @@
 //! One member of a Raft group. It connects the log, the network and the state machine, and runs the
-//! tasks that set the engine's role, propose executed batches and purge the log.
+//! tasks that set the engine's role and purge the log. `proposer` hands executed batches to Raft.
+
+mod proposer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -7,17 +9,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use openraft::alias::{InstantOf, WatchReceiverOf};
+use openraft::alias::WatchReceiverOf;
 use openraft::error::RaftError;
-use openraft::impls::ProgressResponder;
 use openraft::metrics::RaftServerMetrics;
 use openraft::rt::{Instant as _, WatchReceiver as _};
 use openraft::{ChangeMembers, Raft, RaftMetrics, ServerState, SnapshotPolicy};
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 
 use pontoon_common::clock::Clock;
 use pontoon_common::disk_space::Space;
-use pontoon_common::limits::ENTRY_LEN_MAX;
 use pontoon_common::{background, memory};
 use pontoon_engine::{Engine, Role};
 use pontoon_store::Store;
@@ -35,7 +35,7 @@ use super::read_index::Reads;
 use super::state_machine::StateMachine;
 use super::types::{Config, Member, NodeId, Payload, StoredMembership};
 use super::witness::Watchdog;
-use crate::limits::{COMMITS_WAITING_MAX, PARTS_IN_FLIGHT_MAX};
+use crate::limits::COMMITS_WAITING_MAX;
 
 /// How the group is run; the timeouts should be the same at all members (`lease.rs`).
 pub struct Options {
@@ -140,13 +140,6 @@ const EXPIRE_EVERY: Duration = Duration::from_millis(100);
 const TIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a change of voters that is half done is tried again.
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How often a late lease is looked at.
-const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How often a batch lets requests that are ready go first, at most. Few: where they trickle in each turn brings some, and to wait for
-/// all of them costs every client its time.
-const READY_TURNS_MAX: u32 = 2;
-/// A batch with this many changes leaves at once, so that its sync overlaps the next one's execution.
-const READY_CHANGES_MAX: u64 = 128;
 /// How often the log's length is looked at.
 pub(super) const PURGE_EVERY: Duration = Duration::from_secs(2);
 
@@ -457,103 +450,6 @@ impl Group {
         }
     }
 
-    /// Whether this node is the whole cluster.
-    fn is_alone(&self) -> bool {
-        let metrics = self.raft.server_metrics();
-        let m = metrics.borrow_watched();
-        m.membership_config.membership().nodes().count() == 1
-    }
-
-    /// Proposes what the engine executed, one batch after the other, until it is to be done in the other place. `among_clients`: on a thread
-    /// that serves clients, which is for a node that is alone. It needs neither wake another thread nor wait for the engine's lock there, and
-    /// requests that are ready go with the batch.
-    pub async fn propose(self: Arc<Self>, among_clients: bool) {
-        while self.is_alone() == among_clients {
-            self.engine.propose.notified().await;
-            while self.engine.proposable() && self.is_alone() == among_clients {
-                if self.store.over_limit() {
-                    self.store.room().await;
-                }
-                self.answers_are_late().await;
-                if among_clients {
-                    self.take_in_ready().await;
-                }
-                let (proposal, gathers) = {
-                    let mut core = self.engine.locked().await;
-                    // To write many entries takes a while, in which heartbeats are to leave.
-                    let proposal = if core.turn_len() > ENTRY_LEN_MAX {
-                        background::in_place(|| core.take_proposal())
-                    } else {
-                        core.take_proposal()
-                    };
-                    (proposal, core.gathers())
-                };
-                let Some(proposal) = proposal else {
-                    let Some(wait) = gathers else {
-                        break;
-                    };
-                    tokio::select! {
-                        () = self.engine.propose.notified() => {}
-                        () = tokio::time::sleep(wait) => self.engine.locked().await.gather_no_more(),
-                    }
-                    continue;
-                };
-                self.last_proposal_ms
-                    .store(self.clock.boottime_ms(), Ordering::Relaxed);
-                // Of a batch of many parts only a few at a time: the log has a bound, and where Raft waits for room in it no
-                // heartbeat leaves.
-                let window = Arc::new(Semaphore::new(PARTS_IN_FLIGHT_MAX));
-                for (part, payload) in proposal.payloads.into_iter().enumerate() {
-                    let Ok(turn) = window.clone().acquire_owned().await else {
-                        return;
-                    };
-                    // They may have become late while the parts before it went.
-                    if part > 0 {
-                        self.answers_are_late().await;
-                    }
-                    if self.engine.era() != proposal.era {
-                        // It is skipped by all without its last part.
-                        break;
-                    }
-                    let (responder, done) = ProgressResponder::complete_only();
-                    if proposal.batch % 25 == 0
-                        && pontoon_common::fault_injection::staged("refused-proposal")
-                    {
-                        // As Raft may: it refuses this one and takes the next before that is known.
-                        tokio::spawn(async move {
-                            tokio::time::sleep(Duration::from_millis(20)).await;
-                            drop(responder);
-                        });
-                    } else if self
-                        .raft
-                        .client_write_ff(Payload(payload), Some(responder))
-                        .await
-                        .is_err()
-                    {
-                        return;
-                    }
-                    let (group, era) = (self.clone(), proposal.era);
-                    tokio::spawn(async move {
-                        let done = done.await;
-                        drop(turn);
-                        if matches!(done, Ok(Ok(_))) {
-                            return;
-                        }
-                        if group.engine.era() == era {
-                            tracing::warn!("Raft rejected a batch; closing the epoch");
-                            group.engine.end_script();
-                            group.engine.end_epoch_of(era).await;
-                        }
-                        // Where the engine ended it already, by what it applied, another is opened too if none was.
-                        group.reopen.notify_one();
-                    });
-                }
-            }
-        }
-        // What is there already goes from the other place.
-        self.engine.propose.notify_one();
-    }
-
     /// Whether a majority, as Raft knows, has acknowledged something that was sent within this time.
     fn is_heard(&self, within: Duration) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
@@ -564,38 +460,6 @@ impl Group {
     /// The lease does not tell: a hand-over that came to nothing has revoked it for the rest of the term.
     pub(super) fn is_refused(&self) -> bool {
         !self.is_heard(self.options.election_timeout_max)
-    }
-
-    /// Waits while the followers' answers are late, at most until they may have elected a successor. Raft would refuse a
-    /// batch, and that ends the epoch: every waiting client of a leader that lives would be sent away.
-    async fn answers_are_late(&self) {
-        let until = Instant::now() + self.options.election_timeout_max;
-        while self.lease.late() && self.engine.leading() && Instant::now() < until {
-            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
-        }
-        // The lease knows of an answer a moment before Raft does, which refuses until then. A batch that forms in that moment
-        // finds nothing late.
-        let recently = self.options.election_timeout_min;
-        if !self.lease.is_own() && !self.is_heard(recently) {
-            let recent = InstantOf::<Config>::now() - recently;
-            let patience = until.saturating_duration_since(Instant::now());
-            let wait = self.raft.wait(Some(patience));
-            let heard = wait.leader_with_quorum_acked(Some(recent), "late answers");
-            let _ = heard.await;
-        }
-    }
-
-    /// Has the requests that are here already executed first. With each turn that this task gives up its thread reads what has come.
-    async fn take_in_ready(&self) {
-        let mut before = 0;
-        for _ in 0..READY_TURNS_MAX {
-            let count = self.engine.locked().await.turn_count();
-            if count == before || count >= READY_CHANGES_MAX {
-                return;
-            }
-            before = count;
-            tokio::task::yield_now().await;
-        }
     }
 
     /// Expiry, and marks of the service time while nothing is written.

@@ -1,0 +1,172 @@
+//! The proposer: takes each executed batch from the engine and hands it to Raft.
+//!
+//! Invariants: batches are proposed in order. If Raft rejects an entry, its epoch is closed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use openraft::alias::InstantOf;
+use openraft::impls::ProgressResponder;
+use openraft::rt::{Instant as _, WatchReceiver as _};
+use tokio::sync::Semaphore;
+
+use pontoon_common::{background, fault_injection};
+use pontoon_engine::Proposal;
+
+use super::Group;
+use crate::limits::{ENTRY_LEN_MAX, PARTS_IN_FLIGHT_MAX};
+use crate::types::{Config, Payload};
+
+/// How often an expired lease is checked for renewal.
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How often a batch yields to requests that are ready. If they trickle in, every round brings
+/// some, and waiting for all of them would delay every client.
+const READY_TURNS_MAX: u32 = 2;
+/// A batch with this many changes leaves at once, so that its sync overlaps the next one's execution.
+const READY_CHANGES_MAX: u64 = 128;
+
+impl Group {
+    /// Proposes batches until the proposer must move to another thread.
+    ///
+    /// A single node proposes `among_clients`, on a client thread. There it wakes no other thread,
+    /// does not wait for the engine's lock, and lets ready requests join the batch.
+    pub async fn propose(self: Arc<Self>, among_clients: bool) {
+        while self.is_alone() == among_clients {
+            self.engine.propose.notified().await;
+
+            while self.engine.proposable() && self.is_alone() == among_clients {
+                if self.store.over_limit() {
+                    self.store.room().await;
+                }
+                self.wait_for_majority().await;
+                if among_clients {
+                    self.yield_to_ready_requests().await;
+                }
+
+                match self.take_batch().await {
+                    (Some(proposal), _) => {
+                        if self.submit(proposal).await.is_none() {
+                            return;
+                        }
+                    }
+                    (None, Some(wait)) => self.wait_for_writes(wait).await,
+                    (None, None) => break,
+                }
+            }
+        }
+
+        // The proposer on the other thread takes what is pending.
+        self.engine.propose.notify_one();
+    }
+
+    /// Whether this node is the whole cluster.
+    pub(super) fn is_alone(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().nodes().count() == 1
+    }
+
+    /// Returns the next batch if it is ready, and how long the pending one may wait for writes.
+    async fn take_batch(&self) -> (Option<Proposal>, Option<Duration>) {
+        let mut core = self.engine.locked().await;
+        // Heartbeats must go on while a large batch is encoded.
+        let proposal = if core.turn_len() > ENTRY_LEN_MAX {
+            background::in_place(|| core.take_proposal())
+        } else {
+            core.take_proposal()
+        };
+        (proposal, core.gathers())
+    }
+
+    async fn wait_for_writes(&self, wait: Duration) {
+        tokio::select! {
+            () = self.engine.propose.notified() => {}
+            () = tokio::time::sleep(wait) => self.engine.locked().await.gather_no_more(),
+        }
+    }
+
+    /// Hands a batch's entries to Raft. Returns `None` if Raft has stopped.
+    async fn submit(self: &Arc<Self>, proposal: Proposal) -> Option<()> {
+        let now_ms = self.clock.boottime_ms();
+        self.last_proposal_ms.store(now_ms, Ordering::Relaxed);
+
+        // The log's queue is limited, and Raft sends no heartbeat while it waits for room there.
+        let window = Arc::new(Semaphore::new(PARTS_IN_FLIGHT_MAX));
+        let era = proposal.era;
+        for (part, payload) in proposal.payloads.into_iter().enumerate() {
+            let permit = window.clone().acquire_owned().await.ok()?;
+            if part > 0 {
+                self.wait_for_majority().await;
+            }
+            if self.engine.era() != era {
+                // All nodes skip a batch that lacks its last part.
+                break;
+            }
+
+            let (responder, done) = ProgressResponder::complete_only();
+            if proposal.batch.is_multiple_of(25) && fault_injection::staged("refused-proposal") {
+                // Raft may reject one entry, and accept the next before it reports that.
+                tokio::spawn(async move {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                    drop(responder);
+                });
+            } else {
+                let write = self.raft.client_write_ff(Payload(payload), Some(responder));
+                write.await.ok()?;
+            }
+
+            let group = self.clone();
+            tokio::spawn(async move {
+                let is_committed = matches!(done.await, Ok(Ok(_)));
+                drop(permit);
+                if !is_committed {
+                    group.close_rejected_epoch(era).await;
+                }
+            });
+        }
+        Some(())
+    }
+
+    async fn close_rejected_epoch(&self, era: u64) {
+        if self.engine.era() == era {
+            tracing::warn!("Raft rejected a batch; closing the epoch");
+            self.engine.end_script();
+            self.engine.end_epoch_of(era).await;
+        }
+        // An epoch that the engine has already closed needs a successor too.
+        self.reopen.notify_one();
+    }
+
+    /// Waits while the followers' replies are late, at most until they may have elected another
+    /// leader. Raft would reject a batch meanwhile, which disconnects every waiting client.
+    async fn wait_for_majority(&self) {
+        let deadline = Instant::now() + self.options.election_timeout_max;
+        while self.lease.late() && self.engine.leading() && Instant::now() < deadline {
+            tokio::time::sleep(LEASE_POLL_INTERVAL).await;
+        }
+
+        // The lease learns of a reply a moment before Raft does, which rejects entries until then.
+        let recently = self.options.election_timeout_min;
+        if !self.lease.is_own() && !self.is_heard(recently) {
+            let recent = InstantOf::<Config>::now() - recently;
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let wait = self.raft.wait(Some(timeout));
+            let heard = wait.leader_with_quorum_acked(Some(recent), "late answers");
+            let _ = heard.await;
+        }
+    }
+
+    /// Lets this thread read and execute the requests that have already arrived.
+    async fn yield_to_ready_requests(&self) {
+        let mut before = 0;
+        for _ in 0..READY_TURNS_MAX {
+            let count = self.engine.locked().await.turn_count();
+            if count == before || count >= READY_CHANGES_MAX {
+                return;
+            }
+            before = count;
+            tokio::task::yield_now().await;
+        }
+    }
+}
