@@ -193,6 +193,7 @@ impl Parser {
     ///
     /// # Errors
     /// The connection is to be closed after the error's `message`; the parser is of no further use.
+    #[inline]
     pub fn next(
         &mut self,
         buffer: &[u8],
@@ -207,7 +208,41 @@ impl Parser {
         if first != b'*' {
             return self.inline(buffer);
         }
+
+        // Tried only once for each request, so that one that arrives in pieces is not parsed anew.
+        if authenticated && self.searched == 0 {
+            if let Some(consumed) = self.whole_array(buffer) {
+                self.done = true;
+                return Ok(Some(Request {
+                    consumed,
+                    args: &self.spans,
+                    unquoted: None,
+                }));
+            }
+            self.spans.clear();
+        }
         self.array(buffer, authenticated)
+    }
+
+    /// The fast path for a complete, valid array: fills `spans` and returns the request's length.
+    /// Everything else, including every error, is left to [`Parser::array`].
+    #[inline]
+    fn whole_array(&mut self, buffer: &[u8]) -> Option<usize> {
+        let buffer = &buffer[..buffer.len().min(self.request_len_max)];
+        let (count, mut rest) = short_length(b'*', buffer)?;
+        if count > self.args_max {
+            return None;
+        }
+
+        for _ in 0..count {
+            let (len, bulk) = short_length(b'$', rest)?;
+            if len > self.bulk_len_max {
+                return None;
+            }
+            rest = bulk.get(len + 2..)?;
+            self.spans.push(Span::new(buffer.len() - bulk.len(), len));
+        }
+        Some(buffer.len() - rest.len())
     }
 
     /// The incomplete array for which [`Parser::next`] has just asked for more bytes.
@@ -227,6 +262,7 @@ impl Parser {
         self.done = true;
     }
 
+    #[inline]
     fn reset(&mut self) {
         (
             self.at,
@@ -356,6 +392,26 @@ impl Parser {
             unquoted: Some(&self.unquoted),
         }))
     }
+}
+
+/// Reads a line such as `$100` with a number from 1 to 9999. Returns it and the bytes that follow.
+#[inline(always)]
+fn short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    // A valid request has at least this many bytes from the start of such a line.
+    let line: &[u8; 7] = bytes.first_chunk()?;
+    if line[0] != kind || !matches!(line[1], b'1'..=b'9') {
+        return None;
+    }
+
+    let mut number = 0;
+    for (digits, &byte) in line[1..6].iter().enumerate() {
+        match byte {
+            b'0'..=b'9' => number = number * 10 + usize::from(byte - b'0'),
+            b'\r' => return Some((number, &bytes[1 + digits + 2..])),
+            _ => return None,
+        }
+    }
+    None
 }
 
 /// White space as C's isspace has it.

@@ -234,3 +234,36 @@ proptest! {
         prop_assert_eq!(parse_pieces(&input, piece, true), (requests, None));
     }
 }
+
+#[test]
+fn the_fast_path_agrees_with_the_general_one() {
+    let compare = |input: &[u8], limits: [usize; 3]| {
+        let [mut fast, mut general] = [(); 2].map(|()| Parser {
+            args_max: limits[0],
+            bulk_len_max: limits[1],
+            request_len_max: limits[2],
+            ..Parser::default()
+        });
+        assert_eq!(fast.next(input, true), general.array(input, true));
+    };
+
+    for len in [0, 1, 9, 10, 100, 9999, 10_000] {
+        let request = format!("*2\r\n$1\r\na\r\n${len}\r\n{}\r\n", "1".repeat(len)).into_bytes();
+        let is_fast = Parser::new().whole_array(&request).is_some();
+        assert_eq!(is_fast, (1..=9999).contains(&len));
+
+        for less in 0..4 {
+            compare(&request, [3 - less, len, usize::MAX]);
+            compare(&request, [2, len.saturating_sub(less), usize::MAX]);
+            compare(&request, [2, len, request.len() - less]);
+            compare(&request[..request.len() - less], [20_000; 3]);
+        }
+        for at in 1..request.len().min(24) {
+            for byte in *b"019-+$*\r\n " {
+                let mut changed = request.clone();
+                changed[at] = byte;
+                compare(&changed, [20_000; 3]);
+            }
+        }
+    }
+}
