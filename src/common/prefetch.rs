@@ -24,6 +24,17 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     }
 }
 
+/// Prefetches the space for later appends to a buffer of small records. A store to uncached memory
+/// delays all stores behind it, and the processor does not prefetch across pages by itself.
+#[inline]
+pub fn prefetch_spare(buffer: &mut Vec<u8>) {
+    const DISTANCE: usize = 4 * CACHE_LINE;
+    const LEN: usize = 2 * CACHE_LINE;
+    if let Some(spare) = buffer.spare_capacity_mut().get(DISTANCE..DISTANCE + LEN) {
+        prefetch(spare);
+    }
+}
+
 #[inline]
 fn line(address: *const u8) {
     #[cfg(target_arch = "x86_64")]

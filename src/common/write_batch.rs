@@ -230,6 +230,8 @@ impl WriteBatch {
     fn head(&mut self, tag: u8, key: usize, value: usize) {
         let key = u32::try_from(key).expect("a row key is shorter than 4 GiB");
         let value = u32::try_from(value).expect("a row value is shorter than 4 GiB");
+
+        crate::prefetch::prefetch_spare(&mut self.bytes);
         self.bytes.push(tag);
         self.bytes.extend_from_slice(&key.to_le_bytes());
         self.bytes.extend_from_slice(&value.to_le_bytes());

@@ -292,6 +292,7 @@ impl Undos {
             });
         }
 
+        pontoon_common::prefetch::prefetch_spare(&mut self.images);
         record.append_to(&mut self.images);
         self.push_step(Step::Record {
             db,

@@ -143,6 +143,7 @@ impl Writer {
 
     /// Appends one mutation.
     pub fn push(&mut self, m: &Mutation<'_>) {
+        pontoon_common::prefetch::prefetch_spare(&mut self.buf);
         let start = self.buf.len();
         self.put(m);
         let cut = self.cuts.last().copied().unwrap_or(0);
