@@ -170,7 +170,8 @@ impl WriteBuffer {
     /// Puts points in order whose prefixes begin at one place. The keys of a collection's elements have more in common than a prefix
     /// holds, and each comparison of whole keys would look for both in memory.
     fn sort(&self, points: &mut [Slot], looks: u32) {
-        points.sort_unstable();
+        // As one number, two slots are compared without a branch.
+        points.sort_unstable_by_key(|slot| u128::from(slot.prefix) << 64 | u128::from(slot.place));
         for alike in points.chunk_by_mut(|a, b| a.prefix == b.prefix) {
             // Changes of one row are in the order in which they happened.
             if alike.len() == 1 || alike[0].is_whole() {
