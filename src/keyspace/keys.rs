@@ -192,8 +192,8 @@ pub trait Keys {
 
     fn position(&self, db: u32, hash: u64, key: &[u8]) -> Option<Position>;
 
-    /// Like [`Keys::position`], and makes the next lookups of the same key cheaper.
-    fn seek(&mut self, db: u32, hash: u64, key: &[u8]) -> Option<Position>;
+    /// Returns a key's hash and position, and makes the next lookups of the same key cheaper.
+    fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>);
 
     /// [`Seed::hash`] of a key that was probably just used.
     fn hash_of(&self, db: u32, key: &[u8]) -> u64;
@@ -252,12 +252,17 @@ impl Keys for Keyspace {
     }
 
     #[inline]
-    fn seek(&mut self, db: u32, hash: u64, key: &[u8]) -> Option<Position> {
-        let position = self.position(db, hash, key)?;
-        if let Position::Compact(handle) = position {
-            self.compact.table_mut(db).remember(hash, handle);
+    fn seek(&mut self, db: u32, key: &[u8]) -> (u64, Option<Position>) {
+        let Some(table) = self.compact.tables_mut().get_mut(db as usize) else {
+            let hash = self.seed.hash(key);
+            return (hash, self.position(db, hash, key));
+        };
+
+        let (hash, handle) = table.locate(&self.seed, key);
+        if let Some(handle) = handle {
+            table.remember(hash, handle);
         }
-        Some(position)
+        (hash, handle.map(Position::Compact))
     }
 
     #[inline]
@@ -266,7 +271,7 @@ impl Keys for Keyspace {
         recent.map_or_else(|| self.seed.hash(key), |(hash, _)| hash)
     }
 
-    #[inline]
+    #[inline(always)]
     fn key_at(&self, db: u32, position: Position) -> KeyRef<'_> {
         match position {
             Position::Compact(handle) => self.compact.tables()[db as usize].at(handle),

@@ -15,6 +15,7 @@ mod edits;
 mod entries;
 pub mod evict;
 mod field_expiry;
+pub mod hints;
 pub mod keys;
 pub mod lazyfree;
 pub mod limits;
@@ -297,7 +298,7 @@ impl Keyspace {
     /// Prefetches the keys with these hashes and their values, so that the cache misses overlap.
     pub fn fetch(&self, db: u32, hashes: &[u64]) {
         if let Some(table) = self.compact.table(db) {
-            return table.prefetch(hashes);
+            return table.prefetch(hashes, |_| {});
         }
 
         let table = &self.classic(db).table;

@@ -420,11 +420,11 @@ impl Ctx<'_> {
 
     /// Where the entry of a key is that is there for this command.
     fn look(&mut self, key: &[u8]) -> Option<Position> {
-        let hash = self.ks.seed.hash(key);
-        self.wait = self.wait.max(self.gate.key(self.db, hash));
         self.ks.drop_unpacked();
+        let (hash, place) = self.ks.seek(self.db, key);
+        self.wait = self.wait.max(self.gate.key(self.db, hash));
 
-        let mut place = self.ks.seek(self.db, hash, key)?;
+        let mut place = place?;
         let stored = self.ks.key_at(self.db, place);
         let mut access = stored.access();
         if has_due(stored, self.now) {

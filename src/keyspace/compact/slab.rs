@@ -111,7 +111,7 @@ impl Slab {
         (self.len() * usize::from(self.class.slot_len) / 8).min(SLACK_MAX)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn at(&self, index: usize) -> KeyRef<'_> {
         match &self.slots {
             Slots::Records(pages) => {
@@ -123,7 +123,7 @@ impl Slab {
     }
 
     /// A key's name, without a cache miss for its expiry time.
-    #[inline]
+    #[inline(always)]
     pub fn name(&self, index: usize) -> &[u8] {
         match &self.slots {
             Slots::Records(pages) => record::read_key(pages.slot(index)),

@@ -127,7 +127,7 @@ impl CompactTable {
         self.recent = Some((hash, handle));
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn at(&self, handle: Handle) -> KeyRef<'_> {
         self.slabs[handle.slab()].at(handle.index())
     }
@@ -137,10 +137,19 @@ impl CompactTable {
         self.slabs[handle.slab()].set_access(handle.index(), access);
     }
 
-    /// Prefetches the keys with these hashes.
-    pub fn prefetch(&self, hashes: &[u64]) {
-        for place in self.index.guess(hashes) {
-            let handle = self.index.at(place);
+    /// Whether a slot, which may no longer exist, holds this key.
+    #[inline]
+    pub fn holds(&self, handle: Handle, key: &[u8]) -> bool {
+        let slab = self.slabs.get(handle.slab());
+        slab.is_some_and(|slab| handle.index() < slab.len() && slab.name(handle.index()) == key)
+    }
+
+    /// Prefetches the keys with these hashes, and reports the likely slot of each.
+    pub fn prefetch(&self, hashes: &[u64], mut report: impl FnMut(Option<Handle>)) {
+        for place in &self.index.guess_each(hashes) {
+            let handle = place.map(|place| *self.index.at(place));
+            report(handle);
+            let Some(handle) = handle else { continue };
             self.slabs[handle.slab()].prefetch(handle.index());
         }
     }

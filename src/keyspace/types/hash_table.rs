@@ -337,10 +337,16 @@ impl<T> Raw<T> {
 
     /// See [`Table::guess`].
     pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
-        let mut places = SmallVec::new();
+        self.guess_each(hashes).into_iter().flatten().collect()
+    }
+
+    /// Like [`Raw::guess`], with one result for each hash.
+    #[inline]
+    pub fn guess_each(&self, hashes: &[u64]) -> SmallVec<[Option<Place>; 16]> {
         if self.directory.is_empty() {
-            return places;
+            return SmallVec::from_elem(None, hashes.len());
         }
+
         let bucket_of = |hash: u64| {
             let id = self.directory[self.slot(hash)];
             (id, self.buckets.at(id as usize))
@@ -355,18 +361,25 @@ impl<T> Raw<T> {
         if let [hash] = *hashes {
             prefetch(&bucket_of(hash).1.items[..]);
         }
+
+        let mut places = SmallVec::new();
+        let mut items = SmallVec::<[&T; 16]>::new();
         for &hash in hashes {
             let (id, bucket) = bucket_of(hash);
-            if let Some(index) = bucket.index(hash as u16, |_| true) {
-                prefetch(&bucket.items[index]);
-                places.push(Place {
-                    bucket: id,
-                    index: index as u32,
-                });
-            } else if let Some(last) = bucket.items.last() {
-                // The key is absent, so a write will append it.
-                prefetch(last);
+            let index = bucket.index(hash as u16, |_| true);
+            places.push(index.map(|index| Place {
+                bucket: id,
+                index: index as u32,
+            }));
+            // If the key is absent, a write will append it.
+            if let Some(item) = index.map_or(bucket.items.last(), |at| bucket.items.get(at)) {
+                items.push(item);
             }
+        }
+
+        // A prefetch waits for its page-table walk, and walks overlap only in a short loop.
+        for item in &items {
+            prefetch(*item);
         }
         places
     }

@@ -12,10 +12,11 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use pontoon_keyspace::Keyspace;
+use pontoon_keyspace::hints::{GROUP_LEN, Hints};
 use pontoon_resp::{Parser, ProtocolError, Span};
 
 /// Requests read at once.
-const REQUESTS_MAX: usize = 16;
+const REQUESTS_MAX: usize = GROUP_LEN;
 /// A longer first argument takes more time to hash than a prefetch saves, and is often a script.
 const KEY_LEN_MAX: usize = 256;
 
@@ -24,6 +25,8 @@ const KEY_LEN_MAX: usize = 256;
 pub struct Ahead {
     requests: SmallVec<[Read; REQUESTS_MAX]>,
     spans: SmallVec<[Span; 4 * REQUESTS_MAX]>,
+    /// One for each request that has a `key`.
+    hints: Hints,
     /// Which of them is the one that runs.
     now: usize,
     /// The bytes of the buffer up to the end of the last one.
@@ -35,6 +38,8 @@ pub struct Ahead {
 struct Read {
     len: usize,
     spans: Range<usize>,
+    /// The first argument, if it is worth prefetching as a key.
+    key: Option<Span>,
     /// The arguments of an inline command.
     unquoted: Option<Box<[u8]>>,
 }
@@ -59,7 +64,7 @@ impl Ahead {
         parser: &mut Parser,
         (buffer, at): (&[u8], usize),
         authenticated: bool,
-        keys: (&Keyspace, u32),
+        (keyspace, db): (&mut Keyspace, u32),
     ) -> Result<bool, ProtocolError> {
         if !std::mem::take(&mut self.is_fresh) {
             self.now += 1;
@@ -67,10 +72,18 @@ impl Ahead {
                 self.read(parser, &buffer[at..], authenticated)?;
             }
         }
-        if self.now == 0 && !self.requests.is_empty() {
-            self.fetch(&buffer[at..], keys);
+        if self.requests.is_empty() {
+            return Ok(false);
         }
-        Ok(!self.requests.is_empty())
+
+        let buffer = &buffer[at..];
+        if self.now == 0 {
+            self.fetch(buffer, keyspace, db);
+        }
+        if let Some(key) = self.requests[self.now].key {
+            self.hints.use_next(keyspace, &buffer[key.range()]);
+        }
+        Ok(true)
     }
 
     fn read(
@@ -95,10 +108,17 @@ impl Ahead {
                 }
             };
             let from = self.spans.len();
-            self.spans.extend_from_slice(request.args);
+            // For a few spans this is faster than the two `memmove` calls of `extend_from_slice`.
+            for span in request.args {
+                self.spans.push(*span);
+            }
+
+            let is_key =
+                |arg: &Span| request.unquoted.is_none() && arg.range().len() <= KEY_LEN_MAX;
             self.requests.push(Read {
                 len: request.consumed,
                 spans: from..self.spans.len(),
+                key: request.args.get(1).copied().filter(is_key),
                 unquoted: request.unquoted.map(Into::into),
             });
             at += request.consumed;
@@ -107,20 +127,14 @@ impl Ahead {
         Ok(())
     }
 
-    /// Has the memory of what is likely each request's key come, all at once.
-    fn fetch(&self, buffer: &[u8], (keyspace, db): (&Keyspace, u32)) {
-        let mut at = 0;
-        let mut hashes = SmallVec::<[u64; REQUESTS_MAX]>::new();
-        for request in &self.requests {
-            if let Some(key) = self.spans[request.spans.clone()].get(1)
-                && request.unquoted.is_none()
-                && key.range().len() <= KEY_LEN_MAX
-            {
-                hashes.push(keyspace.seed.hash(&buffer[at..][key.range()]));
-            }
-            at += request.len;
-        }
-        keyspace.fetch(db, &hashes);
+    /// Prefetches the keys of all requests. `buffer` starts with the first request.
+    fn fetch(&mut self, mut buffer: &[u8], keyspace: &Keyspace, db: u32) {
+        let keys = self.requests.iter().filter_map(|request| {
+            let (bytes, rest) = buffer.split_at(request.len);
+            buffer = rest;
+            Some(&bytes[request.key?.range()])
+        });
+        self.hints.prefetch(keyspace, db, keys);
     }
 
     /// The bytes that the request takes.

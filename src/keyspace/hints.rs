@@ -1,0 +1,119 @@
+//! Carries a key's hash and slot from the prefetch to the command, which then neither hashes the
+//! key nor searches the index again.
+//!
+//! Invariant: a hint's slot is only a guess. It is checked against the key's name when it is used,
+//! so the data may change in any way in between.
+
+use smallvec::SmallVec;
+
+use crate::Keyspace;
+use crate::compact::table::Handle;
+
+/// How many keys are best prefetched together.
+pub const GROUP_LEN: usize = 16;
+
+/// The hints for a group of keys, to be used in the same order.
+#[derive(Default)]
+pub struct Hints {
+    hashes: SmallVec<[u64; GROUP_LEN]>,
+    /// Empty in the classic layout.
+    slots: SmallVec<[Option<Handle>; GROUP_LEN]>,
+    db: u32,
+    next: usize,
+}
+
+impl Hints {
+    /// Prefetches a group of keys, and replaces the hints by theirs.
+    #[inline]
+    pub fn prefetch<'k>(&mut self, ks: &Keyspace, db: u32, keys: impl Iterator<Item = &'k [u8]>) {
+        self.hashes.clear();
+        self.hashes.extend(keys.map(|key| ks.seed.hash(key)));
+        self.slots.clear();
+        self.db = db;
+        self.next = 0;
+
+        match ks.compact.table(db) {
+            Some(table) => table.prefetch(&self.hashes, |slot| self.slots.push(slot)),
+            None => ks.fetch(db, &self.hashes),
+        }
+    }
+
+    /// Prepares the lookups of `key`, which must be the next key of the group: its hash is trusted.
+    #[inline]
+    pub fn use_next(&mut self, ks: &mut Keyspace, key: &[u8]) {
+        let hash = self.hashes[self.next];
+        let slot = self.slots.get(self.next).copied().flatten();
+        self.next += 1;
+        debug_assert_eq!(hash, ks.seed.hash(key));
+
+        if let Some(slot) = slot
+            && let Some(table) = ks.compact.tables_mut().get_mut(self.db as usize)
+            && table.holds(slot, key)
+        {
+            table.remember(hash, slot);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutation::Mutation;
+    use crate::types::Seed;
+    use crate::{Effects, Keys, Layout};
+
+    const GROUP: [&[u8]; 4] = [b"a", b"absent", b"b", b"c"];
+
+    fn prefetched(layout: Layout) -> (Keyspace, Hints) {
+        let mut ks = layout.keyspace(2, Seed::new(1, 2));
+        for (db, key) in [(0, b"a"), (0, b"b"), (0, b"c"), (1, b"b"), (1, b"a")] {
+            let set = Mutation::StrSet {
+                db,
+                key,
+                value: key,
+                expire_at: 0,
+            };
+            ks.apply(&set, &mut Effects::default()).unwrap();
+        }
+
+        let mut hints = Hints::default();
+        hints.prefetch(&ks, 0, GROUP.into_iter());
+        (ks, hints)
+    }
+
+    #[test]
+    fn a_hint_saves_the_search_for_an_existing_key() {
+        let (mut ks, mut hints) = prefetched(Layout::Compact);
+        for key in GROUP {
+            hints.use_next(&mut ks, key);
+            let recalled = ks.compact.tables()[0].recall(key);
+            assert_eq!(recalled.is_some(), key != b"absent");
+        }
+    }
+
+    #[test]
+    fn outdated_hints_change_no_lookup() {
+        let changes = [
+            Mutation::Del { db: 0, key: b"a" },
+            Mutation::FlushDb { db: 0 },
+            Mutation::SwapDb { a: 0, b: 1 },
+        ];
+        for layout in [Layout::Classic, Layout::Compact] {
+            for change in &changes {
+                let (mut ks, mut hints) = prefetched(layout);
+                ks.apply(change, &mut Effects::default()).unwrap();
+
+                for key in GROUP {
+                    hints.use_next(&mut ks, key);
+                    for other in GROUP {
+                        assert_eq!(ks.hash_of(0, other), ks.seed.hash(other));
+                    }
+
+                    let (hash, found) = ks.seek(0, key);
+                    let name = found.map(|position| ks.key_at(0, position).name());
+                    assert_eq!(name, ks.position(0, hash, key).map(|_| key));
+                }
+            }
+        }
+    }
+}
