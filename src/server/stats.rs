@@ -98,17 +98,24 @@ impl Stats {
 
     /// Notes how long a command took.
     pub fn took(&self, id: CommandId, took: Duration) {
+        self.record_latencies(&[(id, took.as_nanos() as u64)]);
+    }
+
+    /// Records how long each call took, in nanoseconds.
+    pub(crate) fn record_latencies(&self, calls: &[(CommandId, u64)]) {
         if !self.tracking.load(Relaxed) {
             return;
         }
-        let ns = (took.as_nanos() as u64).clamp(1, LATENCY_NS_MAX);
+
         let mut all = self.latencies.lock();
-        let histogram = &mut all[id as usize];
-        if histogram.is_none() {
-            *histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).ok();
-        }
-        if let Some(h) = histogram {
-            h.saturating_record(ns);
+        for &(id, nanos) in calls {
+            let histogram = &mut all[id as usize];
+            if histogram.is_none() {
+                *histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 2).ok();
+            }
+            if let Some(histogram) = histogram {
+                histogram.saturating_record(nanos.clamp(1, LATENCY_NS_MAX));
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use pontoon_engine::command::{self, Args, CommandError};
 use pontoon_engine::{EngineState, budget};
 use pontoon_resp::ReplyBuffer;
 
-use super::{Blocked, DispatchResult, Exec, out_of_reach};
+use super::{Blocked, DispatchResult, Exec, out_of_reach, tally};
 use crate::clients::footprint::indexed_bytes;
 use crate::commands::commandlog;
 use crate::{Server, Session, authorize, commands, monitor, wait};
@@ -44,7 +44,7 @@ pub fn execute(
     session.memory.args = args_len;
     let db = session.db;
     let started = match session.asleep.take() {
-        Some((began, _)) if spec.full_name == "debug" => began,
+        Some((began, _)) if spec.id == CommandId::Debug => began,
         // Within a pipeline the clock is read once a request.
         _ => session.begins.take().unwrap_or_else(Instant::now),
     };
@@ -130,8 +130,11 @@ pub fn execute(
     if let Some(begun) = &record {
         core.record_done(begun, spec, args, db, &out.as_slice()[from..]);
     }
-    let (failed, mut wait) = (ran.result.is_err(), ran.wait);
-    let blocked = reply_later(server, core, session, spec, args, out, ran);
+    let failed = ran.result.is_err();
+    let mut wait = ran.wait;
+    let blocked = ran
+        .pending
+        .and_then(|pending| reply_later(server, core, session, spec, args, out, (*pending, wait)));
     if !session.in_exec {
         core.end_unit(!spec.has(Flags::TOUCHES_ARBITRARY_KEYS));
         core.serve_blocked();
@@ -142,10 +145,10 @@ pub fn execute(
     let ended = Instant::now();
     session.ended = Some(ended);
     let took = ended.saturating_duration_since(started);
-    let own_errors = spec.full_name != "exec" && out.error_count() != errors;
+    let own_errors = spec.id != CommandId::Exec && out.error_count() != errors;
     // What waits is counted when it has run: see `served`.
     if blocked.is_none() && counts {
-        count(server, spec, took, failed || own_errors);
+        tally::count(server, spec.id, took, failed || own_errors);
         note_slow(server, core, session, spec, args, took);
         let reply_len = out.len().saturating_sub(from);
         commandlog::note_large(server, session, spec, args, args_len, reply_len);
@@ -162,12 +165,16 @@ struct Ran {
     /// The batch that the reply waits for.
     wait: u64,
     result: Result<(), CommandError>,
-    /// The keys that the command waits for.
-    block: Option<Block>,
-    /// What of the standbys it waits for.
-    acks: Option<wait::WaitTarget>,
-    /// Where a task puts its reply.
-    parcel: Option<Arc<ReplySlot>>,
+    /// Boxed, because it is large and rare, and every command's result is copied.
+    pending: Option<Box<Pending>>,
+}
+
+/// What a command that wrote no reply waits for.
+enum Pending {
+    Keys(Block),
+    Standbys(wait::WaitTarget),
+    /// A task, which puts the reply here.
+    Task(Arc<ReplySlot>),
 }
 
 impl Ran {
@@ -175,9 +182,7 @@ impl Ran {
         Ran {
             wait,
             result,
-            block: None,
-            acks: None,
-            parcel: None,
+            pending: None,
         }
     }
 }
@@ -202,8 +207,9 @@ fn handle(
         ctx.script = session.in_script;
         ctx.source = session.source;
         let result = handler(&mut ctx, args, out);
-        let (block, wait) = (ctx.block.take(), ctx.wait);
-        if block.is_some() && !session.in_exec && !memory::fits_scratch(indexed_bytes(args)) {
+        let wait = ctx.wait;
+        let pending = ctx.block.map(|block| Box::new(Pending::Keys(block)));
+        if pending.is_some() && !session.in_exec && !memory::fits_scratch(indexed_bytes(args)) {
             return Ran::new(wait, Err(CommandError::NO_MEMORY));
         }
         if session.tracking.on {
@@ -218,11 +224,14 @@ fn handle(
             core.saved();
         }
         return Ran {
-            block,
-            ..Ran::new(wait, result)
+            wait,
+            result,
+            pending,
         };
     }
     if let Some(handler) = commands::handler(spec.id) {
+        // The command may read or reset the statistics.
+        tally::publish(server);
         let mut exec = Exec {
             server,
             core,
@@ -232,9 +241,9 @@ fn handle(
             acks: None,
         };
         let result = handler(&mut exec, args, out);
+        let standbys = exec.acks.map(Pending::Standbys);
         return Ran {
-            acks: exec.acks,
-            parcel: exec.parcel,
+            pending: standbys.or(exec.parcel.map(Pending::Task)).map(Box::new),
             ..Ran::new(exec.wait, result)
         };
     }
@@ -250,6 +259,7 @@ fn remember(core: &mut EngineState, session: &Session, spec: &Spec, args: Args<'
 }
 
 /// Where the reply of a command that waits will be; `None`: it is in `out`.
+#[cold]
 fn reply_later(
     server: &Server,
     core: &mut EngineState,
@@ -257,28 +267,27 @@ fn reply_later(
     spec: &Spec,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-    ran: Ran,
+    (pending, wait): (Pending, u64),
 ) -> Option<Blocked> {
-    if let Some(block) = ran.block {
-        if session.in_exec {
-            // Within a transaction nothing is waited for.
+    match pending {
+        // Within a transaction nothing is waited for.
+        Pending::Keys(block) if session.in_exec => {
             block.write_empty(out);
-            return None;
+            None
         }
-        let waits = stand_in_line(core, session, spec, args, out, (block, ran.wait));
-        return Some(waits);
+        Pending::Keys(block) => Some(stand_in_line(core, session, spec, args, out, (block, wait))),
+        Pending::Standbys(wanted) => {
+            let blocked = stand_in_line(core, session, spec, args, out, (wanted.block(), 0));
+            let reply_slot = blocked.parcel.clone();
+            server.acks.add(session.client.id, reply_slot, wanted);
+            Some(blocked)
+        }
+        Pending::Task(parcel) => Some(Blocked {
+            parcel,
+            command: spec.id,
+            timeout_ms: 0,
+        }),
     }
-    if let Some(wanted) = ran.acks {
-        let waits = stand_in_line(core, session, spec, args, out, (wanted.block(), 0));
-        let parcel = waits.parcel.clone();
-        server.acks.add(session.client.id, parcel, wanted);
-        return Some(waits);
-    }
-    ran.parcel.map(|parcel| Blocked {
-        parcel,
-        command: spec.id,
-        timeout_ms: 0,
-    })
 }
 
 /// Lets a session stand in line with the command that found nothing. `wait`: the batch that what it saw waits for.
@@ -329,30 +338,18 @@ pub fn served(
     let spec = command.spec();
     let took = delivery.ran.as_ref().map_or(Duration::ZERO, |r| r.took);
     let Some(ran) = &delivery.ran else {
-        return count(server, spec, took, error.is_some());
+        return tally::count(server, spec.id, took, error.is_some());
     };
     let args: SmallVec<[&[u8]; 8]> = ran.args.iter().map(|a| &a[..]).collect();
     if let Some(denied) = ran.denied {
         server.counters.calls.of(spec.id)[3].fetch_add(1, Relaxed);
         authorize::note_denied(server, core, session, spec, &args, denied);
     } else {
-        count(server, spec, took, error.is_some());
+        tally::count(server, spec.id, took, error.is_some());
         note_slow(server, core, session, spec, &args, took);
         let args_len = args.iter().map(|a| a.len()).sum();
         commandlog::note_large(server, session, spec, &args, args_len, delivery.reply.len());
     }
-}
-
-/// Counts a command that ran, also within a transaction or a script; what was refused or queued is none.
-fn count(server: &Server, spec: &Spec, took: Duration, is_failure: bool) {
-    server.counters.commands.fetch_add(1, Relaxed);
-    let [calls, usec, failed, _] = server.counters.calls.of(spec.id);
-    calls.fetch_add(1, Relaxed);
-    usec.fetch_add(took.as_micros() as u64, Relaxed);
-    if is_failure {
-        failed.fetch_add(1, Relaxed);
-    }
-    server.stats.took(spec.id, took);
 }
 
 /// Notes a command in the slow log and the latency monitor where it took long enough.
