@@ -23,6 +23,14 @@ const AFTER_MISSES: u32 = 4096;
 /// A wait that lasted so many times as long as the batch before it was in vain. More than one: what it saves is not its own time but
 /// every node's work for an entry.
 const WORTH: u64 = 4;
+/// An empty batch waits too if the commit replied to this many clients. Otherwise the first of them
+/// to return would get an entry of its own, and the rest would wait for that commit.
+const RETURNING_CLIENTS_MIN: usize = 8;
+/// That applies after a batch of up to this many changes; 0 disables it. With more, it is better to
+/// overlap their execution with a commit.
+const RETURNING_CHANGES_MAX: u64 = 128;
+/// With that many clients, misses suspend waiting for at most this many commits.
+const RETURNING_SKIP_MAX: u32 = 256;
 
 /// What a turn waits for.
 #[derive(Debug, Default)]
@@ -55,11 +63,25 @@ impl GroupCommit {
         self.hold = None;
     }
 
-    /// A batch of `batch` changes was committed after `took_us`; the turn has `turn` already. Whether the turn waits.
-    pub fn committed(&mut self, now_us: u64, took_us: u64, batch: u64, turn: u64) -> bool {
+    /// Records that `batch` changes, for which `clients` waited, committed after `took_us`. Returns
+    /// whether the pending batch, which has `turn` changes, waits for more.
+    pub fn committed(
+        &mut self,
+        now_us: u64,
+        took_us: u64,
+        batch: u64,
+        clients: usize,
+        turn: u64,
+    ) -> bool {
         self.hold = None;
-        if turn == 0 || !self.on {
+        let expects_clients =
+            clients >= RETURNING_CLIENTS_MIN && (1..=RETURNING_CHANGES_MAX).contains(&batch);
+        if !self.on || turn == 0 && !expects_clients {
             return false;
+        }
+
+        if expects_clients {
+            self.skip = self.skip.min(RETURNING_SKIP_MAX);
         }
         if self.skip > 0 {
             self.skip -= 1;
@@ -114,16 +136,32 @@ mod tests {
             on: true,
             ..GroupCommit::default()
         };
-        assert!(gather.committed(1000, 500, 25, 25));
+        assert!(gather.committed(1000, 500, 25, 25, 25));
         assert!(!gather.is_over(42));
         assert!(gather.is_over(43));
         assert_eq!(gather.wait(42), Some(HOLD_MAX));
         gather.taken(1400, 43);
         assert!(gather.is_over(1), "the wait is over");
-        assert!(gather.committed(2000, 500, 50, 1));
+        assert!(gather.committed(2000, 500, 50, 50, 1));
         gather.taken(2100, 50);
-        assert!(gather.committed(3000, 500, 4, 4));
+        assert!(gather.committed(3000, 500, 4, 4, 4));
         assert_eq!(gather.wait(4), Some(HOLD_FEW), "few come soon");
+    }
+
+    #[test]
+    fn an_empty_batch_waits_only_for_many_clients() {
+        let mut gather = GroupCommit::default();
+        gather.allow(true);
+        assert!(!gather.committed(0, 500, 48, 1, 0), "one pipeline");
+        assert!(!gather.committed(0, 500, 800, 50, 0), "many pipelines");
+
+        assert!(gather.committed(0, 500, 48, 48, 0));
+        assert!(!gather.is_over(1));
+        assert!(gather.is_over(42));
+
+        gather.skip = AFTER_MISSES;
+        let skipped = (0..).position(|_| gather.committed(0, 500, 48, 48, 0));
+        assert_eq!(skipped, Some(RETURNING_SKIP_MAX as usize));
     }
 
     #[test]
@@ -132,13 +170,13 @@ mod tests {
             on: true,
             ..GroupCommit::default()
         };
-        assert!(!gather.committed(0, 500, 1, 0));
+        assert!(!gather.committed(0, 500, 1, 1, 0));
         assert!(
-            !GroupCommit::default().committed(0, 500, 25, 25),
+            !GroupCommit::default().committed(0, 500, 25, 25, 25),
             "one node"
         );
         assert!(
-            !gather.committed(0, 500, 1, 1),
+            !gather.committed(0, 500, 1, 1, 1),
             "one more than it has is not waited for"
         );
         assert!(gather.is_over(1));
@@ -152,7 +190,7 @@ mod tests {
         };
         let mut waits = 0;
         for commit in 0..20_000u64 {
-            if gather.committed(commit * 10_000, 500, 10, 10) {
+            if gather.committed(commit * 10_000, 500, 10, 2, 10) {
                 waits += 1;
                 // Enough came, and too late.
                 gather.taken(commit * 10_000 + 2001, 20);
