@@ -24,6 +24,7 @@ use pontoon_store::Store;
 use pontoon_wal::Log;
 
 use super::cluster_version::{Poll, can_rise};
+use super::follower_delay;
 use super::lease::Lease;
 use super::log_claims::LogClaims;
 use super::log_retention::{Archive, RetentionBounds};
@@ -471,6 +472,7 @@ impl Group {
             self.log.note_others_space(self.space_of_majority());
             let last = self.log.last().map_or(0, |id| id.index);
             self.peers.load().note_log(last);
+            self.review_follower_delay();
             if !self.engine.leading() || self.engine.pause.active() {
                 continue;
             }
@@ -499,6 +501,15 @@ impl Group {
                 self.engine.locked().await.want_mark();
             }
         }
+    }
+
+    fn review_follower_delay(&self) {
+        let metrics = self.raft.server_metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let followers = follower_delay::candidates(stored.membership(), self.id);
+        self.factory
+            .follower_delay()
+            .review(followers, EXPIRE_EVERY);
     }
 
     /// Deletes due hash fields. This waits for commits, so it is not a part of `tick`.

@@ -20,6 +20,7 @@ mod cluster_version;
 mod codec;
 mod early_election;
 mod event_log;
+pub mod follower_delay;
 pub mod force_recover;
 pub mod group;
 mod join_guard;

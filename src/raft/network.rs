@@ -32,6 +32,7 @@ use pontoon_common::disk_space::Space;
 use pontoon_proto::{Frame, peer_client::PeerClient};
 
 use super::event_log::EventLog;
+use super::follower_delay::FollowerDelay;
 use super::lease::Lease;
 use super::peer_service::{PROMISE, REMEMBERED, SPACE};
 use super::peers::{Lane, Peers};
@@ -59,7 +60,7 @@ const BACKOFF_MS: [u64; 5] = [10, 20, 40, 80, 100];
 /// that refuses the connection never asks: it would be tried as fast as a processor goes, for as long as it is down.
 const STREAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// How long a commit may wait for entries to take it along: as long as a turn gathers at most (`engine/gather.rs`), and a
+/// How long a commit may wait for entries to take it along: as long as a turn gathers at most (`group_commit.rs`), and a
 /// timer's millisecond. A standby applies it, and tells its subscribers, that much later.
 const COMMIT_WAIT: Duration = Duration::from_millis(4);
 /// Entries that follow others within this time are a load; a commit without one is told at once. Large batches take some
@@ -78,6 +79,7 @@ struct Shared {
     /// For how long they last said that they elect nobody else, milliseconds.
     promises: Mutex<HashMap<NodeId, u64>>,
     round_trips: RoundTrips,
+    follower_delay: Arc<FollowerDelay>,
     events: EventLog,
 }
 
@@ -97,6 +99,7 @@ impl Factory {
             spaces: Mutex::default(),
             promises: Mutex::default(),
             round_trips: RoundTrips::default(),
+            follower_delay: Arc::default(),
             events: EventLog::default(),
         }))
     }
@@ -108,6 +111,10 @@ impl Factory {
 
     pub(crate) fn round_trips(&self) -> &RoundTrips {
         &self.0.round_trips
+    }
+
+    pub(crate) fn follower_delay(&self) -> &Arc<FollowerDelay> {
+        &self.0.follower_delay
     }
 
     /// What a follower last said of its disk.
@@ -511,8 +518,8 @@ struct Sent {
     stamp: u64,
     at: Instant,
     room: usize,
-    /// It has entries, which the follower syncs before it answers.
-    writes: bool,
+    /// The index of its last entry, which the follower syncs before it answers.
+    last_index: Option<u64>,
 }
 
 /// Ends the requests once nobody reads their answers any more. One that waits for room would wait for ever, and [`Merged`] may have
@@ -552,6 +559,10 @@ where
         (Merged::new(input), VecDeque::new(), paced, session),
         |(mut input, mut parts, (mut catch_up, mut throttle, mut has_time), session)| async move {
             if parts.is_empty() {
+                if input.is_caught_up {
+                    // Raft puts the entries that are proposed meanwhile into one request.
+                    session.shared.follower_delay.hold(session.target).await;
+                }
                 let request = input.next().await?;
                 let ends = request.entries.last().zip(request.leader_commit);
                 has_time = ends.is_some_and(|(last, committed)| {
@@ -596,6 +607,8 @@ struct Merged<S> {
     entries_at: Option<Instant>,
     /// Whether they came close upon those before.
     busy: bool,
+    /// The last request had entries, left out no committed one, and was small enough to grow.
+    is_caught_up: bool,
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> Merged<S> {
@@ -604,6 +617,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> Merged<S> {
             input: input.fuse(),
             entries_at: None,
             busy: false,
+            is_caught_up: false,
         }
     }
 
@@ -622,6 +636,11 @@ impl<S: Stream<Item = AppendEntriesRequest<Config>> + Unpin> Merged<S> {
             let before = self.entries_at.replace(now);
             self.busy = before.is_some_and(|before| now - before < BUSY_ENTRY_GAP);
         }
+
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let len: usize = request.entries.iter().map(wire::entry_len).sum();
+        self.is_caught_up =
+            last.is_some() && last >= request.leader_commit && len < limits::APPEND_LEN;
         Some(request)
     }
 }
@@ -679,7 +698,7 @@ impl Session {
             stamp,
             at: Instant::now(),
             room,
-            writes: !request.entries.is_empty(),
+            last_index: request.entries.last().map(|entry| entry.log_id.index),
         });
         Some(body)
     }
@@ -691,7 +710,8 @@ impl Session {
         };
         self.room.add_permits(sent.room);
         if answer.is_ok() {
-            if sent.writes {
+            if let Some(index) = sent.last_index {
+                self.shared.follower_delay.acknowledged(self.target, index);
                 self.shared
                     .peers
                     .load()

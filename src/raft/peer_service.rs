@@ -37,6 +37,7 @@ use pontoon_proto::{
 };
 use pontoon_store::Backend;
 
+use super::follower_delay::{FollowerDelay, READ_SUSPENSION};
 use super::lease::Lease;
 use super::listener::Caller;
 use super::log_retention::Archive;
@@ -299,6 +300,7 @@ pub struct Service<R> {
     extent: Arc<dyn Fn(NodeId, ExtentRequest) -> ExtentReply + Send + Sync>,
     archive: Option<Arc<Archive>>,
     store: Option<Arc<dyn Backend>>,
+    pub(crate) follower_delay: Arc<FollowerDelay>,
 }
 
 impl<R: RaftHandle> Service<R> {
@@ -323,6 +325,7 @@ impl<R: RaftHandle> Service<R> {
             extent: Arc::new(|_, _| ExtentReply::default()),
             archive: None,
             store: None,
+            follower_delay: Arc::default(),
         })
     }
 
@@ -631,6 +634,7 @@ impl<R: RaftHandle> Peer for Service<R> {
     async fn read_index(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         sender(&request)?;
         wire::decode_read_index(request.into_inner().body).map_err(unreadable)?;
+        self.follower_delay.suspend(READ_SUSPENSION);
         let id = self.raft.read_index().await;
         let id = id.map_err(|reason| {
             Status::failed_precondition(format!("cannot get a read index: {reason}"))

@@ -70,12 +70,17 @@ impl Group {
     /// Returns the next batch if it is ready, and how long the pending one may wait for writes.
     async fn take_batch(&self) -> (Option<Proposal>, Option<Duration>) {
         let mut core = self.engine.locked().await;
+        let changes = core.turn_count();
         // Heartbeats must go on while a large batch is encoded.
         let proposal = if core.turn_len() > ENTRY_LEN_MAX {
             background::in_place(|| core.take_proposal())
         } else {
             core.take_proposal()
         };
+
+        if proposal.is_some() {
+            self.factory.follower_delay().count_batch(changes);
+        }
         (proposal, core.gathers())
     }
 
@@ -116,9 +121,11 @@ impl Group {
                 write.await.ok()?;
             }
 
+            self.factory.follower_delay().entry_proposed();
             let group = self.clone();
             tokio::spawn(async move {
                 let is_committed = matches!(done.await, Ok(Ok(_)));
+                group.factory.follower_delay().entry_finished();
                 drop(permit);
                 if !is_committed {
                     group.close_rejected_epoch(era).await;

@@ -1,0 +1,309 @@
+//! Under load, sends entries to one of two followers at once and to the other in larger groups.
+//!
+//! A commit needs only the leader and one follower, so the other can save most of its messages and
+//! syncs. The followers first race for a few entries. The loser is then delayed until the next race.
+//!
+//! Invariants: this changes only when entries are sent, never what counts as committed. No entry is
+//! held for longer than [`DELAY`], and the delay ends as soon as a commit is late.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use super::group::Group;
+use super::peer_service::Service;
+use super::types::{Membership, NodeId};
+
+/// The time between two appends to the delayed follower. Zero disables the delay.
+const DELAY: Duration = Duration::from_millis(15);
+/// The delay saves nothing unless batches follow each other within this time, on average.
+const BATCH_INTERVAL_MAX: Duration = Duration::from_millis(10);
+/// Smaller batches come from a few clients, which gain more from the faster of two followers.
+const BATCH_CHANGES_MIN: u64 = 4;
+/// The number of acknowledgements that decide a race.
+const RACE_LEN: u32 = 16;
+const RACE_INTERVAL: Duration = Duration::from_secs(2);
+/// A commit is late after one and a half times the usual duration, plus this margin.
+const LATE_MARGIN: Duration = Duration::from_millis(2);
+/// The suspension if the first commit is already late, as when the leader has the slowest disk.
+const FAILURE_SUSPENSION: Duration = Duration::from_millis(200);
+/// The suspension after a read index. It is short, because readiness checks ask for one too.
+pub(crate) const READ_SUSPENSION: Duration = Duration::from_millis(50);
+/// The suspension after WAIT or for a switchover.
+const WAIT_SUSPENSION: Duration = Duration::from_secs(10);
+
+/// Replicates to all followers at once for a while, because the caller waits for them.
+pub fn suspend(group: &Group) {
+    group.factory.follower_delay().suspend(WAIT_SUSPENSION);
+}
+
+/// Makes a peer service suspend the delay when a follower asks for a read index.
+pub fn attach<R>(mut service: Service<R>, group: &Group) -> Service<R> {
+    service.follower_delay = group.factory.follower_delay().clone();
+    service
+}
+
+/// The followers in the order of their ids, if the members are exactly three voters with data.
+pub(crate) fn candidates(membership: &Membership, leader: NodeId) -> Option<[NodeId; 2]> {
+    let [voters] = membership.get_joint_config().as_slice() else {
+        return None;
+    };
+    let mut nodes = membership.nodes();
+    if voters.len() != 3 || !nodes.all(|(id, node)| node.data && voters.contains(id)) {
+        return None;
+    }
+
+    let followers: Vec<NodeId> = voters.iter().copied().filter(|id| *id != leader).collect();
+    followers.try_into().ok()
+}
+
+#[derive(Default)]
+pub(crate) struct FollowerDelay {
+    state: Mutex<State>,
+    ended: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` while the membership or the load rules a delay out.
+    followers: Option<[NodeId; 2]>,
+    /// How often each was the first to acknowledge an entry in the current race.
+    wins: [u32; 2],
+    acknowledged_index: u64,
+    delayed: Option<Delayed>,
+    suspended_until: Option<Instant>,
+    /// When each uncommitted entry was proposed. The engine limits their number.
+    in_flight: VecDeque<Instant>,
+    /// The moving average of the commit time while no follower is delayed.
+    usual_commit: Duration,
+    /// The load since the last review.
+    batches: u32,
+    changes: u64,
+}
+
+struct Delayed {
+    follower: NodeId,
+    since: Instant,
+    /// Whether an entry that was proposed since then has committed.
+    has_committed: bool,
+}
+
+impl FollowerDelay {
+    /// Decides from the load of the last `interval` whether one of `followers` may be delayed.
+    pub fn review(&self, followers: Option<[NodeId; 2]>, interval: Duration) {
+        let mut state = self.state.lock();
+        let batches = std::mem::take(&mut state.batches);
+        let changes = std::mem::take(&mut state.changes);
+        let is_busy = BATCH_INTERVAL_MAX * batches >= interval
+            && changes >= BATCH_CHANGES_MIN * u64::from(batches);
+        let followers = followers.filter(|_| is_busy && !DELAY.is_zero());
+
+        let is_old = |delayed: &Delayed| delayed.since.elapsed() >= RACE_INTERVAL;
+        if state.followers != followers || state.delayed.as_ref().is_some_and(is_old) {
+            state.followers = followers;
+            state.restart_race(Instant::now());
+            self.ended.notify_waiters();
+        }
+    }
+
+    pub fn suspend(&self, duration: Duration) {
+        self.state.lock().restart_race(Instant::now() + duration);
+        self.ended.notify_waiters();
+    }
+
+    pub fn count_batch(&self, changes: u64) {
+        let mut state = self.state.lock();
+        state.batches += 1;
+        state.changes += changes;
+    }
+
+    /// Each call must be followed by one of [`FollowerDelay::entry_finished`].
+    pub fn entry_proposed(&self) {
+        self.state.lock().in_flight.push_back(Instant::now());
+    }
+
+    /// The oldest entry in flight was committed or rejected.
+    pub fn entry_finished(&self) {
+        let state = &mut *self.state.lock();
+        let Some(proposed) = state.in_flight.pop_front() else {
+            return;
+        };
+
+        match &mut state.delayed {
+            Some(delayed) => delayed.has_committed |= proposed >= delayed.since,
+            None => {
+                // The limit keeps one stall from hiding the next.
+                let took = proposed.elapsed().min(state.late_after());
+                state.usual_commit = (state.usual_commit * 3 + took) / 4;
+            }
+        }
+    }
+
+    /// A follower has synced the log up to `index`.
+    pub fn acknowledged(&self, follower: NodeId, index: u64) {
+        let mut state = self.state.lock();
+        let Some([lower, higher]) = state.followers else {
+            // A later term may use the same indexes again.
+            state.acknowledged_index = 0;
+            return;
+        };
+        if index <= state.acknowledged_index {
+            return;
+        }
+        state.acknowledged_index = index;
+
+        let now = Instant::now();
+        if state.delayed.is_some() || state.suspended_until > Some(now) {
+            return;
+        }
+        state.wins[usize::from(follower == higher)] += 1;
+
+        let [lower_wins, higher_wins] = state.wins;
+        if lower_wins + higher_wins >= RACE_LEN {
+            // The lower id is the first candidate in a failover, and needs the whole log to win.
+            let lower_is_slow = lower_wins < RACE_LEN / 4;
+            state.delayed = Some(Delayed {
+                follower: if lower_is_slow { lower } else { higher },
+                since: now,
+                has_committed: false,
+            });
+        }
+    }
+
+    /// Waits until the next append may go to a follower that was just sent the end of the log.
+    pub async fn hold(&self, follower: NodeId) {
+        let deadline = Instant::now() + DELAY;
+        loop {
+            let ended = self.ended.notified();
+            let now = Instant::now();
+            let next_check = self.state.lock().check(follower, now);
+
+            let Some(next_check) = next_check.filter(|_| now < deadline) else {
+                return;
+            };
+            let _ = timeout_at(next_check.min(deadline), ended).await;
+        }
+    }
+}
+
+impl State {
+    fn late_after(&self) -> Duration {
+        self.usual_commit * 3 / 2 + LATE_MARGIN
+    }
+
+    fn restart_race(&mut self, not_before: Instant) {
+        self.delayed = None;
+        self.wins = [0; 2];
+        self.suspended_until = self.suspended_until.max(Some(not_before));
+    }
+
+    /// Ends the delay if a commit is late. If `follower` stays delayed, returns when to check again.
+    fn check(&mut self, follower: NodeId, now: Instant) -> Option<Instant> {
+        let delayed = self.delayed.as_ref().filter(|d| d.follower == follower)?;
+        let late_at = *self.in_flight.front().unwrap_or(&now) + self.late_after();
+        if now < late_at {
+            return Some(late_at);
+        }
+
+        if delayed.has_committed {
+            self.restart_race(now);
+        } else {
+            self.restart_race(now + FAILURE_SUSPENSION);
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::types::Member;
+
+    const INTERVAL: Duration = Duration::from_millis(100);
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn under_load(batches: u32, changes: u64) -> FollowerDelay {
+        let delay = FollowerDelay::default();
+        (0..batches).for_each(|_| delay.count_batch(changes));
+        delay.review(Some([2, 3]), INTERVAL);
+        delay
+    }
+
+    /// Runs a race in which `winners` take turns to be first. Returns the delayed follower.
+    fn race(delay: &FollowerDelay, winners: &[NodeId]) -> Option<NodeId> {
+        for &winner in winners.iter().cycle().take(RACE_LEN as usize) {
+            let index = delay.state.lock().acknowledged_index + 1;
+            for follower in [winner, 2, 3] {
+                delay.acknowledged(follower, index);
+            }
+        }
+        delay.state.lock().delayed.as_ref().map(|d| d.follower)
+    }
+
+    #[test]
+    fn the_slower_follower_is_delayed_and_only_under_load() {
+        assert_eq!(race(&under_load(50, 20), &[2]), Some(3));
+        assert_eq!(race(&under_load(50, 20), &[3]), Some(2));
+        assert_eq!(race(&under_load(50, 20), &[3, 2]), Some(3));
+        assert_eq!(race(&under_load(5, 1000), &[2]), None, "rare batches");
+        assert_eq!(race(&under_load(500, 1), &[2]), None, "a lone client");
+    }
+
+    #[test]
+    fn a_stalled_follower_delays_one_commit() {
+        let delay = under_load(50, 20);
+        race(&delay, &[2]);
+        delay.entry_proposed();
+        delay.entry_finished();
+
+        let start = Instant::now() - LATE_MARGIN;
+        let late = start + LATE_MARGIN;
+        delay.state.lock().in_flight.push_back(start);
+        assert_eq!(delay.state.lock().check(3, start), Some(late));
+        assert_eq!(delay.state.lock().check(3, late), None);
+        assert_eq!(race(&delay, &[3]), Some(2));
+    }
+
+    #[tokio::test]
+    async fn a_hold_ends_after_the_delay_or_at_a_suspension() {
+        let delay = under_load(50, 20);
+        race(&delay, &[2]);
+        assert!(delay.hold(2).now_or_never().is_some());
+
+        let start = Instant::now();
+        delay.hold(3).await;
+        assert!(start.elapsed() >= DELAY);
+
+        let mut hold = std::pin::pin!(delay.hold(3));
+        let has_ended = hold.as_mut().now_or_never().is_some();
+        delay.suspend(HOUR);
+        assert!(has_ended || hold.now_or_never().is_some());
+        assert_eq!(race(&delay, &[2]), None);
+    }
+
+    #[test]
+    fn nobody_is_delayed_beside_a_witness_or_during_a_join() {
+        let followers = |configs: &[&[NodeId]], members: NodeId, witness: NodeId| {
+            let member = |id| Member {
+                data: id != witness,
+                ..Member::default()
+            };
+            let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, member(id))).collect();
+            let configs = configs.iter().map(|ids| ids.iter().copied().collect());
+            candidates(&Membership::new(configs.collect(), nodes).unwrap(), 2)
+        };
+
+        assert_eq!(followers(&[&[1, 2, 3]], 3, 0), Some([1, 3]));
+        assert_eq!(followers(&[&[1, 2, 3]], 3, 3), None);
+        assert_eq!(followers(&[&[1, 2, 3]], 4, 0), None);
+        assert_eq!(followers(&[&[1, 2]], 3, 0), None);
+        assert_eq!(followers(&[&[1, 2, 3], &[1, 2]], 3, 0), None);
+    }
+}
