@@ -21,7 +21,9 @@ use pontoon_resp::{Value, parse_value};
 use crate::hash_fields;
 use crate::invariants::{mark, marks};
 use crate::leases;
+use crate::ledger::Ledger;
 use crate::messages;
+use crate::mixed;
 use crate::model::{self, NEVER, Op, Operation, Reply};
 use crate::multi_key::{self, Together};
 use crate::net::{End, Net};
@@ -82,6 +84,7 @@ pub struct Seen {
     /// What clients of keys that belong together saw.
     pub together: Together,
     pub fields: hash_fields::Observed,
+    pub ledger: Ledger,
     /// Replies that no right server gives.
     pub wrong: Vec<String>,
 }
@@ -117,6 +120,7 @@ impl Clients {
             messages: 0,
             together: Together::default(),
             fields: hash_fields::Observed::default(),
+            ledger: Ledger::default(),
             wrong: Vec::new(),
         }));
         let client = |number| Client {
@@ -139,6 +143,8 @@ impl Clients {
             local.spawn_local(hash_fields::run(client(number)));
         }
         leases::start(&local, || client(CLIENTS));
+        let first_mixed = CLIENTS + 2 + multi_key::CLIENTS + hash_fields::CLIENTS;
+        mixed::start(&local, |number| client(first_mixed + number));
         Clients {
             runtime,
             local,
@@ -164,16 +170,17 @@ impl Clients {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
+            mixed::read_final_values(&mut client).await;
             *done.lock() = true;
         });
     }
 }
 
 pub struct Client {
-    number: usize,
-    net: Net,
+    pub number: usize,
+    pub net: Net,
     pub seen: Arc<Mutex<Seen>>,
-    trace: Trace,
+    pub trace: Trace,
     pub stream: Option<(u64, End, Vec<u8>)>,
 }
 

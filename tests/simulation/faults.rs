@@ -19,6 +19,7 @@ use pontoon_proto::admin_server::Admin as _;
 use pontoon_raft::admin::Service;
 
 pub use self::members::mend_members;
+use crate::ledger::leading_epoch;
 use crate::node::Inside;
 use crate::world::World;
 
@@ -31,9 +32,12 @@ pub const CLOCK_OFF_US: i64 = 3_600_000_000;
 /// Some of the kinds of faults.
 const KILL: u32 = 0;
 const CUT: u32 = 18;
+const TRANSFER: u32 = 73;
 const CHANGE: u32 = 79;
 const LOSE: u32 = 82;
 const DEPOSE: u32 = 85;
+/// Switchovers at the start of each seed. Among the later, overlapping faults, few succeed.
+const FIRST_TRANSFERS: usize = 4;
 /// How many of the faults that come first are repeated, each by itself, where what they are for has not come about.
 const REPEATED_MAX: u32 = 4;
 /// How long until requests arrive again, milliseconds.
@@ -79,6 +83,7 @@ impl Faults {
         };
         let member = [None, Some(CHANGE), Some(LOSE)][rng.random_range(0..3)];
         first = member.into_iter().chain(first).collect();
+        first.extend([TRANSFER; FIRST_TRANSFERS]);
         Faults {
             rng,
             first,
@@ -164,6 +169,7 @@ impl Faults {
                 // Until it has come about.
                 let last = match what {
                     DEPOSE => Duration::from_millis(3400),
+                    TRANSFER => Duration::from_millis(200),
                     CUT => Duration::from_millis(1500),
                     CHANGE | LOSE => Duration::from_millis(5000),
                     _ => BEHIND_MAX,
@@ -260,7 +266,7 @@ impl Faults {
                 world.set_clocks_right();
                 world.nodes[at].clocks.set_off(us);
             }
-            73..79 => self.transfer(world),
+            TRANSFER..CHANGE => self.transfer(world),
             CHANGE..LOSE => self.change(world),
             LOSE..DEPOSE => self.lose(world),
             DEPOSE.. => self.depose(world),
@@ -456,10 +462,15 @@ impl Faults {
             .trace
             .note(|| format!("fault: leadership goes to node {to}"));
         let done = self.done.clone();
+        let seen = world.clients.seen.clone();
         world.nodes[at].spawn(async move {
+            let epoch = leading_epoch(&inside.server.engine.lock());
             let request = Request::new(NodeRequest { id: to });
             let handed = Service(inside.group).transfer(request).await;
-            done[0].fetch_add(u64::from(handed.is_ok()), Relaxed);
+            if handed.is_ok() {
+                done[0].fetch_add(1, Relaxed);
+                seen.lock().ledger.switchovers.extend(epoch);
+            }
         });
     }
 }

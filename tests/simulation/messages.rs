@@ -10,7 +10,7 @@ use pontoon_resp::Value;
 use crate::clients::{Client, PATIENCE, request};
 use crate::invariants::{mark, marks};
 
-const CHANNEL: &[u8] = b"told";
+pub const CHANNEL: &str = "told";
 
 /// Listens until no more is asked.
 pub async fn listen(mut client: Client) {
@@ -19,7 +19,7 @@ pub async fn listen(mut client: Client) {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         }
-        let mut words = request(&[b"SUBSCRIBE", CHANNEL]);
+        let mut words = request(&[b"SUBSCRIBE", CHANNEL.as_bytes()]);
         // Where it was silent for long it begins anew, perhaps at another node.
         while let Ok(Ok(())) = tokio::time::timeout(PATIENCE, client.hear(&words)).await {
             words.clear();
@@ -49,7 +49,7 @@ impl Client {
         let text = mark(number);
         let both = [
             request(&[b"SET", b"told", text.as_bytes()]),
-            request(&[b"PUBLISH", CHANNEL, text.as_bytes()]),
+            request(&[b"PUBLISH", CHANNEL.as_bytes(), text.as_bytes()]),
         ];
         self.transaction(&both).await?;
         self.seen.lock().heard.push((number, "the answer to EXEC"));

@@ -104,6 +104,12 @@ impl End {
         }
     }
 
+    /// Whether the other end has closed the connection or is gone, even if that news is delayed.
+    pub fn is_closed(&self) -> bool {
+        let pipe = self.inward.lock();
+        pipe.ended || pipe.broken
+    }
+
     /// What was written to it and nobody read.
     pub fn unread(&self) -> Vec<u8> {
         let pipe = self.inward.lock();

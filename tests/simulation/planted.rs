@@ -27,7 +27,7 @@ const fn case(bug: &'static str, breaks: &'static [&'static str]) -> Case {
     }
 }
 
-const CASES: [Case; 15] = [
+const CASES: [Case; 18] = [
     case("reply-before-sync", &["gate"]),
     case("open-gate", &["gate"]),
     case(
@@ -50,6 +50,9 @@ const CASES: [Case; 15] = [
     case("time-by-own-clock", &["expiry", "linearizable"]),
     case("torn-transaction", &["whole"]),
     case("stale-standby", &["fresh"]),
+    case("async-leak", &["gate"]),
+    case("async-unbounded", &["lag"]),
+    case("lossy-switchover", &["switchover"]),
 ];
 
 /// Runs all, or those named; whether each was caught, and nothing without it. What it prints is a table for a document.

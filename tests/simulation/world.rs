@@ -67,21 +67,33 @@ pub struct Coverage {
     /// Hash fields that were seen with an expiry time, and that were seen to have expired.
     pub expiring: u64,
     pub expired: u64,
+    /// Asynchronous writes that were acknowledged before they were committed.
+    pub early_replies: u64,
+    /// Acknowledged asynchronous writes that were lost.
+    pub lost_writes: u64,
+    /// Idle connections that a running node closed after they had seen a lost write.
+    pub idle_closed: u64,
+    /// Asynchronous writes that WAIT, WAITAOF or CLIENT DURABILITY SYNC confirmed.
+    pub barriers: u64,
 }
 
 /// What comes about in nine of ten seeds of full length.
-pub const NEEDED: [&str; 6] = [
+pub const NEEDED: [&str; 10] = [
     "leaders",
     "truncations",
     "snapshots",
     "undos",
     "losses",
     "expired",
+    "transfers",
+    "early-replies",
+    "lost-writes",
+    "barriers",
 ];
 
 impl Coverage {
     /// The counters by name.
-    pub fn list(&self) -> [(&'static str, u64); 29] {
+    pub fn list(&self) -> [(&'static str, u64); 33] {
         [
             ("execs", self.execs),
             ("scripts", self.scripts),
@@ -112,6 +124,10 @@ impl Coverage {
             ("votes-again", self.votes_again),
             ("acknowledged", self.acknowledged),
             ("unknown", self.unknown),
+            ("early-replies", self.early_replies),
+            ("lost-writes", self.lost_writes),
+            ("idle-closed", self.idle_closed),
+            ("barriers", self.barriers),
         ]
     }
 }
@@ -230,6 +246,10 @@ impl World {
             }
             steps += 1;
             let ended = node.slice();
+            if let Some(inside) = node.inside().filter(|_| !node.witness) {
+                let ledger = &mut self.clients.seen.lock().ledger;
+                ledger.observe(node.id, &inside.server.engine.lock());
+            }
             if node
                 .rotten_at
                 .is_some_and(|at| at.elapsed() > ROT_FOUND_MAX)

@@ -1,5 +1,5 @@
-//! The commit gate: whatever a client is answered, or told by a message, was committed before: its entry was durable at a
-//! majority of the voters, by what their disks hold.
+//! The commit gate: whatever a synchronous client or a subscriber receives was committed before.
+//! That is, its entry was durable on the disks of a majority of the voters.
 //!
 //! Values are known by marks, each of which is written once. What is heard in one step left its node in an earlier one.
 
@@ -21,8 +21,12 @@ type Voters = Vec<BTreeSet<u64>>;
 /// What is committed, and what is in a log and may become so.
 #[derive(Default)]
 pub struct Gate {
-    committed: BTreeSet<u64>,
-    /// The marks of each entry, by its index and term.
+    pub committed: BTreeSet<u64>,
+    /// The marks that a client was entitled to take as committed, each with the first reason.
+    pub confirmed: BTreeMap<u64, &'static str>,
+    /// The marks of every entry that was ever in a log, by its index and term.
+    pub entries: BTreeMap<(u64, u64), Vec<u64>>,
+    /// The entries that are not committed yet.
     open: BTreeMap<(u64, u64), Vec<u64>>,
     /// What each node's log ended with when it was read.
     read: BTreeMap<u64, (u64, u64)>,
@@ -53,6 +57,7 @@ impl Gate {
         wrong: &mut Vec<String>,
     ) {
         for (mark, how) in heard {
+            self.confirmed.entry(mark).or_insert(how);
             if self.committed.contains(&mark) {
                 continue;
             }
@@ -123,7 +128,8 @@ impl Gate {
         for entry in entries.unwrap_or_default() {
             let place = (entry.id.index, entry.id.term);
             let marks = || marks(&entry.body).collect();
-            self.open.entry(place).or_insert_with(marks);
+            let marks = self.open.entry(place).or_insert_with(marks);
+            self.entries.entry(place).or_insert_with(|| marks.clone());
         }
     }
 }

@@ -3,6 +3,7 @@
 
 mod acknowledged;
 mod committed;
+mod durability;
 mod election;
 mod equal;
 mod fresh;
@@ -70,6 +71,7 @@ impl Invariants {
         let mut wrong = Vec::new();
         self.election
             .look(&nodes, &mut world.coverage, &world.trace, &mut wrong);
+        self.count_early_replies(world);
         let heard = std::mem::take(&mut world.clients.seen.lock().heard);
         self.gate.look(&nodes, &world.nodes, heard, &mut wrong);
         let due = self.compared.is_none_or(|at| at.elapsed() >= COMPARE_EVERY);
@@ -83,6 +85,14 @@ impl Invariants {
         let unexpected = std::mem::take(&mut world.clients.seen.lock().wrong);
         wrong.extend(unexpected);
         world.wrong.extend(wrong);
+    }
+
+    /// Counts the writes that were acknowledged before a majority had them on disk.
+    fn count_early_replies(&self, world: &mut World) {
+        let ledger = &mut world.clients.seen.lock().ledger;
+        let acknowledged = ledger.just_acknowledged.drain(..);
+        let early = acknowledged.filter(|mark| !self.gate.committed.contains(mark));
+        world.coverage.early_replies += early.count() as u64;
     }
 
     /// Whether all nodes have applied all there is, and hold the same; and no change of members is left half done.
@@ -127,5 +137,8 @@ impl Invariants {
         if world.wrong.is_empty() {
             linearizable::look(&histories, &mut world.wrong);
         }
+
+        let ledger = &world.clients.seen.lock().ledger;
+        durability::look(ledger, &self.gate, &mut world.coverage, &mut world.wrong);
     }
 }

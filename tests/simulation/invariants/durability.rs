@@ -1,0 +1,192 @@
+//! What asynchronous writes may lose. A write is lost if its mark is not in its key at the end.
+//!
+//! - `durable`: nothing is lost that a synchronous client, a subscriber or WAIT has confirmed.
+//! - `suffix`: an epoch loses only its last writes, in whole transactions and log entries.
+//! - `lag`: no acknowledged write is lost that ran more than `async-lag-ms` after the epoch's first
+//!   lost write.
+//! - `switchover`: a successful switchover loses no acknowledged write.
+//! - `closed`: a connection that wrote or read a lost write ends with that write's epoch.
+//! - `linearizable`: without the lost writes and the reads that saw them, the history of both kinds
+//!   of client together is linearizable. By `durable`, that leaves out no synchronous reply.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use super::gate::Gate;
+use super::{linearizable, marks};
+use crate::ledger::{Access, Ledger};
+use crate::model::{NEVER, Op, Operation, Reply};
+use crate::world::Coverage;
+
+/// Findings per check. One fault usually affects many writes.
+const FINDINGS_MAX: usize = 3;
+
+struct Losses<'a> {
+    ledger: &'a Ledger,
+    /// The marks of all writes that took no effect, acknowledged or not.
+    lost: BTreeSet<u64>,
+}
+
+pub fn look(ledger: &Ledger, gate: &Gate, coverage: &mut Coverage, wrong: &mut Vec<String>) {
+    let mut copies: BTreeMap<u64, usize> = BTreeMap::new();
+    for mark in ledger.final_values.values().flat_map(|value| marks(value)) {
+        *copies.entry(mark).or_default() += 1;
+    }
+
+    let mut lost = BTreeSet::new();
+    for (mark, write) in &ledger.writes {
+        let keys = write.keys.len();
+        match copies.get(mark) {
+            None => {
+                lost.insert(*mark);
+                coverage.lost_writes += u64::from(write.acknowledged);
+            }
+            Some(count) if *count != keys => wrong.push(format!(
+                "suffix: write {mark} to {keys} keys took effect {count} times"
+            )),
+            Some(_) => {}
+        }
+    }
+    let closed = ledger.closed.iter().filter(|mark| lost.contains(mark));
+    coverage.idle_closed = closed.count() as u64;
+    coverage.barriers = ledger.barriers;
+
+    let losses = Losses { ledger, lost };
+    for findings in [
+        losses.check_confirmed(gate),
+        losses.check_entries(gate),
+        losses.check_epochs(),
+        losses.check_connections(),
+        losses.check_histories(),
+    ] {
+        wrong.extend(findings.into_iter().take(FINDINGS_MAX));
+    }
+}
+
+impl Losses<'_> {
+    fn check_confirmed(&self, gate: &Gate) -> Vec<String> {
+        let finding = |mark| {
+            let how = gate.confirmed.get(mark)?;
+            Some(format!("durable: write {mark} is lost after {how}"))
+        };
+        self.lost.iter().filter_map(finding).collect()
+    }
+
+    fn check_entries(&self, gate: &Gate) -> Vec<String> {
+        let mut findings = Vec::new();
+        for ((index, term), marks) in &gate.entries {
+            let executed = |mark: &&u64| self.ledger.execution(**mark).is_some();
+            let writes = marks.iter().filter(executed);
+            let (lost, kept): (Vec<u64>, Vec<u64>) = writes.partition(|m| self.lost.contains(m));
+
+            if !lost.is_empty() && !kept.is_empty() {
+                findings.push(format!(
+                    "suffix: entry {index} of term {term} lost writes {lost:?} and kept {kept:?}"
+                ));
+            }
+        }
+        findings
+    }
+
+    fn check_epochs(&self) -> Vec<String> {
+        let mut first_losses: BTreeMap<u64, Instant> = BTreeMap::new();
+        for lost in self.lost.iter().filter_map(|m| self.ledger.execution(*m)) {
+            let first = first_losses.entry(lost.epoch).or_insert(lost.at);
+            *first = lost.at.min(*first);
+        }
+
+        let limit = self.ledger.lag_limit.unwrap_or_default();
+        let findings = self.ledger.writes.iter().filter_map(|(mark, write)| {
+            let execution = write.execution?;
+            let epoch = execution.epoch;
+            let first_loss = *first_losses.get(&epoch)?;
+            let delay = execution.at.saturating_duration_since(first_loss);
+            let ran = format!("ran {delay:?} after the first lost write of epoch {epoch:#x}");
+
+            if !self.lost.contains(mark) {
+                (!delay.is_zero()).then(|| format!("suffix: write {mark} {ran}, and survived"))
+            } else if !write.acknowledged {
+                None
+            } else if self.ledger.switchovers.contains(&epoch) {
+                Some(format!("switchover: epoch {epoch:#x} lost write {mark}"))
+            } else {
+                (delay > limit)
+                    .then(|| format!("lag: acknowledged write {mark} {ran}; limit: {limit:?}"))
+            }
+        });
+        findings.collect()
+    }
+
+    fn lost_mark(&self, access: &Access) -> Option<u64> {
+        access.mark.filter(|mark| self.lost.contains(mark))
+    }
+
+    fn check_connections(&self) -> Vec<String> {
+        let left_open = self.ledger.left_open.iter();
+        let mut findings: Vec<_> = left_open
+            .filter(|mark| self.lost.contains(mark))
+            .map(|mark| format!("closed: an idle connection saw lost write {mark} and stayed open"))
+            .collect();
+
+        let mut first_losses: BTreeMap<u64, u64> = BTreeMap::new();
+        let accesses = self.ledger.accesses.iter();
+        for access in accesses.filter(|access| access.operation.reply.is_some()) {
+            match first_losses.get(&access.connection) {
+                Some(mark) if self.follows_undo(access, *mark) => findings.push(format!(
+                    "closed: a connection saw lost write {mark} and continued: {}",
+                    access.operation
+                )),
+                Some(_) => {}
+                None => first_losses.extend(self.lost_mark(access).map(|m| (access.connection, m))),
+            }
+        }
+        findings
+    }
+
+    /// Whether an access that was sent after a lost write cannot have run in that write's epoch.
+    fn follows_undo(&self, access: &Access, lost: u64) -> bool {
+        let write = &self.ledger.writes[&lost];
+        let epoch = write.execution.map(|execution| execution.epoch);
+        let ended = epoch.and_then(|epoch| self.ledger.ended.get(&epoch));
+        if ended.is_some_and(|ended| access.sent_at > *ended) {
+            return true;
+        }
+
+        match &access.operation.reply {
+            Some(Reply::Read(value)) => {
+                let mut read = marks(value.as_deref().unwrap_or_default());
+                write.keys.contains(&access.key) && !read.any(|mark| mark == lost)
+            }
+            _ => self.lost_mark(access).is_none(),
+        }
+    }
+
+    fn check_histories(&self) -> Vec<String> {
+        let mut histories: BTreeMap<String, Vec<Operation>> = BTreeMap::new();
+        for (key, value) in &self.ledger.final_values {
+            let final_read = Operation {
+                client: 0,
+                op: Op::Get,
+                reply: Some(Reply::Read((!value.is_empty()).then(|| value.clone()))),
+                call: NEVER - 2,
+                end: NEVER - 1,
+            };
+            histories.insert(key.clone(), vec![final_read]);
+        }
+
+        let accesses = self.ledger.accesses.iter();
+        for access in accesses.filter(|access| self.lost_mark(access).is_none()) {
+            let mut operation = access.operation.clone();
+            if access.readonly {
+                // It may return any earlier state; `fresh.rs` limits the age.
+                operation.call = 0;
+            }
+            let history = histories.entry(access.key.clone()).or_default();
+            history.push(operation);
+        }
+
+        let mut findings = Vec::new();
+        linearizable::look(&histories, &mut findings);
+        findings
+    }
+}

@@ -1,0 +1,139 @@
+//! The record of the clients in `mixed.rs`: what they were answered, and when and in which epoch
+//! each of their writes was executed. `invariants/durability.rs` checks it.
+//!
+//! Invariant: execution is observed in the primary's memory after each of its turns, during which
+//! time stands still. The times are therefore exact, and independent of the node's own accounting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use pontoon_engine::{EngineState, Role};
+use pontoon_keyspace::Keys;
+
+use crate::invariants::marks;
+use crate::model::Operation;
+
+/// Appends one mark to each of its keys, atomically.
+pub struct Write {
+    pub keys: Vec<String>,
+    pub acknowledged: bool,
+    /// Unknown if it ran after its client had given up, or was undone within the same turn.
+    pub execution: Option<Execution>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Execution {
+    pub epoch: u64,
+    /// The write is in this batch or an earlier one.
+    pub batch: u64,
+    pub at: Instant,
+}
+
+/// One operation on one key.
+pub struct Access {
+    pub connection: u64,
+    pub key: String,
+    pub sent_at: Instant,
+    /// The mark that it wrote, or the newest that it read.
+    pub mark: Option<u64>,
+    pub operation: Operation,
+    /// A read with READONLY, which may be stale.
+    pub readonly: bool,
+}
+
+/// A node after its last turn.
+#[derive(Default, Clone, Copy)]
+pub struct NodeState {
+    pub turns: u64,
+    pub applied_epoch: u64,
+    leading_epoch: Option<u64>,
+}
+
+#[derive(Default)]
+pub struct Ledger {
+    /// The service's `async-lag-ms`, once it has been set.
+    pub lag_limit: Option<Duration>,
+    /// Clients that have not stopped yet.
+    pub running: usize,
+
+    /// By mark.
+    pub writes: BTreeMap<u64, Write>,
+    /// Writes that a client waits for and that were not seen to execute yet.
+    pub pending: BTreeSet<u64>,
+    /// Writes that were acknowledged to asynchronous connections since the last step.
+    pub just_acknowledged: Vec<u64>,
+    /// In the order of their completion.
+    pub accesses: Vec<Access>,
+    /// Replies of WAIT, WAITAOF and CLIENT DURABILITY SYNC that followed a write.
+    pub barriers: u64,
+    /// The last marks of idle connections that a running node closed.
+    pub closed: Vec<u64>,
+    /// The last marks of idle connections that stayed open long into a later epoch.
+    pub left_open: Vec<u64>,
+    /// The value of every key after all clients have stopped.
+    pub final_values: BTreeMap<String, Vec<u8>>,
+
+    pub nodes: BTreeMap<u64, NodeState>,
+    /// The newest epoch that has had a primary, and that node.
+    pub primary: Option<(u64, u64)>,
+    /// By epoch, a time at which it had ended at its primary.
+    pub ended: BTreeMap<u64, Instant>,
+    /// Epochs that ended with a successful switchover.
+    pub switchovers: BTreeSet<u64>,
+    /// By epoch, the last batch that any node has applied.
+    applied: BTreeMap<u64, u64>,
+}
+
+pub fn leading_epoch(engine: &EngineState) -> Option<u64> {
+    match engine.role {
+        Role::Leading { epoch } => Some(epoch),
+        _ => None,
+    }
+}
+
+impl Ledger {
+    /// Records what a node did in the turn that has just ended.
+    pub fn observe(&mut self, node: u64, engine: &EngineState) {
+        let sequence = engine.sequence;
+        let applied = self.applied.entry(sequence.epoch).or_default();
+        *applied = sequence.number.max(*applied);
+
+        let leading = leading_epoch(engine);
+        let state = self.nodes.entry(node).or_default();
+        if let Some(epoch) = state.leading_epoch.filter(|old| Some(*old) != leading) {
+            self.ended.insert(epoch, Instant::now());
+        }
+        *state = NodeState {
+            turns: state.turns + 1,
+            applied_epoch: sequence.epoch,
+            leading_epoch: leading,
+        };
+
+        let Some(epoch) = leading else {
+            return;
+        };
+        self.primary = self.primary.max(Some((epoch, node)));
+
+        let execution = Execution {
+            epoch,
+            batch: engine.unsettled().unwrap_or(sequence.number),
+            at: Instant::now(),
+        };
+        self.pending.retain(|mark| {
+            let write = self.writes.get_mut(mark).expect("a recorded write");
+            let key = engine.ks.key(0, write.keys[0].as_bytes());
+            let value = key.and_then(|key| key.string());
+            let executed = value.is_some_and(|value| marks(&value).any(|found| found == *mark));
+            write.execution = executed.then_some(execution);
+            !executed
+        });
+    }
+
+    pub fn execution(&self, mark: u64) -> Option<Execution> {
+        self.writes.get(&mark)?.execution
+    }
+
+    pub fn is_applied(&self, execution: Execution) -> bool {
+        self.applied.get(&execution.epoch) >= Some(&execution.batch)
+    }
+}

@@ -1,0 +1,386 @@
+//! Synchronous and asynchronous clients on the same keys, at the primary and through standbys.
+//!
+//! Invariant: every write appends a unique mark and is sent once. A key's final value therefore
+//! shows which writes survived and in which order. The keys of `clients.rs` cannot show that,
+//! because an overwritten value looks like a lost one.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+use tokio::task::LocalSet;
+use tokio::time::{sleep, timeout};
+
+use pontoon_resp::Value;
+
+use crate::clients::{Client, PATIENCE, request};
+use crate::invariants::{mark, marks};
+use crate::ledger::{Access, Write};
+use crate::messages::CHANNEL;
+use crate::model::{NEVER, Op, Operation, Reply};
+
+/// Each seed uses one. All are shorter than the lease, which would otherwise hide an ignored limit.
+const LAG_LIMITS_MS: [u64; 3] = [20, 50, 100];
+/// Writes after which the clients move to new keys, so that histories stay short.
+const WRITES_PER_KEY_PAIR: usize = 60;
+/// Longer than a failover, so that a connection can outlive its primary.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1200);
+/// Turns in a later epoch within which a node must close a connection that saw a lost write. They
+/// take about 1.5 s, which is more than the network's longest delay.
+const CLOSE_TURNS_MAX: u64 = 750;
+
+/// Commands whose reply means that the connection's earlier writes are committed. The first
+/// blocks, which stops the leader from delaying a follower, so half of the seeds leave it out.
+const BARRIERS: [&str; 5] = [
+    "WAIT 2 1",
+    "WAIT 1 0",
+    "WAIT 0 0",
+    "WAITAOF 1 0 0",
+    "CLIENT DURABILITY SYNC",
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Sync,
+    /// Reads with READONLY.
+    Readonly,
+    Async,
+    /// Follows the primary, because only direct connections get replies from one that is cut off.
+    AsyncAtPrimary,
+    /// These two stay idle after each request, as a client with a local cache does.
+    IdleWriter,
+    IdleReader,
+}
+
+const CLIENTS: [Kind; 7] = [
+    Kind::Sync,
+    Kind::Sync,
+    Kind::Readonly,
+    Kind::Async,
+    Kind::AsyncAtPrimary,
+    Kind::IdleWriter,
+    Kind::IdleReader,
+];
+
+struct MixedClient {
+    client: Client,
+    kind: Kind,
+    barriers: &'static [&'static str],
+    /// Identifies the current connection.
+    connection: u64,
+}
+
+pub fn start(tasks: &LocalSet, client: impl Fn(usize) -> Client) {
+    let admin = client(CLIENTS.len());
+    let first_barrier: usize = admin.seen.lock().rng.random_range(0..2);
+    tasks.spawn_local(set_lag_limit(admin));
+
+    for (number, kind) in CLIENTS.into_iter().enumerate() {
+        let mixed = MixedClient {
+            client: client(number),
+            kind,
+            barriers: &BARRIERS[first_barrier..],
+            connection: 0,
+        };
+        tasks.spawn_local(mixed.run());
+    }
+}
+
+fn command(line: &str) -> Vec<u8> {
+    let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+    request(&words)
+}
+
+/// Sends a command on a new connection. Returns nothing if it has to be tried again.
+async fn attempt(client: &mut Client, line: &str) -> Option<Value> {
+    sleep(Duration::from_millis(50)).await;
+    client.connect().await.ok()?;
+
+    let reply = timeout(PATIENCE, client.told(&command(line))).await;
+    reply.ok()?.ok()
+}
+
+async fn set_lag_limit(mut client: Client) {
+    let choice = client.seen.lock().rng.random_range(0..LAG_LIMITS_MS.len());
+    let limit_ms = LAG_LIMITS_MS[choice];
+
+    let line = format!("CONFIG SET async-lag-ms {limit_ms}");
+    while !client.seen.lock().stop {
+        if attempt(&mut client, &line).await.is_some() {
+            client.seen.lock().ledger.lag_limit = Some(Duration::from_millis(limit_ms));
+            return;
+        }
+    }
+}
+
+/// Waits until the clients have stopped, and reads all their keys at once.
+pub async fn read_final_values(client: &mut Client) {
+    while client.seen.lock().ledger.running > 0 {
+        sleep(Duration::from_millis(10)).await;
+    }
+
+    let keys: BTreeSet<String> = {
+        let accesses = &client.seen.lock().ledger.accesses;
+        accesses.iter().map(|access| access.key.clone()).collect()
+    };
+    let keys = Vec::from_iter(keys);
+    if keys.is_empty() {
+        return;
+    }
+
+    let line = format!("MGET {}", keys.join(" "));
+    let values = loop {
+        if let Some(Value::Array(values)) = attempt(client, &line).await {
+            break values;
+        }
+    };
+
+    let values = values.into_iter().map(|value| match value {
+        Value::Bulk(bytes) => bytes,
+        _ => Vec::new(),
+    });
+    client.seen.lock().ledger.final_values = keys.into_iter().zip(values).collect();
+}
+
+impl MixedClient {
+    async fn run(mut self) {
+        self.client.seen.lock().ledger.running += 1;
+
+        while !self.client.seen.lock().stop {
+            let longest_pause_us = match self.kind {
+                Kind::AsyncAtPrimary => 10_000,
+                Kind::Readonly => 80_000,
+                _ => 30_000,
+            };
+            sleep(Duration::from_micros(self.random(longest_pause_us) as u64)).await;
+
+            let configured = self.client.seen.lock().ledger.lag_limit.is_some();
+            if configured && self.step().await.is_err() {
+                self.client.stream = None;
+            }
+        }
+
+        self.client.seen.lock().ledger.running -= 1;
+    }
+
+    fn random(&self, bound: usize) -> usize {
+        self.client.seen.lock().rng.random_range(0..bound)
+    }
+
+    fn is_async(&self) -> bool {
+        !matches!(self.kind, Kind::Sync | Kind::Readonly)
+    }
+
+    fn node(&self) -> Option<u64> {
+        self.client.stream.as_ref().map(|stream| stream.0)
+    }
+
+    async fn call(&mut self, line: &str) -> io::Result<Value> {
+        timeout(REQUEST_TIMEOUT, self.client.told(&command(line))).await?
+    }
+
+    async fn ensure_connected(&mut self) -> io::Result<()> {
+        let primary = self.client.seen.lock().ledger.primary.map(|(_, node)| node);
+        let wanted = primary.filter(|_| self.kind == Kind::AsyncAtPrimary);
+        match wanted {
+            Some(node) if self.node() != wanted => self.client.connect_to(node).await?,
+            _ if self.node().is_none() => self.client.connect().await?,
+            _ => return Ok(()),
+        }
+        self.connection = self.client.seen.lock().number();
+
+        if self.is_async() {
+            self.call("CLIENT DURABILITY ASYNC").await?;
+        } else if self.kind == Kind::Readonly {
+            self.call("READONLY").await?;
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self) -> io::Result<()> {
+        self.ensure_connected().await?;
+
+        let pair = self.client.seen.lock().ledger.writes.len() / WRITES_PER_KEY_PAIR;
+        let mut keys = ["a", "b"].map(|side| format!("mixed-{pair}{side}"));
+        keys.rotate_left(self.random(2));
+
+        match (self.kind, self.random(30)) {
+            (Kind::IdleWriter, _) => {
+                let written = self.append(&keys[..1]).await?;
+                self.stay_idle(written).await
+            }
+            (Kind::IdleReader, _) => match self.read(&keys[0]).await? {
+                Some(newest) => self.stay_idle(newest).await,
+                None => Ok(()),
+            },
+            (Kind::Readonly, _) | (Kind::Sync, 0..18) | (_, 0..6) => {
+                self.read(&keys[0]).await.map(drop)
+            }
+            (_, 6) => {
+                let written = self.append(&keys[..1]).await?;
+                self.barrier(written).await
+            }
+            (_, 7) => {
+                let written = self.append(&keys[..1]).await?;
+                self.call(&publish(written)).await.map(drop)
+            }
+            (_, 8..27) => self.append(&keys[..1]).await.map(drop),
+            _ => self.append(&keys).await.map(drop),
+        }
+    }
+
+    /// Appends a new mark to the keys, and returns it. Several keys make a transaction.
+    async fn append(&mut self, keys: &[String]) -> io::Result<u64> {
+        let number = {
+            let seen = &mut *self.client.seen.lock();
+            let number = seen.number();
+            let write = Write {
+                keys: keys.to_vec(),
+                acknowledged: false,
+                execution: None,
+            };
+            seen.ledger.writes.insert(number, write);
+            seen.ledger.pending.insert(number);
+            number
+        };
+
+        let sent_at = Instant::now();
+        let lengths = self.send_appends(keys, number).await;
+        for (index, key) in keys.iter().enumerate() {
+            let op = Op::Append(mark(number).into_bytes());
+            let reply = lengths.as_ref().ok().map(|all| Reply::Number(all[index]));
+            self.record(key, sent_at, Some(number), op, reply);
+        }
+
+        let seen = &mut *self.client.seen.lock();
+        seen.ledger.pending.remove(&number);
+        lengths?;
+
+        let write = seen.ledger.writes.entry(number);
+        write.and_modify(|write| write.acknowledged = true);
+        if self.is_async() {
+            seen.ledger.just_acknowledged.push(number);
+        } else {
+            seen.heard.push((number, "a synchronous write"));
+        }
+        Ok(number)
+    }
+
+    /// Returns the new length of each key.
+    async fn send_appends(&mut self, keys: &[String], number: u64) -> io::Result<Vec<i64>> {
+        let append = |key: &String| format!("APPEND {key} {}", mark(number));
+        let replies = if let [key] = keys {
+            vec![self.call(&append(key)).await?]
+        } else {
+            self.call("MULTI").await?;
+            for line in keys.iter().map(append).chain([publish(number)]) {
+                self.call(&line).await?;
+            }
+            match self.call("EXEC").await? {
+                Value::Array(replies) if replies.len() == keys.len() + 1 => replies,
+                other => return Err(self.unexpected("EXEC", &other)),
+            }
+        };
+
+        let length = |reply: &Value| match reply {
+            Value::Int(length) => Ok(*length),
+            other => Err(self.unexpected("APPEND", other)),
+        };
+        replies[..keys.len()].iter().map(length).collect()
+    }
+
+    /// Returns the newest mark in the key.
+    async fn read(&mut self, key: &str) -> io::Result<Option<u64>> {
+        let sent_at = Instant::now();
+        let value = match self.call(&format!("GET {key}")).await? {
+            Value::Bulk(bytes) => Some(bytes),
+            Value::Null => None,
+            other => return Err(self.unexpected("GET", &other)),
+        };
+
+        let newest = value.as_deref().and_then(|value| marks(value).last());
+        self.record(key, sent_at, newest, Op::Get, Some(Reply::Read(value)));
+        if !self.is_async() {
+            let heard = newest.map(|number| (number, "a synchronous read"));
+            self.client.seen.lock().heard.extend(heard);
+        }
+        Ok(newest)
+    }
+
+    async fn barrier(&mut self, written: u64) -> io::Result<()> {
+        let line = self.barriers[self.random(self.barriers.len())];
+        self.call(line).await?;
+
+        self.client.seen.lock().heard.push((written, line));
+        self.client.seen.lock().ledger.barriers += 1;
+        self.call("CLIENT DURABILITY ASYNC").await.map(drop)
+    }
+
+    /// Sends nothing until the write with this mark is committed or the connection is closed.
+    async fn stay_idle(&self, number: u64) -> io::Result<()> {
+        let execution = self.client.seen.lock().ledger.execution(number);
+        let Some((execution, (node, stream, _))) = execution.zip(self.client.stream.as_ref())
+        else {
+            return Ok(());
+        };
+
+        let mut deadline = None;
+        loop {
+            sleep(Duration::from_millis(4)).await;
+            let seen = &mut *self.client.seen.lock();
+            if seen.stop || seen.ledger.is_applied(execution) {
+                return Ok(());
+            }
+
+            if stream.is_closed() {
+                let node_runs = self.client.net.door(*node).is_some();
+                seen.ledger.closed.extend(node_runs.then_some(number));
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+
+            let state = seen.ledger.nodes.get(node).copied().unwrap_or_default();
+            if state.applied_epoch > execution.epoch
+                && state.turns > *deadline.get_or_insert(state.turns + CLOSE_TURNS_MAX)
+            {
+                seen.ledger.left_open.push(number);
+                return Ok(());
+            }
+        }
+    }
+
+    fn record(&self, key: &str, sent_at: Instant, mark: Option<u64>, op: Op, reply: Option<Reply>) {
+        let seen = &mut *self.client.seen.lock();
+        let operation = Operation {
+            client: self.client.number,
+            op,
+            call: seen.now() - sent_at.elapsed().as_nanos() as u64,
+            end: if reply.is_some() { seen.now() } else { NEVER },
+            reply,
+        };
+
+        let node = self.node().unwrap_or_default();
+        let trace = &self.client.trace;
+        trace.note(|| format!("at {node}, {key}: {operation}"));
+
+        seen.ledger.accesses.push(Access {
+            connection: self.connection,
+            key: key.to_owned(),
+            sent_at,
+            mark,
+            operation,
+            readonly: self.kind == Kind::Readonly,
+        });
+    }
+
+    fn unexpected(&self, name: &str, reply: &Value) -> io::Error {
+        let finding = format!("{name} returned {reply:?}");
+        self.client.seen.lock().wrong.push(finding);
+        io::ErrorKind::InvalidData.into()
+    }
+}
+
+/// The subscriber in `messages.rs` must not receive a mark before its write is committed.
+fn publish(number: u64) -> String {
+    format!("PUBLISH {CHANNEL} {}", mark(number))
+}
