@@ -1,5 +1,6 @@
 //! Eviction and active expiry. Both run on the primary and use ordinary mutations.
 
+use pontoon_keyspace::evict;
 use pontoon_keyspace::mutation::Mutation;
 
 use super::state::{EngineState, Role};
@@ -8,6 +9,21 @@ use crate::limits::{EVICT_PER_COMMAND_MAX, EXPIRE_PER_TICK_MAX};
 
 /// The most bytes that one command evicts to make up for what was written since the last eviction.
 const CATCH_UP_MAX: u64 = 2 << 20;
+
+/// Adapts the hit-ratio estimator and the other eviction state to the settings and the role.
+pub fn maintain(state: &mut EngineState) {
+    let primary = state.leading_role();
+    let now_ms = state.now_ms();
+    let settings = &state.settings;
+
+    evict::set_time(&mut state.ks, now_ms);
+    evict::maintain(
+        &mut state.ks,
+        &settings.eviction,
+        settings.maxmemory,
+        primary,
+    );
+}
 
 impl EngineState {
     /// Evicts until the data fits maxmemory or the policy has nothing left. Says whether it fits. Where the service follows
@@ -121,7 +137,9 @@ impl EngineState {
 
     /// Deletes keys whose time has come, a bounded number. Says whether more may be due.
     pub fn expire_due(&mut self) -> bool {
-        let Some(now) = self.expiry_time() else {
+        let now = self.expiry_time();
+        maintain(self);
+        let Some(now) = now else {
             return false;
         };
         // Millions may expire at once. As clients do, they wait until the log has taken what there is.

@@ -103,6 +103,7 @@ impl EngineState {
     pub fn reset_stats(&mut self) {
         self.stats = Stats::default();
         self.record.expired_fields = 0;
+        pontoon_keyspace::evict::reset_estimate(&mut self.ks);
     }
 
     /// Starts a session's watch of a key. `dirty` is raised when the key changes.

@@ -44,6 +44,17 @@ fn diverged(what: &'static str, m: &Mutation<'_>) -> Diverged {
 impl Keyspace {
     /// Applies one mutation. An error means that this node's data has diverged; nothing was changed.
     pub fn apply(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), Diverged> {
+        if self.usage.observes_changes() {
+            return self.apply_observed(m, fx);
+        }
+        self.apply_unobserved(m, fx)
+    }
+
+    pub(crate) fn apply_unobserved(
+        &mut self,
+        m: &Mutation<'_>,
+        fx: &mut Effects,
+    ) -> Result<(), Diverged> {
         self.dispatch(m, fx)?;
         self.delete_stale_deltas(m, fx);
         Ok(())

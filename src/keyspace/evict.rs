@@ -1,21 +1,32 @@
-//! Chooses the key to evict: by sampled LRU or LFU as in Redis, by TTL, or at random.
+//! Chooses the key to evict: by sampled LRU or LFU as in Redis, by S3-FIFO, by TTL, or at random.
 //!
-//! Access clocks are local to each node. A standby does not evict and does not learn of reads at
-//! the primary. Like a Redis replica it does record writes, so it has some access data if it is
-//! promoted.
+//! Access words are local to each node. A standby does not evict, but it records writes and learns
+//! of reads through `hints`. `estimator` predicts the hit ratio with another amount of memory.
 //!
 //! LRU stores seconds in 24 bits. LFU stores minutes in 16 bits and a logarithmic counter in 8, as
 //! Redis's documentation of eviction describes: the counter grows with probability 1/(c·factor+1)
 //! and loses one every `decay` minutes.
+
+mod estimator;
+pub mod hints;
+mod miniature;
+mod s3fifo;
+mod usage;
+#[cfg(test)]
+mod workload_tests;
 
 use rand::Rng;
 
 use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
 use crate::types::Small;
 
+use self::s3fifo::S3Fifo;
 use super::{Db, Entry, Keyspace, Layout};
 
-/// maxmemory-policy.
+pub use estimator::Estimate;
+pub use usage::*;
+
+/// The values of maxmemory-policy that Redis has. [`select`] also accepts S3-FIFO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Policy {
     #[default]
@@ -121,13 +132,24 @@ pub fn idle_seconds(access: u32, now_ms: u64) -> u64 {
     u64::from(((now_ms / 1000) as u32).wrapping_sub(access) & 0x00ff_ffff)
 }
 
-/// How little a key is used under LRU or LFU. The key with the highest value is evicted first.
-#[inline]
-pub(crate) fn idleness(access: u32, now_ms: u64, s: &Settings) -> u64 {
-    if s.policy.is_lfu() {
-        255 - u64::from(lfu_counter(access, now_ms, s))
-    } else {
-        idle_seconds(access, now_ms)
+/// The order of keys under the current policy.
+pub(crate) struct Ranking<'a> {
+    pub settings: &'a Settings,
+    s3fifo: Option<&'a S3Fifo>,
+    now_ms: u64,
+}
+
+impl Ranking<'_> {
+    /// How little a key is used. The key with the highest value is evicted first.
+    #[inline]
+    pub fn idleness(&self, access: u32) -> u32 {
+        if let Some(s3fifo) = self.s3fifo {
+            s3fifo.idleness(access)
+        } else if self.settings.policy.is_lfu() {
+            255 - lfu_counter(access, self.now_ms, self.settings)
+        } else {
+            idle_seconds(access, self.now_ms) as u32
+        }
     }
 }
 
@@ -169,10 +191,23 @@ impl Keyspace {
         now_ms: u64,
         rng: &mut impl Rng,
     ) -> Option<(u32, Vec<u8>)> {
-        if self.layout == Layout::Compact {
-            return self.compact.victim(s, now_ms, &self.seed, rng);
-        }
+        let victim = match self.layout {
+            Layout::Classic => self.classic_victim(s, now_ms, rng)?,
+            Layout::Compact => {
+                let ranking = self.usage.ranking(s, now_ms);
+                self.compact.victim(&ranking, &self.seed, rng)?
+            }
+        };
+        self.observe_victim(s.policy);
+        Some(victim)
+    }
 
+    fn classic_victim(
+        &mut self,
+        s: &Settings,
+        now_ms: u64,
+        rng: &mut impl Rng,
+    ) -> Option<(u32, Vec<u8>)> {
         let victim = match s.policy {
             Policy::NoEviction => None,
             Policy::VolatileTtl => {
@@ -211,10 +246,10 @@ impl Keyspace {
         // Each as it is now: since it was remembered it may have been used, or be gone.
         let idle = |(db, key): &(u32, Small)| {
             let entry = self.entry(*db, key.as_bytes())?;
-            let idle = idleness(entry.access, now_ms, s);
+            let idle = self.usage.ranking(s, now_ms).idleness(entry.access);
             (!volatile || entry.expire_at != 0).then_some(idle)
         };
-        let mut keys: Vec<(u64, (u32, Small))> = keys
+        let mut keys: Vec<(u32, (u32, Small))> = keys
             .into_iter()
             .filter_map(|key| Some((idle(&key)?, key)))
             .collect();

@@ -163,6 +163,7 @@ pub struct Keyspace {
     next_gen: u64,
     /// What the next eviction looks at again; see `evict`.
     nearly_evicted: evict::Keys,
+    usage: evict::Usage,
     /// The hashes with expiring fields, by the slot of their database.
     hashes_by_slot: Vec<field_expiry::Hashes>,
     /// The keys that have delta rows, by the slot of their database.
@@ -194,6 +195,7 @@ impl Keyspace {
             configured: databases,
             next_gen: 1,
             nearly_evicted: evict::Keys::new(),
+            usage: evict::Usage::default(),
             hashes_by_slot: Vec::new(),
             deltas_by_slot: Vec::new(),
             layout,

@@ -4,9 +4,9 @@
 //! Invariants:
 //!
 //! - Nothing after the handshake is read from a caller without a certificate of this cluster.
-//! - Only nodes may call the `Peer` service. Only operators may call the `Admin` service, except
-//!   that gateways may read the node's status. The certificate is checked before a request's body
-//!   is read.
+//! - Only nodes may call the `Peer` and `AccessHints` services. Only operators may call the `Admin`
+//!   service, except that gateways may read the node's status. The certificate is checked before a
+//!   request's body is read.
 //! - The numbers of handshakes, connections and forwarded sessions are limited.
 
 use std::convert::Infallible;
@@ -27,9 +27,11 @@ use tonic::transport::server::Connected;
 use pontoon_net::tls::Identity;
 use pontoon_net::transport::Relayed;
 use pontoon_net::transport::{Handshake, Listen, Protocol, Stream};
+use pontoon_proto::access_hints_server::AccessHintsServer;
 use pontoon_proto::admin_server::{Admin, AdminServer};
 use pontoon_proto::peer_server::{Peer, PeerServer};
 
+use crate::access_hints::HintService;
 use crate::limits;
 
 /// A handshake takes this long at most.
@@ -79,11 +81,24 @@ pub async fn serve<P: Peer, A: Admin>(
     relays: mpsc::Sender<Relayed>,
     stop: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
+    serve_with_hints(door, peer, admin, None, relays, stop).await
+}
+
+/// Like [`serve`], and also answers the standbys' requests for access hints.
+pub async fn serve_with_hints<P: Peer, A: Admin>(
+    door: Box<dyn Listen>,
+    peer: P,
+    admin: A,
+    hints: Option<HintService>,
+    relays: mpsc::Sender<Relayed>,
+    stop: watch::Receiver<bool>,
+) -> Result<(), tonic::transport::Error> {
     let gate = Gate {
         peer: PeerServer::new(peer)
             .max_decoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_LEN_MAX),
         admin: AdminServer::new(admin),
+        hints: hints.map(AccessHintsServer::new),
     };
     let (accepted, incoming) = mpsc::channel(1);
     let acceptor = Acceptor {
@@ -275,6 +290,7 @@ impl AsyncWrite for Connection {
 struct Gate<P, A> {
     peer: PeerServer<P>,
     admin: AdminServer<A>,
+    hints: Option<AccessHintsServer<HintService>>,
 }
 
 impl<P, A> Clone for Gate<P, A> {
@@ -282,6 +298,7 @@ impl<P, A> Clone for Gate<P, A> {
         Self {
             peer: self.peer.clone(),
             admin: self.admin.clone(),
+            hints: self.hints.clone(),
         }
     }
 }
@@ -307,6 +324,10 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Gate<P, A> {
         let refused = |status: Status| -> Answer { Box::pin(async { Ok(status.into_http()) }) };
         match (service, method, identity) {
             ("pontoon.v1.Peer", _, Some(Identity::Node(_))) => self.peer.call(request),
+            ("pontoon.v1.AccessHints", _, Some(Identity::Node(_))) => match &mut self.hints {
+                Some(hints) => hints.call(request),
+                None => refused(Status::unimplemented("this node sends no access hints")),
+            },
             ("pontoon.v1.Admin", _, Some(Identity::Admin))
             | ("pontoon.v1.Admin", "Status" | "Watch", Some(Identity::Gateway)) => {
                 self.admin.call(request)

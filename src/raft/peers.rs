@@ -27,7 +27,7 @@ use crate::limits;
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lane {
-    /// Entries, votes, transfers.
+    /// Entries, votes, transfers and access hints.
     Log,
     /// Heartbeats and read indexes.
     Heartbeat,
@@ -75,7 +75,7 @@ impl Peers {
             .max_encoding_message_size(limits::PEER_MESSAGE_LEN_MAX)
     }
 
-    fn channel(&self, target: NodeId, addr: &str, lane: Lane) -> Channel {
+    pub(super) fn channel(&self, target: NodeId, addr: &str, lane: Lane) -> Channel {
         let mut channels = self.channels.lock();
         if let Some((known, channel)) = channels.get(&(target, lane))
             && known == addr

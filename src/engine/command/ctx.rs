@@ -132,6 +132,7 @@ impl Ctx<'_> {
         }
         self.afford(&m)?;
         self.turn.effects.access = evict::fresh(self.now, &self.settings.eviction);
+        evict::set_time(self.ks, self.now);
         self.before(&m);
         let created = self.creates(&m);
         self.ks
@@ -368,6 +369,7 @@ impl Ctx<'_> {
     #[inline]
     fn look_and_count(&mut self, key: &[u8]) -> Option<Position> {
         let place = self.look(key);
+        evict::record_read(self.ks, self.db, key, place.is_some(), self.now);
         if place.is_some() {
             self.stats.hits += 1;
         } else {
@@ -434,7 +436,9 @@ impl Ctx<'_> {
         }
 
         if !self.no_touch && !self.standby {
-            evict::touch(&mut access, self.now, &self.settings.eviction, self.rng);
+            let id = (self.db, hash);
+            let eviction = &self.settings.eviction;
+            access = evict::record_use(self.ks, id, access, self.now, eviction, self.rng);
             self.ks.set_access(self.db, place, access);
         }
         Some(place)

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use super::Compact;
 use super::slab::Slab;
 use super::table::{CompactTable, Handle};
-use crate::evict::{self, Policy, Settings};
+use crate::evict::{Policy, Ranking};
 use crate::limits::{EVICT_REMEMBERED_MAX, EVICT_SAMPLES_MAX};
 use crate::types::Seed;
 use crate::types::hash_table::below;
@@ -54,13 +54,13 @@ impl Candidate {
 
 impl Compact {
     /// The database and name of the next key to evict; `None` if the policy allows none.
-    pub fn victim(
+    pub(crate) fn victim(
         &mut self,
-        settings: &Settings,
-        now_ms: u64,
+        ranking: &Ranking<'_>,
         seed: &Seed,
         rng: &mut impl Rng,
     ) -> Option<(u32, Vec<u8>)> {
+        let settings = ranking.settings;
         let (db, handle) = match settings.policy {
             Policy::NoEviction => None,
             Policy::VolatileTtl => self.soonest_to_expire(),
@@ -71,7 +71,7 @@ impl Compact {
                 });
                 chosen
             }
-            _ => self.idlest(settings, now_ms, seed, rng),
+            _ => self.idlest(ranking, seed, rng),
         }?;
         Some((db, self.tables[db as usize].at(handle).name().to_vec()))
     }
@@ -87,15 +87,15 @@ impl Compact {
 
     fn idlest(
         &mut self,
-        settings: &Settings,
-        now_ms: u64,
+        ranking: &Ranking<'_>,
         seed: &Seed,
         rng: &mut impl Rng,
     ) -> Option<(u32, Handle)> {
+        let settings = ranking.settings;
         let pool = &mut self.pool;
         loop {
             if pool.evictions_left == 0 || pool.policy != settings.policy {
-                pool.refill(&self.tables, settings, now_ms, rng);
+                pool.refill(&self.tables, ranking, rng);
                 pool.prefetch_victims(&self.tables, seed);
             }
             let candidate = pool.candidates.pop()?;
@@ -111,13 +111,8 @@ impl Compact {
 
 impl Pool {
     /// Adds a round of samples to the best of the remaining candidates, and ranks them all.
-    fn refill(
-        &mut self,
-        tables: &[CompactTable],
-        settings: &Settings,
-        now_ms: u64,
-        rng: &mut impl Rng,
-    ) {
+    fn refill(&mut self, tables: &[CompactTable], ranking: &Ranking<'_>, rng: &mut impl Rng) {
+        let settings = ranking.settings;
         let policy = settings.policy;
         let candidates = &mut self.candidates;
         let keys = eligible_keys(tables, policy);
@@ -152,7 +147,7 @@ impl Pool {
             let index = candidate.handle.index();
             candidate.access = slab.access(index);
 
-            let idleness = evict::idleness(candidate.access, now_ms, settings) as u32;
+            let idleness = ranking.idleness(candidate.access);
             let tiebreaker = (index as u32 ^ candidate.db).wrapping_mul(salt);
             candidate.rank = u64::from(idleness) << 32 | u64::from(tiebreaker);
             true
@@ -179,7 +174,7 @@ impl Pool {
             let name = |c: &Candidate| table.slabs[c.handle.slab()].name(c.handle.index());
             let hashes: SmallVec<[u64; ROUND_EVICTIONS_MAX]> =
                 victims.iter().map(|c| seed.hash(name(c))).collect();
-            table.prefetch(&hashes);
+            table.prefetch(&hashes, |_| {});
         }
     }
 }

@@ -1,8 +1,8 @@
 //! A small key and its value as one run of bytes.
 //!
 //! A record is the access word (4 bytes), the kind (1), the lengths of the key and the payload
-//! (LEB128), the key and the payload. The access word has 8 unused bits for further eviction
-//! state, and the kind has room for 250 more types. The slab stores the expiry time.
+//! (LEB128), the key and the payload. The kind has room for 250 more types. The slab stores the
+//! expiry time.
 //!
 //! A string's payload is its bytes. A collection's is its generation, the sum of its elements'
 //! digests unless that is quick to recompute, and the image that its type writes.

@@ -105,6 +105,12 @@ impl CompactTable {
         self.index.find(hash, is_key).copied()
     }
 
+    /// Finds a key whose name is not known.
+    pub fn find_hash(&self, seed: &Seed, hash: u64) -> Option<Handle> {
+        let has_hash = |handle: &Handle| seed.hash(name(&self.slabs, *handle)) == hash;
+        self.index.find(hash, has_hash).copied()
+    }
+
     /// A key's hash, and its slot if it exists.
     #[inline]
     pub fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {

@@ -18,6 +18,10 @@ pub const UNOWNED_PENDING: u32 = 2;
 pub const PARTIAL_WRITES: u32 = 3;
 /// The version from which every member has the compact layout, and counts memory accordingly.
 pub const COMPACT_LAYOUT: u32 = 3;
+/// The version that introduced the S3-FIFO policies, which an older node would take for noeviction.
+pub const S3FIFO: u32 = 3;
+/// The version from which every member closes the forwarded sessions that saw lost writes.
+pub const ASYNC_WRITES: u32 = 3;
 /// The name of the entry that says which version is in force, in a table of its own beside the databases.
 pub const NAME: &[u8] = b"in force";
 /// A staged next version, for tests: COPY is new in it.

@@ -99,7 +99,7 @@ pub fn used(
 ) {
     let (now, settings) = (ctx.now, &ctx.settings.eviction);
     let access = if settings.policy.is_lfu() {
-        freq.map(|freq| evict::fresh(now, settings) & !0xff | u32::from(freq))
+        freq.map(|freq| evict::with_frequency(ctx.ks, freq, now, settings))
     } else {
         idle_seconds.map(|idle| evict::lru_clock(now.saturating_sub(idle.saturating_mul(1000))))
     };

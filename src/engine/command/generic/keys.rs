@@ -1,5 +1,6 @@
 //! DEL, UNLINK, EXISTS, TOUCH, TYPE.
 
+use pontoon_keyspace::evict;
 use pontoon_resp::ReplyBuffer;
 
 use crate::command::settings::notify;
@@ -18,6 +19,8 @@ pub(super) fn del(
             ctx.delete(key)?;
             ctx.notify(notify::GENERIC, "del", key);
             gone += 1;
+        } else {
+            evict::record_absent_delete(ctx.ks, ctx.db, key);
         }
     }
     out.int(gone);

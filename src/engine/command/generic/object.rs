@@ -46,7 +46,7 @@ pub(super) fn freq(
     match entry(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
         Some(_) if !settings.policy.is_lfu() => return Err(NO_LFU),
-        Some(access) => out.int(evict::lfu_counter(access, now, &settings).into()),
+        Some(access) => out.int(evict::frequency(ctx.ks, access, now, &settings).into()),
     }
     Ok(())
 }
@@ -121,7 +121,7 @@ pub(super) fn help(
             ("ENCODING <key>", "Show how the value is encoded in memory."),
             (
                 "FREQ <key>",
-                "Show the key's logarithmic access counter (LFU policies only).",
+                "Show the key's logarithmic access counter (LFU and S3-FIFO policies only).",
             ),
             (
                 "IDLETIME <key>",

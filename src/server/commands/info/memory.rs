@@ -4,6 +4,7 @@
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory::pressure;
 use pontoon_engine::command::tracking;
+use pontoon_keyspace::evict;
 use pontoon_keyspace::system::Table;
 
 use super::{field, human};
@@ -148,7 +149,8 @@ pub fn section(x: &Exec<'_>, text: &mut String) {
         "maxmemory_effective",
         pressure::data_limit(settings.maxmemory),
     );
-    field(text, "maxmemory_policy", settings.eviction.policy.name());
+    let policy = evict::policy_name(&x.core.ks, &settings.eviction);
+    field(text, "maxmemory_policy", policy);
     for (name, a, b) in [
         ("allocator_frag", m.active, m.allocated),
         ("allocator_rss", m.resident, m.active),
@@ -164,6 +166,7 @@ pub fn section(x: &Exec<'_>, text: &mut String) {
     }
     field(text, "mem_not_counted_for_evict", beside_data);
     field(text, "mem_tracking_table", tracked);
+    field(text, "mem_eviction_ghosts", evict::ghost_bytes(&x.core.ks));
     field(text, "mem_replication_backlog", 0);
     field(text, "mem_total_replication_buffers", 0);
     field(text, "mem_clients_slaves", 0);

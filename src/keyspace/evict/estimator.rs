@@ -1,0 +1,283 @@
+//! Estimates the hits at half and at twice maxmemory, by simulating two miniature caches.
+//!
+//! The sample is the keys whose hash is below a threshold, and the caches are scaled down by the
+//! same share. Only the lookups on which a miniature and the real cache disagree are extrapolated,
+//! and added to the real hits. A very hot key hits everywhere, so it does not matter whether it is
+//! in the sample.
+//!
+//! Invariants: a miniature holds at most `SAMPLE_KEYS_MAX` keys. No counter decreases, and none
+//! grows faster than the lookups.
+
+use pontoon_common::limits::MEMORY_BASE;
+
+use super::Settings;
+use super::miniature::{Miniature, Shape};
+use super::usage::key_id;
+use crate::types::hash_table::position;
+use crate::{KeyRef, Keys, Keyspace, Layout};
+
+/// Beyond this, a quarter of the sample is dropped.
+pub(super) const SAMPLE_KEYS_MAX: usize = 7000;
+/// A partial sample that has shrunk below this is replaced by a larger one.
+const SAMPLE_KEYS_MIN: f64 = 256.0;
+/// Lookups between two updates of the counters.
+const STEP: u64 = 64;
+/// The recent ratios reflect about this many sampled lookups, and need at least the minimum.
+const RECENT_LOOKUPS: f64 = 10_000.0;
+const RECENT_LOOKUPS_MIN: f64 = 500.0;
+/// The most disagreements that are carried over to later steps.
+const CARRIED_MAX: f64 = 64.0;
+const TTL_SLOTS: usize = 1 << 15;
+
+/// The hits that the primary had, and would have had with another maxmemory.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Estimate {
+    pub lookups: u64,
+    pub hits_half: u64,
+    pub hits_current: u64,
+    pub hits_double: u64,
+    /// The recent hit ratios at half and at twice maxmemory, once there are enough samples.
+    pub recent: Option<[f64; 2]>,
+}
+
+impl Estimate {
+    pub(super) fn new(totals: Totals, recent: Option<[f64; 2]>) -> Estimate {
+        Estimate {
+            lookups: totals.lookups,
+            hits_half: totals.simulated_hits[0],
+            hits_current: totals.hits,
+            hits_double: totals.simulated_hits[1],
+            recent,
+        }
+    }
+}
+
+/// The counters, which outlive an estimator.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Totals {
+    lookups: u64,
+    hits: u64,
+    simulated_hits: [u64; 2],
+}
+
+/// The configuration of the real cache.
+#[derive(Clone, Copy)]
+pub(super) struct Model {
+    pub settings: Settings,
+    pub s3fifo: bool,
+    pub maxmemory: u64,
+}
+
+impl Model {
+    /// The bytes that a value of maxmemory leaves for keys.
+    pub fn capacity(maxmemory: u64) -> u64 {
+        maxmemory.saturating_sub(MEMORY_BASE)
+    }
+
+    fn identity(&self) -> impl PartialEq + use<> {
+        let settings = self.settings;
+        let lfu = (settings.lfu_log_factor, settings.lfu_decay_minutes);
+        let policy = (settings.policy, self.s3fifo, settings.samples);
+        (policy, lfu, self.maxmemory)
+    }
+}
+
+#[derive(Default)]
+struct Counts {
+    step_lookups: u64,
+    step_hits: u64,
+    /// Extrapolated hits beyond the real ones, or below them, that are not yet in the totals.
+    carried: [f64; 2],
+    recent_lookups: f64,
+    recent_hits: [f64; 2],
+}
+
+pub(super) struct Estimator {
+    model: Model,
+    layout: Layout,
+    /// The highest ID in the sample.
+    threshold: u64,
+    /// At half and at twice maxmemory.
+    pub caches: [Miniature; 2],
+    /// Consecutive changes of a key usually belong to one command, and count as one access.
+    last_written: Option<u64>,
+    /// The TTL that each key was written with, by ID. A collision substitutes another key's.
+    written_ttls_ms: Vec<u32>,
+    counts: Counts,
+}
+
+impl Estimator {
+    /// Starts both miniatures from the real keys, as if maxmemory had just been changed.
+    pub fn new(ks: &Keyspace, model: Model, now_ms: u64) -> Estimator {
+        let share = (SAMPLE_KEYS_MAX as f64 * 0.45 / ks.len().max(1) as f64).min(1.0);
+        let threshold = (share * u64::MAX as f64) as u64;
+        let caches = [model.maxmemory / 2, model.maxmemory.saturating_mul(2)].map(|maxmemory| {
+            let capacity = Model::capacity(maxmemory) as f64 * share;
+            Miniature::new(model.settings, ks.usage.s3fifo.as_ref(), capacity as u64)
+        });
+        let mut estimator = Estimator {
+            model,
+            layout: ks.layout(),
+            threshold,
+            caches,
+            last_written: None,
+            written_ttls_ms: vec![0; TTL_SLOTS],
+            counts: Counts::default(),
+        };
+
+        for db in 0..ks.databases() {
+            estimator.copy_sample(ks, db, now_ms);
+        }
+        estimator
+    }
+
+    /// A scan runs in hash order, so the sample comes first.
+    fn copy_sample(&mut self, ks: &Keyspace, db: u32, now_ms: u64) {
+        let mut cursor = 0;
+        loop {
+            cursor = ks.scan(db, cursor, 128, |key| {
+                let id = key_id(db, ks.seed.hash(key.name()));
+                if self.samples(id) {
+                    let shape = self.shape(db, key, now_ms);
+                    for cache in &mut self.caches {
+                        cache.store(id, shape, key.access(), now_ms);
+                    }
+                    self.limit_sample();
+                }
+            });
+            if cursor == 0 || cursor > position(self.threshold) {
+                return;
+            }
+        }
+    }
+
+    /// Whether this estimator can continue for a cache with so many keys.
+    pub fn suits(&self, model: &Model, keys: usize) -> bool {
+        let enough = self.threshold == u64::MAX || keys as f64 * self.share() >= SAMPLE_KEYS_MIN;
+        enough && model.identity() == self.model.identity()
+    }
+
+    #[inline]
+    pub fn samples(&self, id: u64) -> bool {
+        id <= self.threshold
+    }
+
+    fn share(&self) -> f64 {
+        self.threshold as f64 / u64::MAX as f64
+    }
+
+    fn shape(&self, db: u32, key: KeyRef<'_>, now_ms: u64) -> Shape {
+        Shape {
+            db,
+            bytes: match self.layout {
+                Layout::Classic => key.classic_bytes(),
+                Layout::Compact => key.bytes(),
+            },
+            ttl_ms: match key.expire_at() {
+                0 => 0,
+                at => at.saturating_sub(now_ms).max(1),
+            },
+        }
+    }
+
+    /// Looks up a sampled key. `found` is what the real cache returned.
+    pub fn read(&mut self, id: u64, db: u32, found: Option<KeyRef<'_>>, now_ms: u64) {
+        self.last_written = None;
+        let weight = 1.0 / self.share();
+
+        for index in 0..self.caches.len() {
+            let hit = self.caches[index].read(id, found.is_some(), now_ms);
+            self.counts.carried[index] += weight * (f64::from(hit) - f64::from(found.is_some()));
+
+            // After this miss, the application would have written the key with its full TTL.
+            if !hit && let Some(key) = found {
+                let mut shape = self.shape(db, key, now_ms);
+                if shape.ttl_ms != 0 {
+                    let written = self.written_ttls_ms[id as usize % TTL_SLOTS];
+                    shape.ttl_ms = shape.ttl_ms.max(written.into());
+                }
+                self.caches[index].write(id, shape, true, now_ms);
+            }
+        }
+        self.limit_sample();
+    }
+
+    /// Records the state of a sampled key after a change.
+    pub fn write(&mut self, id: u64, db: u32, key: KeyRef<'_>, now_ms: u64) {
+        let shape = self.shape(db, key, now_ms);
+        if shape.ttl_ms != 0 {
+            let ttl_ms = u32::try_from(shape.ttl_ms).unwrap_or(u32::MAX);
+            self.written_ttls_ms[id as usize % TTL_SLOTS] = ttl_ms;
+        }
+
+        let is_access = self.last_written.replace(id) != Some(id);
+        for cache in &mut self.caches {
+            cache.write(id, shape, is_access, now_ms);
+        }
+        self.limit_sample();
+    }
+
+    pub fn delete(&mut self, id: u64) {
+        if self.samples(id) {
+            for cache in &mut self.caches {
+                cache.delete(id, false);
+            }
+        }
+    }
+
+    pub fn flush(&mut self, db: u32) {
+        for cache in &mut self.caches {
+            cache.discard(|_, shape| shape.db == db);
+        }
+    }
+
+    fn limit_sample(&mut self) {
+        while self.caches.iter().any(|c| c.len() > SAMPLE_KEYS_MAX) {
+            self.threshold = self.threshold / 4 * 3;
+            for cache in &mut self.caches {
+                cache.capacity = cache.capacity / 4 * 3;
+                cache.discard(|id, _| id > self.threshold);
+            }
+        }
+    }
+
+    /// Counts a lookup of any key.
+    #[inline]
+    pub fn count(&mut self, hit: bool, totals: &mut Totals) {
+        self.counts.step_lookups += 1;
+        self.counts.step_hits += u64::from(hit);
+        if self.counts.step_lookups == STEP {
+            self.finish_step(totals);
+        }
+    }
+
+    fn finish_step(&mut self, totals: &mut Totals) {
+        let carried_max = CARRIED_MAX / self.share();
+        let decay = 1.0 - STEP as f64 * self.share() / RECENT_LOOKUPS;
+        let counts = &mut self.counts;
+
+        for index in 0..self.caches.len() {
+            // One sampled lookup can stand for more than a step holds.
+            let due = counts.step_hits as f64 + counts.carried[index];
+            let hits = (due as u64).min(STEP);
+            counts.carried[index] = (due - hits as f64).clamp(-carried_max, carried_max);
+
+            totals.simulated_hits[index] += hits;
+            counts.recent_hits[index] = counts.recent_hits[index] * decay + hits as f64;
+        }
+
+        counts.recent_lookups = counts.recent_lookups * decay + STEP as f64;
+        totals.lookups += std::mem::take(&mut counts.step_lookups);
+        totals.hits += std::mem::take(&mut counts.step_hits);
+    }
+
+    pub fn recent(&self) -> Option<[f64; 2]> {
+        let lookups = self.counts.recent_lookups;
+        let enough = lookups * self.share() >= RECENT_LOOKUPS_MIN;
+        enough.then(|| self.counts.recent_hits.map(|hits| hits / lookups))
+    }
+
+    pub fn reset_counts(&mut self) {
+        self.counts = Counts::default();
+    }
+}

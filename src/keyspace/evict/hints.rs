@@ -1,0 +1,161 @@
+//! Copies access words from the primary to a standby, so that it knows what is hot when it is
+//! promoted. The primary keeps a short journal of changed words. A standby that is new, or has
+//! missed part of the journal, also receives the words of all keys, a slice at a time.
+//!
+//! Invariants: a hint changes nothing but an access word, so any may be lost or repeated. The
+//! primary keeps no state for a particular standby.
+
+use std::collections::VecDeque;
+
+use smallvec::SmallVec;
+
+use super::s3fifo::S3Fifo;
+use crate::{Keys, Keyspace, Position};
+
+pub use super::s3fifo::Tuning;
+
+/// The journal drops its oldest hints beyond this, which is 256 KiB.
+const JOURNAL_LEN_MAX: usize = 16_384;
+/// Hints from the journal in one batch.
+const BATCH_JOURNAL_MAX: usize = 4096;
+/// Keys that one batch scans, and the same while the journal fills the batch.
+const BATCH_SCAN_MAX: usize = 2048;
+const BUSY_BATCH_SCAN_MAX: usize = 256;
+/// Keys that are prefetched together.
+const PREFETCH_LEN: usize = 16;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Hint {
+    pub hash: u64,
+    pub db: u32,
+    pub word: u32,
+}
+
+/// What a standby has received. It starts with the default for each new primary.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Cursor {
+    /// The number of the next hint in the journal, which is never 0.
+    pub journal: u64,
+    /// Scans of all keys that remain, including the one at `db` and `scan`.
+    pub passes: u32,
+    pub db: u32,
+    pub scan: u64,
+}
+
+pub struct Batch {
+    pub hints: Vec<Hint>,
+    pub tuning: Option<Tuning>,
+}
+
+#[derive(Default)]
+pub(super) struct Journal {
+    /// Nothing is recorded until a standby asks.
+    recording: bool,
+    hints: VecDeque<Hint>,
+    /// The number of the oldest hint.
+    first: u64,
+}
+
+impl Journal {
+    #[inline]
+    pub fn record(&mut self, db: u32, hash: u64, word: u32) {
+        if !self.recording {
+            return;
+        }
+        if self.hints.len() == JOURNAL_LEN_MAX {
+            self.hints.pop_front();
+            self.first += 1;
+        }
+        self.hints.push_back(Hint { hash, db, word });
+    }
+
+    pub fn stop(&mut self) {
+        self.recording = false;
+        self.first += std::mem::take(&mut self.hints).len() as u64;
+    }
+
+    fn read(&mut self, cursor: &mut Cursor) -> Vec<Hint> {
+        if !self.recording {
+            // The gap in the numbers stands for the accesses that were not recorded.
+            self.recording = true;
+            self.first += 1;
+        }
+
+        let end = self.first + self.hints.len() as u64;
+        if !(self.first..=end).contains(&cursor.journal) {
+            // A scan that is under way may already have passed the keys that were missed.
+            let under_way = cursor.db != 0 || cursor.scan != 0;
+            cursor.passes = 1 + u32::from(under_way);
+            cursor.journal = self.first;
+        }
+
+        let unread = self.hints.range((cursor.journal - self.first) as usize..);
+        let hints: Vec<Hint> = unread.take(BATCH_JOURNAL_MAX).copied().collect();
+        cursor.journal += hints.len() as u64;
+        hints
+    }
+}
+
+/// The primary's next hints for a standby.
+pub fn collect(ks: &mut Keyspace, cursor: &mut Cursor) -> Batch {
+    let mut hints = ks.usage.journal.read(cursor);
+    let limit = match hints.len() {
+        BATCH_JOURNAL_MAX => BATCH_JOURNAL_MAX + BUSY_BATCH_SCAN_MAX,
+        len => len + BATCH_SCAN_MAX,
+    };
+
+    while cursor.passes > 0 && hints.len() < limit {
+        let db = cursor.db;
+        if db >= ks.databases() {
+            cursor.db = 0;
+            cursor.passes -= 1;
+            break;
+        }
+
+        cursor.scan = ks.scan(db, cursor.scan, limit - hints.len(), |key| {
+            hints.push(Hint {
+                hash: ks.seed.hash(key.name()),
+                db,
+                word: key.access(),
+            });
+        });
+        if cursor.scan == 0 {
+            cursor.db += 1;
+        }
+    }
+
+    let tuning = ks.usage.s3fifo.as_ref().map(S3Fifo::tuning);
+    Batch { hints, tuning }
+}
+
+/// Applies hints on a standby. Those for absent keys are ignored.
+pub fn apply(ks: &mut Keyspace, batch: &Batch) {
+    match (&mut ks.usage.s3fifo, batch.tuning) {
+        (Some(s3fifo), Some(tuning)) => s3fifo.adopt(tuning),
+        (None, None) => {}
+        // The policy is changing.
+        _ => return,
+    }
+
+    let by_database = batch.hints.chunk_by(|a, b| a.db == b.db);
+    for hints in by_database.flat_map(|hints| hints.chunks(PREFETCH_LEN)) {
+        let hashes: SmallVec<[u64; PREFETCH_LEN]> = hints.iter().map(|hint| hint.hash).collect();
+        ks.fetch(hints[0].db, &hashes);
+
+        for hint in hints {
+            if let Some(position) = find(ks, hint) {
+                ks.set_access(hint.db, position, hint.word);
+            }
+        }
+    }
+}
+
+fn find(ks: &Keyspace, hint: &Hint) -> Option<Position> {
+    if let Some(table) = ks.compact.table(hint.db) {
+        return table.find_hash(&ks.seed, hint.hash).map(Position::Compact);
+    }
+
+    let table = &ks.classic(hint.db).table;
+    let place = table.guess(&[hint.hash]).pop()?;
+    (ks.seed.hash(&table.at(place).key) == hint.hash).then_some(Position::Classic(place))
+}

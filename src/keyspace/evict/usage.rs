@@ -1,0 +1,363 @@
+//! Passes accesses and changes of keys to S3-FIFO, the hit-ratio estimator and the hints for
+//! standbys. These are free functions because `Keyspace` is a released type.
+//!
+//! Invariant: this state only guides eviction. It is not logged, stored or undone.
+
+use rand::Rng;
+
+use super::estimator::{Estimate, Estimator, Model, Totals};
+use super::hints::Journal;
+use super::s3fifo::{self, S3Fifo};
+use super::{Policy, Ranking, Settings};
+use crate::mutation::Mutation;
+use crate::{Diverged, Effects, Keys, Keyspace};
+
+/// `Policy` is released and cannot grow, so S3-FIFO appears there as LFU over the same keys.
+const S3FIFO_POLICIES: [(&str, Policy); 2] = [
+    ("allkeys-s3fifo", Policy::AllKeysLfu),
+    ("volatile-s3fifo", Policy::VolatileLfu),
+];
+
+#[derive(Default)]
+pub(crate) struct Usage {
+    /// Present while an S3-FIFO policy is selected.
+    pub(super) s3fifo: Option<S3Fifo>,
+    /// Present on a primary that may evict.
+    pub(super) estimator: Option<Box<Estimator>>,
+    pub(super) journal: Journal,
+    totals: Totals,
+    /// A standby takes S3-FIFO's clock from the primary.
+    standby: bool,
+    /// The next mutation deletes a victim.
+    evicting: bool,
+    now_ms: u64,
+}
+
+impl Usage {
+    pub fn ranking<'a>(&'a self, settings: &'a Settings, now_ms: u64) -> Ranking<'a> {
+        Ranking {
+            settings,
+            s3fifo: self.s3fifo.as_ref(),
+            now_ms,
+        }
+    }
+
+    #[inline]
+    pub fn observes_changes(&self) -> bool {
+        self.s3fifo.is_some() || self.estimator.is_some()
+    }
+}
+
+/// Tells equal names in different databases apart, and keeps the top bits of the hash.
+#[inline]
+pub(super) fn key_id(db: u32, hash: u64) -> u64 {
+    hash ^ (u64::from(db).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20)
+}
+
+fn s3fifo_policy(name: &str) -> Option<Policy> {
+    let mut policies = S3FIFO_POLICIES.iter();
+    let found = policies.find(|(known, _)| known.eq_ignore_ascii_case(name));
+    found.map(|(_, policy)| *policy)
+}
+
+/// Whether a value of maxmemory-policy names an S3-FIFO policy.
+pub fn is_s3fifo(name: &str) -> bool {
+    s3fifo_policy(name).is_some()
+}
+
+/// Sets maxmemory-policy. An unknown name selects `noeviction`.
+pub fn select(ks: &mut Keyspace, settings: &mut Settings, name: &str) {
+    if let Some(policy) = s3fifo_policy(name) {
+        settings.policy = policy;
+        ks.usage.s3fifo.get_or_insert_default();
+    } else {
+        settings.policy = Policy::parse(name).unwrap_or_default();
+        ks.usage.s3fifo = None;
+    }
+}
+
+/// The value of maxmemory-policy.
+pub fn policy_name(ks: &Keyspace, settings: &Settings) -> &'static str {
+    let mut policies = S3FIFO_POLICIES.iter();
+    match policies.find(|(_, policy)| *policy == settings.policy) {
+        Some((name, _)) if ks.usage.s3fifo.is_some() => name,
+        _ => settings.policy.name(),
+    }
+}
+
+/// Carries the policy and the counters over to a data set that replaces another.
+pub fn inherit(new: &mut Keyspace, old: &Keyspace) {
+    new.usage = Usage {
+        s3fifo: old.usage.s3fifo.as_ref().map(|_| S3Fifo::default()),
+        totals: old.usage.totals,
+        standby: true,
+        ..Usage::default()
+    };
+}
+
+/// Follows the settings, the role and the size of the data. Call it regularly.
+pub fn maintain(ks: &mut Keyspace, settings: &Settings, maxmemory: u64, primary: bool) {
+    let keys = ks.len();
+    let evicts = primary && maxmemory != 0 && settings.policy != Policy::NoEviction;
+    ks.usage.standby = !primary;
+
+    if ks.usage.s3fifo.is_some() {
+        let has_room = maxmemory == 0 || ks.bytes() < Model::capacity(maxmemory) / 4;
+        ks.rescale_s3fifo(primary && has_room);
+    }
+    if !evicts || !settings.policy.goes_by_use() {
+        ks.usage.journal.stop();
+    }
+
+    let model = Model {
+        settings: *settings,
+        s3fifo: ks.usage.s3fifo.is_some(),
+        maxmemory,
+    };
+    ks.usage.estimator = match ks.usage.estimator.take() {
+        _ if !evicts => None,
+        Some(estimator) if estimator.suits(&model, keys) => Some(estimator),
+        _ => Some(Box::new(Estimator::new(ks, model, ks.usage.now_ms))),
+    };
+}
+
+/// Sets the cluster time of the changes that follow.
+#[inline]
+pub fn set_time(ks: &mut Keyspace, now_ms: u64) {
+    ks.usage.now_ms = now_ms;
+}
+
+/// The bytes of S3-FIFO's ghosts, which count toward maxmemory.
+#[inline]
+pub fn ghost_bytes(ks: &Keyspace) -> u64 {
+    ks.usage.s3fifo.as_ref().map_or(0, S3Fifo::ghost_bytes)
+}
+
+/// What OBJECT FREQ shows for an access word.
+pub fn frequency(ks: &Keyspace, word: u32, now_ms: u64, settings: &Settings) -> u32 {
+    match ks.usage.s3fifo {
+        Some(_) => s3fifo::count(word),
+        None => super::lfu_counter(word, now_ms, settings),
+    }
+}
+
+/// The access word for the FREQ option of RESTORE.
+pub fn with_frequency(ks: &Keyspace, frequency: u8, now_ms: u64, settings: &Settings) -> u32 {
+    match &ks.usage.s3fifo {
+        Some(s3fifo) => s3fifo.word(frequency.into()),
+        None => super::fresh(now_ms, settings) & !0xff | u32::from(frequency),
+    }
+}
+
+/// Records an access to an existing key, and returns its new access word.
+#[inline]
+pub fn record_use(
+    ks: &mut Keyspace,
+    (db, hash): (u32, u64),
+    old_word: u32,
+    now_ms: u64,
+    settings: &Settings,
+    rng: &mut impl Rng,
+) -> u32 {
+    let mut word = old_word;
+    if let Some(s3fifo) = &ks.usage.s3fifo {
+        word = s3fifo.touched(word);
+        ks.advance_s3fifo();
+    } else {
+        super::touch(&mut word, now_ms, settings, rng);
+    }
+
+    if word != old_word {
+        ks.usage.journal.record(db, hash, word);
+    }
+    word
+}
+
+/// Records on a standby that the primary wrote to a key, which may not exist yet.
+pub fn record_replicated_use(
+    ks: &mut Keyspace,
+    (db, key): (u32, &[u8]),
+    now_ms: u64,
+    settings: &Settings,
+    rng: &mut impl Rng,
+) {
+    if let (hash, Some(position)) = ks.seek(db, key) {
+        let old_word = ks.key_at(db, position).access();
+        let word = record_use(ks, (db, hash), old_word, now_ms, settings, rng);
+        ks.set_access(db, position, word);
+    }
+}
+
+/// Records a lookup that counts as a hit or a miss.
+#[inline]
+pub fn record_read(ks: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
+    if ks.usage.estimator.is_some() {
+        estimate_read(ks, db, key, hit, now_ms);
+    }
+}
+
+fn estimate_read(ks: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
+    let Some(mut estimator) = ks.usage.estimator.take() else {
+        return;
+    };
+    let id = key_id(db, ks.hash_of(db, key));
+    if estimator.samples(id) {
+        let found = hit.then(|| ks.key(db, key)).flatten();
+        estimator.read(id, db, found, now_ms);
+    }
+    estimator.count(hit, &mut ks.usage.totals);
+    ks.usage.estimator = Some(estimator);
+}
+
+/// Records the deletion of an absent key, which a larger cache might still have had.
+pub fn record_absent_delete(ks: &mut Keyspace, db: u32, key: &[u8]) {
+    if let Some(estimator) = &mut ks.usage.estimator {
+        estimator.delete(key_id(db, ks.seed.hash(key)));
+    }
+}
+
+/// The estimated hits at half and at twice maxmemory.
+pub fn estimate(ks: &Keyspace) -> Estimate {
+    let estimator = ks.usage.estimator.as_deref();
+    Estimate::new(ks.usage.totals, estimator.and_then(Estimator::recent))
+}
+
+/// Resets the estimate's counters, for CONFIG RESETSTAT.
+pub fn reset_estimate(ks: &mut Keyspace) {
+    ks.usage.totals = Totals::default();
+    if let Some(estimator) = &mut ks.usage.estimator {
+        estimator.reset_counts();
+    }
+}
+
+impl Keyspace {
+    /// [`Keyspace::apply`] while [`Usage::observes_changes`].
+    pub(crate) fn apply_observed(
+        &mut self,
+        mutation: &Mutation<'_>,
+        fx: &mut Effects,
+    ) -> Result<(), Diverged> {
+        let evicted = std::mem::take(&mut self.usage.evicting);
+        if let Some(s3fifo) = &self.usage.s3fifo {
+            fx.access = s3fifo.word(0);
+        }
+
+        if let Mutation::Del { db, key } | Mutation::Rename { db, key, .. } = *mutation {
+            self.observe_removal(db, key, evicted);
+        }
+        let written = match *mutation {
+            Mutation::Del { .. } => None,
+            Mutation::Rename { to_db, to, .. } | Mutation::Copy { to_db, to, .. } => {
+                Some((to_db, to))
+            }
+            _ => mutation.key(),
+        };
+        let keys_before = written.map_or(0, |(db, _)| self.keys_in(db));
+
+        self.apply_unobserved(mutation, fx)?;
+
+        match (written, mutation) {
+            (Some((db, key)), _) => self.observe_write(db, key, self.keys_in(db) > keys_before),
+            (_, &Mutation::FlushDb { db }) => self.observe_flush(db),
+            // The IDs of the keys have changed. `maintain` takes a new sample.
+            (_, Mutation::SwapDb { .. }) => self.usage.estimator = None,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Announces that the next mutation deletes a victim of `policy`.
+    pub(super) fn observe_victim(&mut self, policy: Policy) {
+        self.usage.evicting = self.usage.observes_changes();
+        let s3fifo = self.usage.s3fifo.as_mut();
+        if !s3fifo.is_some_and(S3Fifo::count_eviction) {
+            return;
+        }
+
+        let bytes = self.bytes();
+        let keys = if policy.volatile() {
+            let sizes = (0..self.databases()).map(|db| self.db_size(db));
+            sizes.map(|size| size.expiring).sum()
+        } else {
+            self.len()
+        };
+        if let Some(s3fifo) = &mut self.usage.s3fifo {
+            s3fifo.tune(keys, bytes);
+        }
+    }
+
+    fn observe_removal(&mut self, db: u32, key: &[u8], evicted: bool) {
+        if evicted && self.usage.s3fifo.is_none() {
+            return;
+        }
+        let (hash, Some(position)) = self.seek(db, key) else {
+            return;
+        };
+        let stored = self.key_at(db, position);
+        let word = stored.access();
+        let expired = (1..=self.usage.now_ms).contains(&stored.expire_at());
+
+        if let Some(s3fifo) = &mut self.usage.s3fifo {
+            s3fifo.removed(key_id(db, hash), word, evicted);
+        }
+        // The simulated caches evict and expire keys at their own times.
+        if !evicted
+            && !expired
+            && let Some(estimator) = &mut self.usage.estimator
+        {
+            estimator.delete(key_id(db, hash));
+        }
+    }
+
+    fn observe_write(&mut self, db: u32, key: &[u8], created: bool) {
+        let id = key_id(db, self.hash_of(db, key));
+        if created && let Some(s3fifo) = &mut self.usage.s3fifo {
+            let word = s3fifo.admit(id);
+            if s3fifo::count(word) > 0 {
+                self.update_access(db, key, |access| *access = word);
+            }
+            self.advance_s3fifo();
+        }
+
+        if let Some(mut estimator) = self.usage.estimator.take_if(|e| e.samples(id)) {
+            match self.key(db, key) {
+                Some(stored) => estimator.write(id, db, stored, self.usage.now_ms),
+                None => estimator.delete(id),
+            }
+            self.usage.estimator = Some(estimator);
+        }
+    }
+
+    fn observe_flush(&mut self, db: u32) {
+        self.rescale_s3fifo(self.is_empty());
+        if let Some(estimator) = &mut self.usage.estimator {
+            estimator.flush(db);
+        }
+    }
+
+    #[inline]
+    fn advance_s3fifo(&mut self) {
+        if !self.usage.standby && self.usage.s3fifo.as_mut().is_some_and(S3Fifo::advance) {
+            self.rescale_s3fifo(false);
+        }
+    }
+
+    #[cold]
+    fn rescale_s3fifo(&mut self, forget_ghosts: bool) {
+        let keys = self.len();
+        if let Some(s3fifo) = &mut self.usage.s3fifo {
+            s3fifo.set_keys(keys);
+            if forget_ghosts {
+                s3fifo.forget();
+            }
+        }
+    }
+
+    #[inline]
+    fn keys_in(&self, db: u32) -> usize {
+        match self.compact.table(db) {
+            Some(table) => table.len(),
+            None => self.classic(db).len(),
+        }
+    }
+}
