@@ -108,12 +108,9 @@ impl Client {
     /// # Errors
     /// When it is an error, or does not come.
     pub async fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
-        self.stream.write_all(&request(words)).await?;
-        self.stream.flush().await?;
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.answer()).await {
-            Ok(Ok(Value::Error(text))) => bail!(text),
-            Ok(answer) => answer,
-            Err(_) => bail!("no reply within {REQUEST_TIMEOUT:?}"),
+        match self.answers(&request(words), 1).await?.remove(0) {
+            Value::Error(text) => bail!(text),
+            reply => Ok(reply),
         }
     }
 
@@ -124,22 +121,27 @@ impl Client {
     pub async fn answers(&mut self, requests: &[u8], count: usize) -> anyhow::Result<Vec<Value>> {
         self.stream.write_all(requests).await?;
         self.stream.flush().await?;
-        let mut values = Vec::new();
-        while values.len() < count {
-            let next = tokio::time::timeout(REQUEST_TIMEOUT, self.answer()).await;
-            values.push(next.with_context(|| format!("no reply within {REQUEST_TIMEOUT:?}"))??);
-        }
-        Ok(values)
-    }
 
-    async fn answer(&mut self) -> anyhow::Result<Value> {
+        let mut values = Vec::with_capacity(count);
         loop {
-            if let Some((value, taken)) = parse_value(&self.buffer)? {
-                self.buffer.drain(..taken);
-                return Ok(value);
+            let mut parsed = 0;
+            while values.len() < count
+                && let Some((value, len)) = parse_value(&self.buffer[parsed..])?
+            {
+                values.push(value);
+                parsed += len;
             }
-            let n = self.stream.read_buf(&mut self.buffer).await?;
-            ensure!(n > 0, "the server closed the connection");
+            self.buffer.drain(..parsed);
+            if values.len() == count {
+                return Ok(values);
+            }
+
+            let read =
+                tokio::time::timeout(REQUEST_TIMEOUT, self.stream.read_buf(&mut self.buffer));
+            let len = read
+                .await
+                .with_context(|| format!("no reply within {REQUEST_TIMEOUT:?}"))??;
+            ensure!(len > 0, "the server closed the connection");
         }
     }
 
@@ -162,6 +164,12 @@ impl Client {
             bail!("{} of {count} requests failed: {error}", counter.errors());
         }
         Ok(())
+    }
+
+    pub async fn config_set(&mut self, name: &str, value: &str) -> anyhow::Result<()> {
+        let words = ["CONFIG", "SET", name, value];
+        let reply = self.ask(&words.map(str::as_bytes)).await;
+        reply.map(drop).with_context(|| words.join(" "))
     }
 
     /// A numeric field of INFO that the server must have.

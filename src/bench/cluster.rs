@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, ensure};
 
 use pontoon_admin_client::grpc;
 use pontoon_control::plan::Plan;
@@ -50,7 +50,7 @@ pub struct Counts {
 }
 
 /// How long the cluster may take to serve, or its stores to catch up.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -158,7 +158,7 @@ impl Pontoon {
     pub async fn counts(&self) -> anyhow::Result<Counts> {
         let mut counts = Counts::default();
         for node in &self.service()?.nodes {
-            let log = self.log_status(node.id, &node.peer_addr).await?;
+            let log = log_status(&self.credentials, node.id, &node.peer_addr).await?;
             counts.all_syncs += log.syncs;
             if node.role == "primary" {
                 counts.leader_syncs = log.syncs;
@@ -187,33 +187,43 @@ impl Pontoon {
         Ok(grpc::connect(&self.credentials, addr, Some(id), REQUEST_TIMEOUT).await?)
     }
 
-    async fn log_status(&self, id: u64, addr: &str) -> anyhow::Result<LogStatusReply> {
-        let mut client = self.operator_at(id, addr).await?;
-        let asked = tokio::time::timeout(REQUEST_TIMEOUT, client.log_status(Empty {})).await;
-        match asked {
-            Ok(Ok(reply)) => Ok(reply.into_inner()),
-            Ok(Err(status)) => Err(anyhow!("node {id}: {}", status.message())),
-            Err(_) => Err(anyhow!("the request to node {id} timed out")),
-        }
-    }
-
     /// Waits until the stores have written everything.
     ///
     /// # Errors
     /// When a node does not answer, or that takes too long.
     pub async fn settled(&self) -> anyhow::Result<()> {
-        let began = Instant::now();
-        while self.counts().await?.backlog_bytes > BACKLOG_SETTLED {
-            if began.elapsed() > READY_TIMEOUT {
-                bail!(
-                    "Pontoon's store still has a backlog after {} s",
-                    READY_TIMEOUT.as_secs()
-                );
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        Ok(())
+        wait_settled(async || Ok(self.counts().await?.backlog_bytes)).await
     }
+}
+
+/// Requests the status of a node's log at its peer address.
+pub async fn log_status(
+    credentials: &Arc<Credentials>,
+    id: u64,
+    addr: &str,
+) -> anyhow::Result<LogStatusReply> {
+    let mut client = grpc::connect(credentials, addr, Some(id), REQUEST_TIMEOUT).await?;
+    match tokio::time::timeout(REQUEST_TIMEOUT, client.log_status(Empty {})).await {
+        Ok(Ok(reply)) => Ok(reply.into_inner()),
+        Ok(Err(status)) => Err(anyhow!("node {id}: {}", status.message())),
+        Err(_) => Err(anyhow!("the request to node {id} timed out")),
+    }
+}
+
+/// Waits until the backlog of the stores is that of an idle cluster.
+pub async fn wait_settled(
+    backlog_bytes: impl AsyncFn() -> anyhow::Result<u64>,
+) -> anyhow::Result<()> {
+    let started = Instant::now();
+    while backlog_bytes().await? > BACKLOG_SETTLED {
+        ensure!(
+            started.elapsed() < READY_TIMEOUT,
+            "Pontoon's store still has a backlog after {} s",
+            READY_TIMEOUT.as_secs()
+        );
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
 }
 
 /// What an idle cluster's marks leave in the backlog between two flushes, bytes.

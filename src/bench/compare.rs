@@ -15,6 +15,7 @@ use pontoon_term::{ExitStatus, Output, print};
 
 use super::client::{CIPHER, Target};
 use super::cluster::{self, Pontoon};
+use super::goal::Goal;
 use super::load::{Load, Shape};
 use super::redis::{self, Redis};
 use super::stats::{Spread, ms, rate, rounded};
@@ -120,8 +121,7 @@ struct Run {
 /// All that runs.
 struct Sides {
     pontoon: Pontoon,
-    /// Each peer's primary, followed by its replicas.
-    peers: Vec<Vec<Redis>>,
+    peers: Vec<Redis>,
     scratch: Scratch,
 }
 
@@ -152,19 +152,13 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let (mut peers, mut versions) = (Vec::new(), Vec::new());
     for (program, name) in programs.into_iter().zip(PEER_NAMES) {
-        let mut servers = Vec::new();
-        let count = if args.peer == Peer::RedisReplicas {
-            3
-        } else {
-            1
-        };
-        for number in 0..count {
-            let dir = scratch.folder(&format!("{name}-{number}"))?;
-            servers.push(Redis::start(program, &dir, servers.first()).await?);
+        let mut peer = Redis::start(program, &scratch.folder(name)?, None).await?;
+        if args.peer == Peer::RedisReplicas {
+            peer.add_replicas(program).await?;
         }
-        fill::fill(servers[0].target(), name, args.data).await?;
-        versions.push(servers[0].version().await?);
-        peers.push(servers);
+        fill::fill(peer.target(), name, args.data).await?;
+        versions.push(peer.version().await?);
+        peers.push(peer);
     }
     let pontoon = Pontoon::start(&scratch.path.join("pontoon"), args.plan, &args.pontoon).await?;
     let mut sides = Sides {
@@ -234,6 +228,18 @@ fn peer_text(peer: Peer) -> &'static str {
             "appendfsync always, save \"\", two asynchronous replicas that keep no log"
         }
     }
+}
+
+/// The target for a row's rate, as a ratio to the better peer's, if the row has one.
+fn goal(args: &Args, shape: Shape) -> Option<Goal> {
+    let ratio = match (args.plan, args.peer, shape.mix, shape.pipeline) {
+        (Plan::Hobbyist, Peer::Redis, Workload::Set, 1) => 1.1,
+        (Plan::Hobbyist, Peer::Redis, Workload::Get, 1) => 1.0,
+        (Plan::Hobbyist, Peer::Redis, Workload::Set | Workload::Get, 16) => 1.5,
+        (Plan::Premium, Peer::RedisReplicas, Workload::Set, 1 | 16) => 1.0,
+        _ => return None,
+    };
+    Some(Goal::AtLeast(ratio))
 }
 
 /// Measures one row: its lines, its document, and whether it counts.
@@ -338,16 +344,22 @@ async fn row(
         let figures: [fn(&Run) -> f64; 3] = [|r| r.rate, |r| r.p99, |r| r.p999];
         let to_better =
             figures.map(|of| Spread::of_ratios(runs.iter().map(of).zip(better.iter().map(of))));
+        let mut target = Value::Null;
         if matches!(side, Side::Pontoon(_)) {
             let (name, [rate, p99, p999]) = (side_name(*side), to_better.map(shown));
             verdicts +=
                 &format!("\n  {name} / {better_name}: rate {rate}, p99 {p99}, p99.9 {p999}");
+            if let Some((goal, ratio)) = goal(args, shape).zip(to_better[0]) {
+                verdicts += &format!("\n    target for the rate, {}", goal.text(ratio.median));
+                target = goal.json(ratio.median);
+            }
         }
         let [to_rate, to_p99, to_p999] = to_better.map(|s| s.map(|s| s.json()));
         docs.push(json!({
             "to_better_peer": { "peer": better_name, "rate": to_rate, "p99": to_p99, "p999": to_p999 },
             "side": side_name(*side), "rate": rounded(median(|r| r.rate)), "ratio": ratios.map(|s| s.json()),
             "p50_us": median(|r| r.p50), "p99_us": median(|r| r.p99), "p99_ratio": tail.map(|s| s.json()),
+            "target": target,
             "runs": runs.iter().map(run_json).collect::<Vec<_>>(),
         }));
     }
@@ -408,18 +420,12 @@ fn run_json(r: &Run) -> Value {
 
 /// One run against one side, when neither side has anything left to do.
 async fn measure(sides: &mut Sides, side: Side, shape: Shape, seed: u64) -> anyhow::Result<Run> {
-    for servers in &mut sides.peers {
-        servers[0].settled().await?;
+    for peer in &mut sides.peers {
+        peer.settled().await?;
     }
     sides.pontoon.settled().await?;
     let (target, pids): (Target, Vec<u32>) = match side {
-        Side::Peer(peer) => {
-            let servers = &sides.peers[peer];
-            (
-                servers[0].target().clone(),
-                servers.iter().map(Redis::pid).collect(),
-            )
-        }
+        Side::Peer(peer) => (sides.peers[peer].target().clone(), sides.peers[peer].pids()),
         Side::Pontoon(Via::Leader) => (sides.pontoon.leader()?.1, sides.pontoon.pids(false)?),
         Side::Pontoon(Via::Gateway) => (sides.pontoon.gateway()?, sides.pontoon.pids(true)?),
     };

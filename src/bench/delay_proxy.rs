@@ -1,21 +1,29 @@
 //! A TCP proxy on loopback that delays both directions, like a link between zones.
 //!
-//! It uses threads, because tokio's timers are too coarse for a delay of one millisecond.
+//! It shares the processors with the servers, so it never spins or passes data between threads: a
+//! message costs one wakeup when it arrives and one when it is due. It waits on a timerfd, because
+//! tokio's timers round up to a millisecond.
 
-use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
-use std::sync::mpsc;
-use std::thread;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use tokio::net::TcpListener;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::unix::pipe;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// Bytes read at once, and such chunks in transit in one direction. Beyond: the sender waits.
 const CHUNK_LEN: usize = 256 * 1024;
 const CHUNKS_MAX: usize = 256;
 
-/// Stops accepting when dropped. A connection lasts until one of its ends closes.
+/// Stops accepting when dropped. A connection lasts until its ends close.
 pub struct DelayProxy {
     pub addr: SocketAddr,
     _accepting: JoinSet<()>,
@@ -24,16 +32,13 @@ pub struct DelayProxy {
 impl DelayProxy {
     pub async fn start(to: SocketAddr, round_trip: Duration) -> io::Result<DelayProxy> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let (addr, mut accepting) = (listener.local_addr()?, JoinSet::new());
+        let addr = listener.local_addr()?;
+
+        let mut accepting = JoinSet::new();
         accepting.spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 // If the server has not started yet, the client sees its connection close.
-                let _ = client.into_std().and_then(|client| {
-                    client.set_nonblocking(false)?;
-                    let server = TcpStream::connect(to)?;
-                    forward(client.try_clone()?, server.try_clone()?, round_trip / 2)?;
-                    forward(server, client, round_trip / 2)
-                });
+                tokio::spawn(relay(client, to, round_trip / 2));
             }
         });
         Ok(DelayProxy {
@@ -43,21 +48,98 @@ impl DelayProxy {
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
-    to.set_nodelay(true)?;
-    let (send, chunks) = mpsc::sync_channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
-    thread::Builder::new().spawn(move || {
-        let mut buffer = vec![0; CHUNK_LEN];
-        while let Ok(len @ 1..) = from.read(&mut buffer)
-            && send.send((Instant::now(), buffer[..len].to_vec())).is_ok()
-        {}
-    })?;
-    thread::Builder::new().spawn(move || {
-        let _ = chunks.iter().try_for_each(|(arrived, chunk)| {
-            thread::sleep(delay.saturating_sub(arrived.elapsed()));
-            to.write_all(&chunk)
-        });
-        let _ = to.shutdown(Shutdown::Both);
-    })?;
+async fn relay(mut client: TcpStream, to: SocketAddr, delay: Duration) -> io::Result<()> {
+    let mut server = TcpStream::connect(to).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+
+    let (from_client, to_client) = client.split();
+    let (from_server, to_server) = server.split();
+    tokio::try_join!(
+        forward(from_client, to_server, delay),
+        forward(from_server, to_client, delay)
+    )?;
     Ok(())
+}
+
+async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Duration) -> io::Result<()> {
+    let (sender, mut in_transit) = mpsc::channel(CHUNKS_MAX);
+    let receive = async move {
+        let mut buffer = vec![0; CHUNK_LEN];
+        while let len @ 1.. = from.read(&mut buffer).await? {
+            let chunk = (Instant::now() + delay, buffer[..len].to_vec());
+            sender.send(chunk).await.map_err(io::Error::other)?;
+        }
+        io::Result::Ok(())
+    };
+
+    let deliver = async move {
+        let mut timer = Timer::new()?;
+        while let Some((due, bytes)) = in_transit.recv().await {
+            timer.sleep_until(due).await?;
+            to.write_all(&bytes).await?;
+        }
+        to.shutdown().await
+    };
+    tokio::try_join!(receive, deliver)?;
+    Ok(())
+}
+
+/// A timerfd, which can be read like a pipe once it has expired.
+struct Timer(pipe::Receiver);
+
+impl Timer {
+    fn new() -> io::Result<Timer> {
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
+        pipe::Receiver::from_owned_fd_unchecked(timer).map(Timer)
+    }
+
+    async fn sleep_until(&mut self, due: Instant) -> io::Result<()> {
+        let left = due.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Ok(());
+        }
+
+        let once = Itimerspec {
+            it_interval: Timespec::default(),
+            it_value: left.try_into().map_err(io::Error::other)?,
+        };
+        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
+        // A short read shows tokio that nothing is left, which saves it a system call.
+        self.0.read(&mut [0; 16]).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_message_takes_a_round_trip_and_the_close_follows_it() {
+        let round_trip = Duration::from_millis(4);
+        let echo = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let proxy = DelayProxy::start(echo.local_addr().unwrap(), round_trip)
+            .await
+            .unwrap();
+        tokio::spawn(async move {
+            let (mut from, mut to) = echo.accept().await?.0.into_split();
+            tokio::io::copy(&mut from, &mut to).await
+        });
+
+        let mut client = TcpStream::connect(proxy.addr).await.unwrap();
+        for number in 0..5 {
+            let sent = Instant::now();
+            client.write_u8(number).await.unwrap();
+            assert_eq!(client.read_u8().await.unwrap(), number);
+            assert!(sent.elapsed() >= round_trip);
+        }
+
+        let large = crate::workload::value_of(1, 4 * CHUNK_LEN);
+        client.write_all(&large).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut returned = Vec::new();
+        client.read_to_end(&mut returned).await.unwrap();
+        assert!(returned == large);
+    }
 }

@@ -3,32 +3,33 @@
 //! Both servers have the same `maxmemory`, and are evicting before the first run. Every write adds
 //! a new key with a TTL. Each policy gets new servers.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use serde_json::json;
 
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print};
+use pontoon_term::{ExitStatus, print};
 
 use super::client::{Client, Target};
 use super::cluster::{self, Pontoon};
 use super::load::{Load, Shape};
 use super::pairs::{self, Row, Schedule, Server};
 use super::redis::Redis;
-use super::workdir::WorkDir;
+use super::valkey_args::ValkeyArgs;
 use super::workload::Workload;
 
 /// So many keys to choose from that a write practically never finds its key.
 const KEYS: u64 = 1_000_000_000_000;
 const FILL_TIMEOUT: Duration = Duration::from_secs(3600);
-const POLICIES: [&str; 7] = [
+pub const POLICIES: [&str; 9] = [
     "allkeys-lru",
     "allkeys-lfu",
+    "allkeys-s3fifo",
     "allkeys-random",
     "volatile-lru",
     "volatile-lfu",
+    "volatile-s3fifo",
     "volatile-random",
     "volatile-ttl",
 ];
@@ -42,7 +43,7 @@ Examples:
 pub struct Args {
     #[command(flatten)]
     pontoon: cluster::Wanted,
-    /// Eviction policies to measure
+    /// Eviction policies to measure; Valkey uses LRU in place of S3-FIFO
     #[arg(long, value_delimiter = ',', default_values = ["allkeys-lru", "volatile-lru"], value_parser = POLICIES)]
     policy: Vec<String>,
     /// Requests that a connection sends before it waits for replies
@@ -54,18 +55,7 @@ pub struct Args {
     #[command(flatten)]
     schedule: Schedule,
     #[command(flatten)]
-    place: WorkDir,
-    /// Path of the server to compare with: Valkey or Redis
-    #[arg(
-        long,
-        alias = "redis-server",
-        value_name = "PATH",
-        default_value = "valkey-server"
-    )]
-    valkey_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    common: ValkeyArgs,
 }
 
 /// Runs the benchmark.
@@ -73,8 +63,9 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let mut rows = Vec::new();
     let mut version = String::new();
     for policy in &args.policy {
-        let scratch = args.place.scratch()?;
-        let mut peer = Redis::start(&args.valkey_server, &scratch.folder("peer")?, None).await?;
+        let scratch = args.common.place.scratch()?;
+        let mut peer =
+            Redis::start(&args.common.valkey_server, &scratch.folder("peer")?, None).await?;
         version = peer.version().await?;
 
         let mut wanted = args.pontoon.clone();
@@ -96,7 +87,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             pairs::table(&rows, "valkey")
         )
     };
-    print(args.output, text, || {
+    print(args.common.output, text, || {
         json!({
             "valkey_version": version,
             "memory_mib": args.pontoon.memory,
@@ -116,17 +107,10 @@ async fn measure(
 ) -> anyhow::Result<Row> {
     let mut ours = Client::connect(&pontoon.leader()?.1).await?;
     let maxmemory = ours.info_number("maxmemory").await?.to_string();
-    let limit = [
-        "CONFIG",
-        "SET",
-        "maxmemory",
-        &maxmemory,
-        "maxmemory-policy",
-        policy,
-    ];
-    Client::connect(peer.target())
-        .await?
-        .ask(&limit.map(str::as_bytes))
+    let mut theirs = Client::connect(peer.target()).await?;
+    theirs.config_set("maxmemory", &maxmemory).await?;
+    theirs
+        .config_set("maxmemory-policy", &policy.replace("s3fifo", "lru"))
         .await?;
 
     progress!("{policy}: filling both servers");

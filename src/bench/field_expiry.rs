@@ -66,7 +66,12 @@ pub struct Args {
     #[command(flatten)]
     place: WorkDir,
     /// Path of the server to compare with: Valkey 9, Redis 8 or later
-    #[arg(long, value_name = "PATH", default_value = "valkey-server")]
+    #[arg(
+        long,
+        alias = "valkey-server",
+        value_name = "PATH",
+        default_value = "valkey-server"
+    )]
     redis_server: PathBuf,
     /// Output format
     #[arg(long, value_enum, default_value_t)]

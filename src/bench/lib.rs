@@ -3,15 +3,16 @@
 //!
 //! - Only ratios of consecutive runs count, because a machine's speed drifts by more than a few
 //!   percent.
-//! - Both sides get the same client, cipher suite and kind of certificate, and both sync before
-//!   they reply.
+//! - Both sides get the same client, cipher suite and kind of certificate. Both sync before they
+//!   reply, except in `cloud` and `traces`.
 //! - Every process listens on loopback and is stopped by its pid, and its directory is removed.
 //!
 //! `load` generates the requests of a `workload`, using `tls_stream` and `replies`; `noop_server`
 //! measures the generator's own limit. `cluster` and `redis` run the two sides, which `compare`,
 //! `memory`, `restart`, `scripts` and `field_expiry` compare. `failover`, `zones`, `catch_up`,
 //! `join`, `backup` and `export` measure Pontoon alone, the last three through `impact`.
-//! `per_key` and `eviction` compare a cache with Valkey, and `against` compares two Pontoon builds.
+//! `cloud`, `traces`, `per_key` and `eviction` compare a cache with Valkey, and `against` compares
+//! two Pontoon builds. `nodes` runs Pontoon without a supervisor, for delayed links and slow disks.
 
 /// Tells whoever waits what goes on, on standard error.
 macro_rules! progress {
@@ -22,6 +23,7 @@ mod against;
 mod backup;
 mod catch_up;
 mod client;
+mod cloud;
 mod cluster;
 mod commands;
 mod compare;
@@ -31,10 +33,12 @@ mod export;
 mod failover;
 mod field_expiry;
 mod fill;
+mod goal;
 mod impact;
 mod join;
 mod load;
 mod memory;
+mod nodes;
 mod noop_server;
 mod pairs;
 mod per_key;
@@ -46,6 +50,8 @@ mod scripts;
 mod stats;
 mod syncs;
 mod tls_stream;
+mod traces;
+mod valkey_args;
 mod workdir;
 mod workload;
 mod zones;
@@ -74,6 +80,8 @@ Examples:
   pontoon bench --plan premium --peer redis-replicas --dir /var/tmp \\
       --output json
   pontoon bench --valkey-server valkey-server      compare with both peers
+  pontoon bench cloud                 compare with Valkey without persistence
+  pontoon bench traces FILE           compare cache misses on an access trace
   pontoon bench scripts               compare the speed of Lua scripts
   pontoon bench zones                 measure write latency over delayed links
   pontoon bench catch-up              restart a standby under peak writes
@@ -99,6 +107,8 @@ pub struct Args {
 /// What else is measured.
 #[derive(Debug, clap::Subcommand)]
 enum What {
+    Cloud(cloud::Args),
+    Traces(traces::Args),
     Memory(memory::Args),
     PerKey(per_key::Args),
     Eviction(eviction::Args),
@@ -121,6 +131,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         let measured = async {
             match &args.what {
                 None => compare::run(&args.versus).await,
+                Some(What::Cloud(args)) => cloud::run(args).await,
+                Some(What::Traces(args)) => traces::run(args).await,
                 Some(What::Memory(args)) => memory::run(args).await,
                 Some(What::PerKey(args)) => per_key::run(args).await,
                 Some(What::Eviction(args)) => eviction::run(args).await,

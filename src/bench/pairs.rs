@@ -8,8 +8,9 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use super::client::Target;
-use super::cluster::Pontoon;
+use super::cluster::{Pontoon, wait_settled};
 use super::load::{Load, Shape};
+use super::nodes::Nodes;
 use super::process::cpu_seconds;
 use super::redis::Redis;
 use super::stats::{Spread, ms, rate};
@@ -47,9 +48,10 @@ impl Schedule {
     }
 }
 
-/// A running server of either kind.
+/// A running server of any kind.
 pub enum Server<'a> {
     Pontoon(&'a Pontoon),
+    Nodes(&'a Nodes),
     Peer(&'a mut Redis),
 }
 
@@ -57,6 +59,7 @@ impl Server<'_> {
     pub fn target(&self) -> anyhow::Result<Target> {
         match self {
             Server::Pontoon(pontoon) => Ok(pontoon.leader()?.1),
+            Server::Nodes(nodes) => Ok(nodes.primary().clone()),
             Server::Peer(peer) => Ok(peer.target().clone()),
         }
     }
@@ -64,7 +67,8 @@ impl Server<'_> {
     pub fn pids(&self) -> anyhow::Result<Vec<u32>> {
         match self {
             Server::Pontoon(pontoon) => pontoon.pids(false),
-            Server::Peer(peer) => Ok(vec![peer.pid()]),
+            Server::Nodes(nodes) => Ok(nodes.pids()),
+            Server::Peer(peer) => Ok(peer.pids()),
         }
     }
 
@@ -72,6 +76,7 @@ impl Server<'_> {
     pub async fn settled(&mut self) -> anyhow::Result<()> {
         match self {
             Server::Pontoon(pontoon) => pontoon.settled().await,
+            Server::Nodes(nodes) => wait_settled(async || nodes.backlog_bytes().await).await,
             Server::Peer(peer) => peer.settled().await,
         }
     }
@@ -79,6 +84,7 @@ impl Server<'_> {
 
 struct Run {
     rate: f64,
+    p50_us: f64,
     p99_us: f64,
     /// The server's CPU time for each reply.
     cpu_us: f64,
@@ -86,18 +92,31 @@ struct Run {
 
 /// The results of one load.
 pub struct Row {
-    load: String,
+    pub load: String,
     /// The median figures of this binary, and of the other server.
     medians: [Run; 2],
-    ratio: Spread,
+    /// The ratio of the rates.
+    pub ratio: Spread,
+    pub p50_ratio: Spread,
 }
 
 impl Row {
     pub fn json(&self) -> Value {
-        let [ours, other] = self.medians.each_ref().map(
-            |run| json!({ "rate": run.rate.round(), "p99_us": run.p99_us, "cpu_us": run.cpu_us }),
-        );
-        json!({ "load": self.load, "pontoon": ours, "other": other, "ratio": self.ratio.json() })
+        let [ours, other] = self.medians.each_ref().map(|run| {
+            json!({
+                "rate": run.rate.round(),
+                "p50_us": run.p50_us,
+                "p99_us": run.p99_us,
+                "cpu_us": run.cpu_us,
+            })
+        });
+        json!({
+            "load": self.load,
+            "pontoon": ours,
+            "other": other,
+            "ratio": self.ratio.json(),
+            "p50_ratio": self.p50_ratio.json(),
+        })
     }
 }
 
@@ -128,13 +147,19 @@ pub async fn measure(
         }
     }
 
-    let [ours, others] = runs.each_ref().map(|runs| runs.iter().map(|run| run.rate));
-    let ratio = Spread::of_ratios(ours.zip(others)).context("a run received no replies")?;
+    let ratio_of = |figure: fn(&Run) -> f64| {
+        let [ours, others] = runs.each_ref().map(|runs| runs.iter().map(figure));
+        Spread::of_ratios(ours.zip(others)).context("a run received no replies")
+    };
+    let ratio = ratio_of(|run| run.rate)?;
+    let p50_ratio = ratio_of(|run| run.p50_us)?;
+
     let medians = runs.map(|runs| {
         let median =
             |of: fn(&Run) -> f64| Spread::of(runs.iter().map(of)).map_or(0.0, |s| s.median);
         Run {
             rate: median(|run| run.rate),
+            p50_us: median(|run| run.p50_us),
             p99_us: median(|run| run.p99_us),
             cpu_us: median(|run| run.cpu_us),
         }
@@ -143,6 +168,7 @@ pub async fn measure(
         load,
         medians,
         ratio,
+        p50_ratio,
     })
 }
 
@@ -156,6 +182,7 @@ async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run
     let measured = load.done().await?;
     Ok(Run {
         rate: measured.rate(),
+        p50_us: measured.percentile(50.0),
         p99_us: measured.percentile(99.0),
         cpu_us: (cpu_seconds(&pids) - cpu_before) * 1e6 / measured.replies.max(1) as f64,
     })
@@ -164,13 +191,14 @@ async fn run(server: &Server<'_>, shape: Shape, seed: u64) -> anyhow::Result<Run
 /// Each of this binary's figures is followed by that of the server called `other`.
 pub fn table(rows: &[Row], other: &str) -> String {
     let header = [
-        "", "rate/s", other, "ratio", "p99 ms", other, "CPU us", other,
+        "", "rate/s", other, "ratio", "p50 ms", other, "p99 ms", other, "CPU us", other,
     ];
     let mut cells = vec![header.map(String::from).to_vec()];
     for row in rows {
         let mut line = vec![row.load.clone()];
         line.extend(row.medians.iter().map(|run| rate(run.rate)));
         line.push(row.ratio.text());
+        line.extend(row.medians.iter().map(|run| ms(run.p50_us)));
         line.extend(row.medians.iter().map(|run| ms(run.p99_us)));
         line.extend(row.medians.iter().map(|run| format!("{:.1}", run.cpu_us)));
         cells.push(line);

@@ -3,7 +3,6 @@
 //! Each shape gets new servers. A figure is the growth since the server was empty, divided by the
 //! number of keys, so it includes the buffers that loading leaves behind.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -11,7 +10,7 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use pontoon_control::plan::Plan;
-use pontoon_term::{ExitStatus, Output, print, table};
+use pontoon_term::{ExitStatus, print, table};
 
 use super::client::{Client, request};
 use super::cluster::{self, Pontoon};
@@ -20,7 +19,7 @@ use super::pairs::Server;
 use super::process::resident;
 use super::redis::Redis;
 use super::stats::rounded;
-use super::workdir::WorkDir;
+use super::valkey_args::ValkeyArgs;
 use super::workload::{TTL_SECONDS, value_of};
 
 /// Compare memory per key with Valkey, for common shapes of data
@@ -42,18 +41,7 @@ pub struct Args {
     #[command(flatten)]
     pontoon: cluster::Wanted,
     #[command(flatten)]
-    place: WorkDir,
-    /// Path of the server to compare with: Valkey or Redis
-    #[arg(
-        long,
-        alias = "redis-server",
-        value_name = "PATH",
-        default_value = "valkey-server"
-    )]
-    valkey_server: PathBuf,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    common: ValkeyArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -148,8 +136,9 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     for &shape in shapes {
         let name = format!("{shape:?}").to_lowercase();
-        let scratch = args.place.scratch()?;
-        let mut peer = Redis::start(&args.valkey_server, &scratch.folder("peer")?, None).await?;
+        let scratch = args.common.place.scratch()?;
+        let mut peer =
+            Redis::start(&args.common.valkey_server, &scratch.folder("peer")?, None).await?;
         let pontoon =
             Pontoon::start(&scratch.path.join("pontoon"), Plan::Hobbyist, &args.pontoon).await?;
         version = peer.version().await?;
@@ -176,7 +165,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let keys = args.keys;
     print(
-        args.output,
+        args.common.output,
         || {
             format!(
                 "Bytes per key with {keys} keys, beside Valkey {version}\n\n{}",

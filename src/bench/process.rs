@@ -2,10 +2,13 @@
 //!
 //! Dropping a `Process` stops it by its pid and waits for it to exit.
 
+use std::collections::BTreeSet;
 use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -33,16 +36,22 @@ impl Process {
         args: &[String],
         printed: &Path,
     ) -> anyhow::Result<Process> {
+        Process::spawn(name, Command::new(program).args(args), printed)
+    }
+
+    /// Like [`Process::begin`], for a command that needs more than arguments.
+    pub fn spawn(name: &str, command: &mut Command, printed: &Path) -> anyhow::Result<Process> {
         let file = File::create(printed).with_context(|| printed.display().to_string())?;
-        let child = Command::new(program)
-            .args(args)
+        let child = command
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
             // A Ctrl-C is meant for this process, which then stops that one in order.
             .process_group(0)
             .spawn()
-            .with_context(|| format!("cannot start {name} ({})", program.display()))?;
+            .with_context(|| {
+                format!("cannot start {name} ({})", command.get_program().display())
+            })?;
         Ok(Process {
             name: name.to_string(),
             child,
@@ -104,6 +113,21 @@ impl Drop for Process {
             }
         }
     }
+}
+
+/// A free address on loopback. None is returned twice, because servers that start at the same time
+/// have not bound theirs yet.
+pub fn unused_addr() -> anyhow::Result<SocketAddr> {
+    static RETURNED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    const ATTEMPTS_MAX: usize = 1000;
+
+    for _ in 0..ATTEMPTS_MAX {
+        let port = pontoon_supervisor::free_ports(1)?[0];
+        if RETURNED.lock().expect("no holder panics").insert(port) {
+            return Ok((Ipv4Addr::LOCALHOST, port).into());
+        }
+    }
+    bail!("no unused port is left; split the benchmark into several runs")
 }
 
 /// Sends a signal to a process of a cluster that this benchmark began.

@@ -1,7 +1,6 @@
-//! The Redis side of a comparison: Redis or Valkey, with TLS only and an append-only file
-//! that is synced before each reply.
+//! The Redis side of a comparison: Redis or Valkey, with TLS only and, by default, an append-only
+//! file that is synced before each reply.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -10,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use pontoon_supervisor::{self as supervisor, certs};
 
 use super::client::{Client, Target, tls_config};
-use super::process::Process;
+use super::process::{Process, unused_addr};
 
 /// The program, unless another is named.
 pub const PROGRAM: &str = "redis-server";
@@ -25,6 +24,7 @@ pub struct Redis {
     port: u16,
     target: Target,
     process: Process,
+    replicas: Vec<Redis>,
 }
 
 impl Redis {
@@ -42,11 +42,12 @@ impl Redis {
         let tls_dir = primary.map_or(dir, |p| p.dir.as_path());
         certs::complete(tls_dir, "bench", &[], &[], certs::Renew::Ending)?;
         let password = certs::password(tls_dir)?;
-        let port = supervisor::free_ports(1)?[0];
+        let addr = unused_addr()?;
+        let port = addr.port();
         let text = settings(dir, tls_dir, port, &password, primary.map(|p| p.port));
         supervisor::replace(&dir.join("redis.conf"), text.as_bytes(), false)?;
         let target = Target {
-            addr: SocketAddr::from(([127, 0, 0, 1], port)),
+            addr,
             tls: tls_config(&tls_dir.join("ca.pem"))?,
             password,
         };
@@ -56,6 +57,7 @@ impl Redis {
             port,
             target,
             process,
+            replicas: Vec::new(),
         };
         redis.answers().await?;
         if primary.is_some() {
@@ -66,6 +68,28 @@ impl Redis {
                 .await?;
         }
         Ok(redis)
+    }
+
+    /// Starts a server without persistence.
+    pub async fn start_without_log(program: &Path, dir: &Path) -> anyhow::Result<Redis> {
+        let redis = Redis::start(program, dir, None).await?;
+        let mut client = Client::connect(&redis.target).await?;
+        client.config_set("appendonly", "no").await?;
+        Ok(redis)
+    }
+
+    /// Starts two asynchronous replicas, which stop with this server.
+    pub async fn add_replicas(&mut self, program: &Path) -> anyhow::Result<()> {
+        for name in ["replica-1", "replica-2"] {
+            let replica = Redis::start(program, &self.dir.join(name), Some(self)).await?;
+            self.replicas.push(replica);
+        }
+        Ok(())
+    }
+
+    /// The processes of the server and its replicas.
+    pub fn pids(&self) -> Vec<u32> {
+        self.replicas.iter().chain([self]).map(Redis::pid).collect()
     }
 
     /// How to reach it.
@@ -165,9 +189,12 @@ impl Redis {
 
 fn begin(program: &Path, dir: &Path) -> anyhow::Result<Process> {
     let args = [dir.join("redis.conf").display().to_string()];
-    Process::begin("redis-server", program, &args, &dir.join("printed")).with_context(|| {
-        "the comparison needs redis-server; install it (apt install redis-server) or pass \
-         --redis-server PATH"
+    let is_valkey = program.ends_with("valkey-server");
+    let name = if is_valkey { "valkey-server" } else { PROGRAM };
+    Process::begin(name, program, &args, &dir.join("printed")).with_context(|| {
+        format!(
+            "the comparison needs {name}; install it (apt install {name}) or pass --{name} PATH"
+        )
     })
 }
 
@@ -178,7 +205,7 @@ fn settings(dir: &Path, tls_dir: &Path, port: u16, password: &str, primary: Opti
         "bind 127.0.0.1\nport 0\ntls-port {port}\ndaemonize no\ndir \"{dir}\"\n\
          tls-cert-file \"{tls}/server.pem\"\ntls-key-file \"{tls}/server.key\"\n\
          tls-ca-cert-file \"{tls}/ca.pem\"\ntls-auth-clients no\ntls-replication yes\n\
-         requirepass {password}\nsave \"\"\nmaxclients 12000\n"
+         requirepass {password}\nsave \"\"\nmaxclients 12000\nrepl-diskless-sync-delay 0\n"
     );
     text.push_str(&match primary {
         None => "appendonly yes\nappendfsync always\n".to_string(),

@@ -2,7 +2,7 @@
 //!
 //! The load generator and the no-op server both use it.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, Write};
 use std::ops::DerefMut;
 
 use rustls::ConnectionCommon;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use super::replies::{Counter, NotResp};
 
-/// Bytes taken from the socket, and from TLS, at once.
+/// Bytes taken from the socket at once.
 const CHUNK: usize = 32 * 1024;
 
 /// One established connection.
@@ -19,7 +19,6 @@ pub struct Pipe<T> {
     tcp: TcpStream,
     tls: T,
     cipher: Box<[u8]>,
-    plain: Box<[u8]>,
 }
 
 /// Writes to a socket as far as it takes it now.
@@ -51,7 +50,6 @@ where
             tcp,
             tls,
             cipher: vec![0; CHUNK].into(),
-            plain: vec![0; CHUNK].into(),
         }
     }
 
@@ -102,12 +100,15 @@ where
     /// Counts what the TLS session holds decrypted.
     fn decrypted(&mut self, counter: &mut Counter) -> io::Result<u64> {
         let mut whole = 0;
+        let mut reader = self.tls.reader();
         loop {
-            match self.tls.reader().read(&mut self.plain) {
-                Ok(0) => return Ok(whole),
-                Ok(n) => {
+            match reader.fill_buf() {
+                Ok([]) => return Ok(whole),
+                Ok(plain) => {
                     let wrong = |e: NotResp| io::Error::new(io::ErrorKind::InvalidData, e);
-                    whole += counter.feed(&self.plain[..n]).map_err(wrong)?;
+                    whole += counter.feed(plain).map_err(wrong)?;
+                    let len = plain.len();
+                    reader.consume(len);
                 }
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(whole),
                 Err(e) => return Err(e),

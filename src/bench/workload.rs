@@ -33,8 +33,13 @@ impl Random {
 
     /// Overwrites `bytes`.
     pub fn fill(&mut self, bytes: &mut [u8]) {
-        for part in bytes.chunks_mut(8) {
-            part.copy_from_slice(&self.next().to_le_bytes()[..part.len()]);
+        // A copy of a variable length would call memcpy for every word.
+        let (words, rest) = bytes.as_chunks_mut::<8>();
+        for word in words {
+            *word = self.next().to_le_bytes();
+        }
+        if !rest.is_empty() {
+            rest.copy_from_slice(&self.next().to_le_bytes()[..rest.len()]);
         }
     }
 }
@@ -50,10 +55,14 @@ pub enum Workload {
     Get,
     /// 90 % GET, 10 % SET
     Get90,
+    /// 80 % GET, 20 % SET with a TTL
+    Get80,
     /// INCR of a random counter
     Incr,
     /// INCR of one counter
     Incr1,
+    /// INCR of one of ten counters
+    Incr10,
     /// 50 % LPUSH, 50 % LPOP, over 1,000 lists
     Lpush,
     /// ZADD of a random member to one sorted set
@@ -87,8 +96,10 @@ impl Workload {
             Workload::SetTtl => "set-ttl",
             Workload::Get => "get",
             Workload::Get90 => "get90",
+            Workload::Get80 => "get80",
             Workload::Incr => "incr",
             Workload::Incr1 => "incr1",
+            Workload::Incr10 => "incr10",
             Workload::Lpush => "lpush",
             Workload::Zadd => "zadd",
             Workload::Hset => "hset",
@@ -127,9 +138,10 @@ impl Workload {
             Workload::Set | Workload::SetTtl | Workload::Mset | Workload::Eval => {
                 b"+OK\r\n".to_vec()
             }
-            Workload::Get | Workload::Get90 => value,
+            Workload::Get | Workload::Get90 | Workload::Get80 => value,
             Workload::Incr
             | Workload::Incr1
+            | Workload::Incr10
             | Workload::Lpush
             | Workload::Zadd
             | Workload::Hset
@@ -157,6 +169,7 @@ pub const CHANNEL: &[u8] = b"news";
 pub const TTL_SECONDS: &[u8] = b"86400";
 /// The bytes of a key.
 pub const KEY_LEN: usize = 16;
+const LONG_KEY_LEN: usize = 36;
 
 /// Overwrites the twelve digits of the key at the start of `bytes` (`key:` and the number).
 fn number_key(bytes: &mut [u8], mut number: u64) {
@@ -170,6 +183,13 @@ fn number_key(bytes: &mut [u8], mut number: u64) {
 pub fn key(number: u64) -> [u8; KEY_LEN] {
     let mut key = *b"key:000000000000";
     number_key(&mut key, number);
+    key
+}
+
+/// The key with this number in [`Workload::SetTtl`].
+pub fn long_key(number: u64) -> [u8; LONG_KEY_LEN] {
+    let mut key = [b'k'; LONG_KEY_LEN];
+    number_key(&mut key[LONG_KEY_LEN - KEY_LEN..], number);
     key
 }
 
@@ -257,13 +277,19 @@ impl Requests {
         let templates = match mix {
             Workload::Set => vec![(100, set())],
             Workload::SetTtl => {
-                let set = Template::begin(5).word(b"SET").numbered(&[b'k'; 36], keys);
+                let set = Template::begin(5).word(b"SET").numbered(&long_key(0), keys);
                 vec![(100, set.value(value_size).word(b"EX").word(TTL_SECONDS))]
             }
             Workload::Get => vec![(100, get())],
             Workload::Get90 => vec![(90, get()), (10, set())],
+            Workload::Get80 => {
+                let set = Template::begin(5).word(b"SET").key(b"key:", keys);
+                let set = set.value(value_size).word(b"EX").word(TTL_SECONDS);
+                vec![(80, get()), (20, set)]
+            }
             Workload::Incr => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", keys))],
             Workload::Incr1 => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", 1))],
+            Workload::Incr10 => vec![(100, Template::begin(2).word(b"INCR").key(b"num:", 10))],
             Workload::Lpush => {
                 let push = Template::begin(3).word(b"LPUSH").key(b"lst:", OBJECTS);
                 let pop = Template::begin(2).word(b"LPOP").key(b"lst:", OBJECTS);
@@ -408,6 +434,13 @@ mod tests {
         let values: std::collections::BTreeSet<_> = sets.iter().map(|w| &w[2]).collect();
         assert_eq!(values.len(), 5000);
         assert!(!values.iter().any(|v| v.iter().all(|b| *b == v[0])));
+    }
+
+    #[test]
+    fn long_keys_can_be_loaded_beforehand() {
+        for words in requests(Workload::SetTtl, 100) {
+            assert!((0..50).any(|number| words[1] == long_key(number)));
+        }
     }
 
     #[test]

@@ -2,24 +2,20 @@
 //!
 //! Each load is compared with a lone client just before it, whose writes take one round trip.
 
-use std::net::SocketAddr;
-use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use serde_json::json;
 
-use pontoon_supervisor::{self as supervisor, certs};
 use pontoon_term::{ExitStatus, Output, print, table};
 
-use super::client::{Client, Target, tls_config};
-use super::delay_proxy::DelayProxy;
+use super::fill;
+use super::goal::Goal;
 use super::load::{Load, Shape};
-use super::process::Process;
+use super::nodes::{Layout, Nodes};
 use super::stats::{Spread, ms, rate};
 use super::workdir::WorkDir;
 use super::workload::Workload;
-use super::{fill, until};
 
 /// Measure write latency on three nodes with delayed links between them
 #[derive(Debug, clap::Args)]
@@ -49,14 +45,21 @@ pub struct Args {
     output: Output,
 }
 
-const NODES: [u64; 3] = [1, 2, 3];
 const CONNECTIONS: usize = 50;
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// The target of each load, for its p50 as a ratio to the lone client's.
+const GOALS: [Option<Goal>; 3] = [None, Some(Goal::AtMost(1.2)), Some(Goal::AtMost(2.0))];
 
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let scratch = args.place.scratch()?;
-    let (primary, _nodes) = start(&scratch.path, Duration::from_millis(args.round_trip)).await?;
-    fill::fill(&primary, "pontoon", args.data).await?;
+    let layout = Layout {
+        round_trip: Some(Duration::from_millis(args.round_trip)),
+        ..Layout::default()
+    };
+    let mut nodes = Nodes::start(&scratch.path, &layout).await?;
+    fill::fill(nodes.primary(), "pontoon", args.data).await?;
+    // An election during the fill does no harm.
+    nodes.find_primary().await?;
+
     let shape = |connections, pipeline, rate| Shape {
         mix: Workload::Set,
         connections,
@@ -73,21 +76,23 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         ("pipeline 16", shape(CONNECTIONS, 16, None)),
     ]
     .map(|(name, shape)| (name, shape, Vec::new()));
+
     for seed in 0..args.pairs {
         for (name, shape, runs) in &mut loads {
-            let run = Load::begin(primary.clone(), *shape, seed)?.done().await?;
+            let run = Load::begin(nodes.primary().clone(), *shape, seed)?
+                .done()
+                .await?;
             let p50 = run.from_send.value_at_quantile(0.5) as f64;
             progress!("{name}: {}/s, p50 {} ms", rate(run.rate()), ms(p50));
             runs.push((run.rate(), p50));
         }
     }
-    ensure!(
-        is_primary(&primary).await?,
-        "the primary changed during the runs; run again on an idle machine"
-    );
-    let header = ["", "writes/s", "p50 ms", "ratio"];
-    let (mut cells, mut rows) = (vec![header.map(String::from).to_vec()], Vec::new());
-    for (name, _, runs) in &loads {
+    nodes.check_primary().await?;
+
+    let header = ["", "writes/s", "p50 ms", "ratio", "target"];
+    let mut cells = vec![header.map(String::from).to_vec()];
+    let mut rows = Vec::new();
+    for ((name, _, runs), goal) in loads.iter().zip(GOALS) {
         let median =
             |of: fn(&(f64, f64)) -> f64| Spread::of(runs.iter().map(of)).map_or(0.0, |s| s.median);
         let pairs = runs
@@ -95,10 +100,26 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             .zip(&loads[0].2)
             .map(|(run, lone)| (run.1, lone.1));
         let ratio = Spread::of_ratios(pairs).context("no write was acknowledged")?;
-        let (writes, p50) = (median(|run| run.0), median(|run| run.1));
-        cells.push(vec![name.to_string(), rate(writes), ms(p50), ratio.text()]);
-        rows.push(json!({ "load": name, "rate": writes, "p50_us": p50, "ratio": ratio.json() }));
+        let writes = median(|run| run.0);
+        let p50 = median(|run| run.1);
+
+        let verdict = goal.map_or("-".into(), |goal| goal.text(ratio.median));
+        cells.push(vec![
+            name.to_string(),
+            rate(writes),
+            ms(p50),
+            ratio.text(),
+            verdict,
+        ]);
+        rows.push(json!({
+            "load": name,
+            "rate": writes,
+            "p50_us": p50,
+            "ratio": ratio.json(),
+            "target": goal.map(|goal| goal.json(ratio.median)),
+        }));
     }
+
     print(
         args.output,
         || {
@@ -111,75 +132,4 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         || json!({ "round_trip_ms": args.round_trip, "rows": rows }),
     );
     Ok(ExitStatus::Yes)
-}
-
-/// Starts nodes that reach each other through proxies, and returns the primary.
-async fn start(
-    dir: &Path,
-    round_trip: Duration,
-) -> anyhow::Result<(Target, Vec<(Process, DelayProxy)>)> {
-    certs::complete(dir, "bench", &NODES, &[], certs::Renew::Ending)?;
-    let (password, tls) = (certs::password(dir)?, tls_config(&dir.join("ca.pem"))?);
-    let ports = supervisor::free_ports(2 * NODES.len())?;
-    let addr = |at: u64| SocketAddr::from(([127, 0, 0, 1], ports[at as usize]));
-    let (client, peer) = (|id| addr(2 * id - 2), |id| addr(2 * id - 1));
-    let (mut members, mut proxies, mut nodes) = (Vec::new(), Vec::new(), Vec::new());
-    for id in NODES {
-        let proxy = DelayProxy::start(peer(id), round_trip).await?;
-        let (peer, client) = (proxy.addr, client(id));
-        members.push(format!(
-            "{{ id = {id}, peer_addr = '{peer}', client_addr = '{client}' }}"
-        ));
-        proxies.push(proxy);
-    }
-    let (at, program) = (dir.display(), std::env::current_exe()?);
-    for (id, proxy) in NODES.into_iter().zip(proxies) {
-        let args = [
-            "node".into(),
-            "--cluster-id=bench".into(),
-            "--memory-mib=2048".into(),
-            format!("--node-id={id}"),
-            format!("--bootstrap={}", id == NODES[0]),
-            format!("--members=[{}]", members.join(", ")),
-            format!("--client-addr={}", client(id)),
-            format!("--peer-addr={}", peer(id)),
-            format!("--data-dir={at}/data-{id}"),
-            format!("--tls-cert={at}/server.pem"),
-            format!("--tls-key={at}/server.key"),
-            format!("--peer-cert={at}/node-{id}.pem"),
-            format!("--peer-key={at}/node-{id}.key"),
-            format!("--peer-ca={at}/ca.pem"),
-            format!("--password-file={at}/{}", certs::PASSWORD),
-        ];
-        let printed = dir.join(format!("node-{id}.printed"));
-        nodes.push((
-            Process::begin("pontoon node", &program, &args, &printed)?,
-            proxy,
-        ));
-    }
-    let targets = &NODES.map(|id| Target {
-        addr: client(id),
-        tls: tls.clone(),
-        password: password.clone(),
-    });
-    let primary = until("a primary", START_TIMEOUT, || {
-        let all_run = nodes.iter_mut().try_for_each(|(node, _)| node.check());
-        async move {
-            all_run?;
-            for target in targets {
-                if is_primary(target).await.unwrap_or(false) {
-                    return Ok(Some(target.clone()));
-                }
-            }
-            Ok(None)
-        }
-    });
-    Ok((primary.await?, nodes))
-}
-
-async fn is_primary(node: &Target) -> anyhow::Result<bool> {
-    let mut client = Client::connect(node).await?;
-    // Otherwise a standby would forward INFO to the primary.
-    client.ask(&[b"READONLY"]).await?;
-    Ok(client.info("role").await?.as_deref() == Some("master"))
 }

@@ -1,6 +1,8 @@
 """The benchmarks run to completion and report every row. Their figures are not judged here."""
 
 import json
+import lzma
+import struct
 
 import pytest
 
@@ -8,6 +10,7 @@ from harness import BIN, peer_binary, pontoon
 
 pytestmark = [pytest.mark.alone, pytest.mark.long]
 BRIEFLY = ["--duration", 1, "--pairs", 1]
+SMALL_CLOUD = ["--keys", 1000, "--warm-up", 0, "--set", "store_flush_interval_ms=500"]
 
 
 @pytest.fixture
@@ -70,3 +73,54 @@ def test_two_binaries_are_compared(bench):
     report = bench("against", BIN, *BRIEFLY, "--keys", 1000, "--warm-up", 0, "--pause", 0)
     assert len(report["rows"]) == 4
     assert report["restart"]["ratio"]["median"] > 0
+
+
+def test_every_cloud_load_is_measured_with_early_replies(bench):
+    peer = ["--valkey-server", peer_binary("valkey-9.1")]
+    report = bench("cloud", *BRIEFLY, *peer, *SMALL_CLOUD)
+    assert [row["ratio"]["median"] > 0 for row in report["rows"]] == [True] * 4
+    assert report["async_replies"] > 0
+
+
+def test_a_synchronous_write_waits_for_the_slow_link_and_disk(bench):
+    peer = ["--valkey-server", peer_binary("valkey-9.1")]
+    slow = ["--durability", "sync", "--round-trip", 10, "--sync-delay", 20, "--load", "lone"]
+    report = bench("cloud", *BRIEFLY, *peer, *SMALL_CLOUD, *slow)
+    assert report["sync_p50_us"] >= 20_000
+    assert report["rows"][0]["pontoon"]["p50_us"] >= 30_000
+    assert report["async_replies"] == 0
+
+
+def test_a_trace_is_replayed_against_caches_of_the_same_size(bench, tmp_path):
+    # Each key is used four times in a row and never again, so at least a quarter miss.
+    trace = tmp_path / "keys.xz"
+    trace.write_bytes(lzma.compress(b"".join(struct.pack(">I", n) * 4 for n in range(50_000))))
+
+    peer = ["--valkey-server", peer_binary("valkey-9.1")]
+    limits = ["--requests", 40_000, "--rate", 20_000, "--repetitions", 1]
+    (report,) = bench("traces", trace, *peer, *limits)["traces"]
+
+    assert (report["distinct_keys"], report["capacity"]) == (10_000, 2000)
+    held = [side["keys_held"]["median"] for side in report["sides"]]
+    lru, lfu, ours, half, double, failover = held
+    assert [lru, lfu, ours, failover] == pytest.approx([2000] * 4, rel=0.02)
+    assert half < ours < double
+
+    misses = [side["miss_percent"]["median"] for side in report["sides"]]
+    assert min(misses) >= 25
+    assert misses[4] == pytest.approx(25, abs=1)
+    for figure in [
+        "miss_ratio",
+        "half_error_points",
+        "double_error_points",
+        "failover_loss_points",
+    ]:
+        assert report[figure] is not None
+
+
+def test_a_truncated_trace_is_refused(tmp_path):
+    trace = tmp_path / "keys.xz"
+    trace.write_bytes(lzma.compress(b"key\n" * 1000)[:-20])
+    done = pontoon("bench", "traces", trace, "--dir", tmp_path, check=False)
+    assert done.returncode == 1
+    assert "keys.xz: the xz data is truncated or corrupt" in done.stderr
