@@ -9,6 +9,7 @@ use clap::{Arg, ArgMatches, Command, FromArgMatches};
 use pontoon_common::{preflight, telemetry};
 use pontoon_config as config;
 use pontoon_node as node;
+use pontoon_node::env::SystemEnv;
 use pontoon_node::preflight::{Purpose, inspect};
 use pontoon_term::{ExitStatus, LogFormat, shutdown_signal};
 
@@ -118,7 +119,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         ));
     }
     let source = config::Source::read(args.config.as_deref(), &variables, &args.overrides.0)?;
-    let config = source.load()?;
+    let (config, extras) = config::load_with_extras(&source)?;
     if let Some(file) = &args.log_file {
         preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
     }
@@ -147,11 +148,15 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     }
     node::process::prepare(&config)?;
     let id = config.node_id;
-    let ended = pontoon_term::runtime(config.raft_threads())?.block_on(node::run(config, async {
+    let shutdown = async {
         if let Err(error) = shutdown_signal().await {
             tracing::error!(%error, "cannot install signal handlers; stopping the node");
         }
-    }));
+    };
+
+    let ended = pontoon_term::runtime(config.raft_threads())?.block_on(async {
+        node::run_with_extras(&SystemEnv::default(), config, extras, shutdown).await
+    });
     match &ended {
         Ok(()) => tracing::info!(id, "node stopped"),
         Err(error) => tracing::error!(id, "node failed: {error:#}"),

@@ -7,13 +7,24 @@ use std::net::SocketAddr;
 
 use pontoon_common::{input, limits};
 
-use super::keys::Node;
+use super::keys::{Extras, Node};
 use super::load::Problem;
 use super::types::Role;
 
 /// The longest cluster id: with `node-<id>.` before it and `.pontoon` behind, each label stays within DNS's 63.
 const CLUSTER_ID_LEN_MAX: usize = 40;
 const CLUSTER_ID_RULE: &str = "use 1 to 40 lower-case letters, digits and hyphens";
+const ASYNC_LAG_MS_MAX: u64 = 10_000;
+
+impl Extras {
+    pub(super) fn check(&self, problems: &mut Vec<Problem>) {
+        if !(1..=ASYNC_LAG_MS_MAX).contains(&self.async_lag_ms) {
+            let wrong = format!("{} is out of range", self.async_lag_ms);
+            let right = format!("use 1 to {ASYNC_LAG_MS_MAX} milliseconds");
+            problems.push(Problem::new("async_lag_ms", wrong, right));
+        }
+    }
+}
 
 impl Node {
     pub(super) fn check(&self, problems: &mut Vec<Problem>) {

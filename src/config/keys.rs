@@ -1,7 +1,7 @@
 //! The configuration keys. To add one, add an entry here and its validation in `check.rs`.
 //!
 //! The order is that of the printed file. A key that is an `Option` or has no sensible default is
-//! printed as a commented example.
+//! printed as a commented example. Programs construct `Node`, so a new key goes after `@extras`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,11 +10,15 @@ use serde::Serialize;
 
 use pontoon_common::limits;
 
-use super::load::{Problem, take};
-use super::types::{Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
+use super::load::{Problem, take, take_s3fifo};
+use super::types::{Durability, Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
 
 macro_rules! keys {
-    ($( $(#[doc = $doc:literal])+ $name:ident: $type:ty, $kind:ident, $default:expr, $example:literal; )+) => {
+    (
+        $( $(#[doc = $doc:literal])+ $name:ident: $type:ty, $kind:ident, $default:expr, $example:literal; )+
+        @extras
+        $( $(#[doc = $x_doc:literal])+ $x_name:ident: $x_type:ty, $x_kind:ident, $x_default:expr; )+
+    ) => {
         /// The configuration of one node.
         #[derive(Debug, Clone, Serialize)]
         pub struct Node {
@@ -27,9 +31,35 @@ macro_rules! keys {
             }
         }
 
+        /// The part of a node's configuration that [`Node`] cannot hold.
+        #[derive(Debug, Clone, Serialize)]
+        pub struct Extras {
+            $( $(#[doc = $x_doc])+ pub $x_name: $x_type, )+
+            /// The value of `maxmemory_policy` if it is an S3-FIFO policy. [`Node`] then has the
+            /// LFU policy for the same keys.
+            #[serde(skip)]
+            pub s3fifo_policy: Option<&'static str>,
+        }
+
+        impl Default for Extras {
+            fn default() -> Extras {
+                Extras { $( $x_name: $x_default, )+ s3fifo_policy: None }
+            }
+        }
+
+        impl Extras {
+            /// Like [`Node::take_from`], which must be called afterwards.
+            pub(super) fn take_from(table: &mut toml::Table, problems: &mut Vec<Problem>) -> Extras {
+                let mut extras = Extras { s3fifo_policy: take_s3fifo(table), ..Extras::default() };
+                $( take(table, stringify!($x_name), Kind::$x_kind, &mut extras.$x_name, problems); )+
+                extras
+            }
+        }
+
         /// Every key, in the order of the printed file.
         pub const KEYS: &[Key] = &[
             $( Key { name: stringify!($name), doc: &[$($doc),+], kind: Kind::$kind, example: $example }, )+
+            $( Key { name: stringify!($x_name), doc: &[$($x_doc),+], kind: Kind::$x_kind, example: "" }, )+
         ];
 
         impl Node {
@@ -107,8 +137,8 @@ keys! {
     proxy_key_file: Option<PathBuf>, Text, None, "\"/etc/pontoon/proxy.key\"";
     /// maxmemory as a percentage of memory_mib. The rest is for buffers, RocksDB and the log.
     maxmemory_percent: u64, Number, MAXMEMORY_PERCENT, "";
-    /// The eviction policy at maxmemory: noeviction, allkeys-lru, allkeys-lfu, allkeys-random,
-    /// volatile-lru, volatile-lfu, volatile-random or volatile-ttl.
+    /// The eviction policy at maxmemory: noeviction, allkeys-lru, allkeys-lfu, allkeys-s3fifo,
+    /// allkeys-random, volatile-lru, volatile-lfu, volatile-s3fifo, volatile-random or volatile-ttl.
     maxmemory_policy: Eviction, Text, Eviction::Noeviction, "";
     /// The number of databases available to SELECT.
     databases: u64, Number, 16, "";
@@ -128,7 +158,7 @@ keys! {
     redirect: bool, Switch, false, "";
     /// The consistency of reads at a standby after READONLY. With stale, data is at most
     /// standby_staleness_ms old. With linearizable, the standby first checks with the primary,
-    /// which costs a round trip but never misses an acknowledged write.
+    /// which costs a round trip but never misses an acknowledged synchronous write.
     standby_reads: StandbyReads, Text, StandbyReads::Stale, "";
     /// The maximum staleness of reads at a standby after READONLY, in milliseconds. The standby
     /// checks with the primary periodically, so clocks need not be synchronized. A read that would
@@ -149,7 +179,7 @@ keys! {
     /// healthy.
     election_timeout_max_ms: u64, Number, 400, "";
 
-    /// The number of threads that serve connections. 0 = half the number of cores.
+    /// The number of threads that serve connections. 0 = half the number of cores, up to 8.
     io_threads: u64, Number, 0, "";
     /// A listener without TLS, for development. Only loopback addresses are accepted, and a warning
     /// is logged at every start.
@@ -183,6 +213,15 @@ keys! {
     /// The longest time before a change is written to the store, in milliseconds. This limits how
     /// much of the log is replayed at a restart.
     store_flush_interval_ms: u64, Number, 10_000, "";
+
+    @extras
+    /// When a write is acknowledged. With sync, after a majority of the nodes has it on disk. With
+    /// async, once it is executed, so a crash can lose the last writes. Use the same value on every
+    /// node. CONFIG SET overrides it, and so can a user or a connection.
+    durability: Durability, Text, Durability::Sync;
+    /// Asynchronous replies wait while a write has been uncommitted for this many milliseconds,
+    /// from 1 to 10000. This limits what a crash can lose.
+    async_lag_ms: u64, Number, 100;
 }
 
 /// What a managed service refuses unless its operator decides otherwise.
@@ -241,18 +280,19 @@ impl Node {
         }
     }
 
-    /// Threads that Raft's own tasks take turns on: half of those. On two processors one thread that hands its tasks to
-    /// itself does with a third of the wake-ups of two that hand them to each other.
+    /// Threads for Raft's tasks: half of those, and at most two. The tasks of a commit run one
+    /// after another, so further threads only add wakeups.
     #[must_use]
     pub fn raft_threads(&self) -> usize {
-        (self.threads() / 2).max(1)
+        (self.threads() / 2).clamp(1, 2)
     }
 
-    /// Threads that serve connections: `io_threads`, or as many as Raft has.
+    /// Threads that serve connections: `io_threads`, or half the cores. The default is at most
+    /// eight, because they all execute under one lock.
     #[must_use]
     pub fn client_threads(&self) -> usize {
         match self.io_threads {
-            0 => self.raft_threads(),
+            0 => (self.threads() / 2).clamp(1, 8),
             n => n as usize,
         }
     }

@@ -17,11 +17,11 @@ mod source;
 mod types;
 
 pub use check::{check_cluster_id, is_host_port, parse_cluster_id};
-pub use keys::{KEYS, MAXMEMORY_PERCENT, Node, RESTRICTED, maxclients, maxmemory};
+pub use keys::{Extras, KEYS, MAXMEMORY_PERCENT, Node, RESTRICTED, maxclients, maxmemory};
 pub use load::{Error, Problem};
 pub use print::documented;
-pub use source::Source;
-pub use types::{Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
+pub use source::{Source, load_with_extras};
+pub use types::{Durability, Eviction, Key, Kind, Member, Role, Secret, StandbyReads};
 
 #[cfg(test)]
 mod tests;

@@ -10,10 +10,17 @@ use serde::de::DeserializeOwned;
 use pontoon_common::input;
 use pontoon_common::suggest::nearest;
 
-use super::keys::{KEYS, Node};
+use super::keys::{Extras, KEYS, Node};
 use super::normalize;
 use super::source::Source;
-use super::types::{Kind, Role, Secret};
+use super::types::{Eviction, Kind, Role, Secret};
+
+const POLICY_KEY: &str = "maxmemory_policy";
+/// The policies that [`Eviction`] lacks, each with the closest one that it has.
+const S3FIFO_POLICIES: [(&str, Eviction); 2] = [
+    ("allkeys-s3fifo", Eviction::AllkeysLfu),
+    ("volatile-s3fifo", Eviction::VolatileLfu),
+];
 
 /// One thing wrong with a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,6 +78,7 @@ impl Node {
     /// Reads `file`, lets `variables` and then `flags` override it, reads the password file, and checks the whole.
     ///
     /// `variables` and `flags` are pairs of a key's name (not the variable's or flag's) and its text.
+    /// The keys of [`Extras`] are validated, but not returned.
     ///
     /// # Errors
     /// All problems at once.
@@ -79,7 +87,8 @@ impl Node {
         variables: &[(String, String)],
         flags: &[(String, String)],
     ) -> Result<Node, Error> {
-        Source::read(file, variables, flags)?.parse()
+        let (node, _) = Source::read(file, variables, flags)?.parse()?;
+        Ok(node)
     }
 
     /// As `load`, with the text of the file.
@@ -91,6 +100,14 @@ impl Node {
         variables: &[(String, String)],
         flags: &[(String, String)],
     ) -> Result<Node, Error> {
+        Node::parse_with_extras(text, variables, flags).map(|(node, _)| node)
+    }
+
+    pub(super) fn parse_with_extras(
+        text: &str,
+        variables: &[(String, String)],
+        flags: &[(String, String)],
+    ) -> Result<(Node, Extras), Error> {
         let source = || "the configuration".to_string();
         let table: toml::Table = toml::from_str(text).map_err(|error| Error {
             source: source(),
@@ -101,6 +118,8 @@ impl Node {
         for (name, value) in variables.iter().chain(flags) {
             table.insert(name.clone(), value.as_str().into());
         }
+
+        let extras = Extras::take_from(&mut table, &mut problems);
         let mut node = Node::take_from(&mut table, &mut problems);
         for unknown in table.keys() {
             problems.push(Problem::new(unknown, "unknown key", meant(unknown)));
@@ -108,11 +127,13 @@ impl Node {
         if let Some(path) = node.password_file.clone() {
             read_password(&path, &mut node, &mut problems);
         }
+
         if problems.is_empty() {
             node.check(&mut problems);
+            extras.check(&mut problems);
         }
         if problems.is_empty() {
-            Ok(node)
+            Ok((node, extras))
         } else {
             Err(Error {
                 source: source(),
@@ -128,6 +149,17 @@ impl Node {
             .filter_map(|k| Some((k.name.to_string(), std::env::var(k.variable()).ok()?)))
             .collect()
     }
+}
+
+/// Returns the S3-FIFO policy that `table` selects, and leaves the closest [`Eviction`] there.
+pub(super) fn take_s3fifo(table: &mut toml::Table) -> Option<&'static str> {
+    let value = table.get_mut(POLICY_KEY)?;
+    let text = value.as_str()?;
+    let mut policies = S3FIFO_POLICIES.into_iter();
+    let (name, closest) = policies.find(|(name, _)| input::same(text, name))?;
+
+    *value = closest.name().into();
+    Some(name)
 }
 
 /// Takes the key `name` out of `table` into `into`, or says what is wrong with it.
@@ -176,7 +208,7 @@ pub(super) fn take<T: DeserializeOwned>(
         Ok(v) => *into = v,
         Err(e) => {
             let what = e.message().trim().to_string();
-            let (wrong, right) = match shown {
+            let (wrong, mut right) = match shown {
                 // The kinds of string that are parsed further: addresses and policies.
                 Some(s) if name.ends_with("_addr") || name == "insecure_plaintext" => (
                     format!("{s:?} is not an address"),
@@ -189,6 +221,9 @@ pub(super) fn take<T: DeserializeOwned>(
                 ),
                 _ => (what, format!("expected {}", kind.wanted())),
             };
+            if name == POLICY_KEY {
+                right.extend(S3FIFO_POLICIES.map(|(name, _)| format!(", `{name}`")));
+            }
             problems.push(Problem::new(name, wrong, right));
         }
     }

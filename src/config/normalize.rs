@@ -12,7 +12,7 @@ use super::load::Problem;
 use super::types::Kind;
 
 /// The keys whose value is one of a few names.
-const CHOICES: [&str; 3] = ["role", "maxmemory_policy", "standby_reads"];
+const CHOICES: [&str; 4] = ["role", "durability", "maxmemory_policy", "standby_reads"];
 
 /// Renames keys such as `Memory-MiB` to `memory_mib`.
 pub(super) fn keys(table: Table, problems: &mut Vec<Problem>) -> Table {

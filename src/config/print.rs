@@ -2,13 +2,16 @@
 //!
 //! The values that have defaults are those of `Node::default`, so the text cannot drift from the code.
 
-use super::keys::{KEYS, Node};
+use super::keys::{Extras, KEYS, Node};
 use super::types::Key;
 
 /// A commented TOML file with all keys. Keys with a default are shown with it; the others with an example in a comment.
 #[must_use]
 pub fn documented() -> String {
-    let defaults = toml::Table::try_from(Node::default()).expect("every value is one of TOML's");
+    let invalid = "every value is one of TOML's";
+    let mut defaults = toml::Table::try_from(Node::default()).expect(invalid);
+    defaults.extend(toml::Table::try_from(Extras::default()).expect(invalid));
+
     let mut text = String::from(
         "# The configuration of one Pontoon node.\n\
          # Each key can also be set by a flag (--client-addr) or an environment variable\n\

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use pontoon_common::input;
 use toml::de::DeTable;
 
-use super::keys::{KEYS, Node};
+use super::keys::{Extras, KEYS, Node};
 use super::load::{Error, Problem};
 
 /// The inputs of a configuration. It has no `Debug`, because it may contain the password.
@@ -53,12 +53,12 @@ impl Source {
     /// # Errors
     /// All problems at once, each [located](Source::locate).
     pub fn load(&self) -> Result<Node, Error> {
-        self.parse().map_err(|error| self.error(error.problems))
+        load_with_extras(self).map(|(node, _)| node)
     }
 
-    /// Like [`Source::load`], but each problem names only its key.
-    pub(super) fn parse(&self) -> Result<Node, Error> {
-        Node::parse(&self.text, &self.variables, &self.flags).map_err(|error| Error {
+    /// Like [`load_with_extras`], but each problem names only its key.
+    pub(super) fn parse(&self) -> Result<(Node, Extras), Error> {
+        Node::parse_with_extras(&self.text, &self.variables, &self.flags).map_err(|error| Error {
             source: self.name(),
             ..error
         })
@@ -106,4 +106,12 @@ impl Source {
             None => "the configuration".into(),
         }
     }
+}
+
+/// Like [`Source::load`], with the keys that [`Node`] cannot hold.
+///
+/// # Errors
+/// The same.
+pub fn load_with_extras(source: &Source) -> Result<(Node, Extras), Error> {
+    source.parse().map_err(|error| source.error(error.problems))
 }

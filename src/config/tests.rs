@@ -2,7 +2,7 @@
 
 use expect_test::{Expect, expect};
 
-use super::{Eviction, KEYS, Node, Source, documented};
+use super::{Durability, Eviction, KEYS, Node, Source, documented};
 
 const GOOD: &str = r#"
 node_id = 1
@@ -121,7 +121,7 @@ fn what_is_wrong_is_named_with_what_would_be_right() {
             "maxmemory_policy = \"lru\"",
             expect![[r#"
             the configuration is invalid:
-              maxmemory_policy: "lru" is not a valid choice; expected one of `noeviction`, `allkeys-lru`, `allkeys-lfu`, `allkeys-random`, `volatile-lru`, `volatile-lfu`, `volatile-random`, `volatile-ttl`"#]],
+              maxmemory_policy: "lru" is not a valid choice; expected one of `noeviction`, `allkeys-lru`, `allkeys-lfu`, `allkeys-random`, `volatile-lru`, `volatile-lfu`, `volatile-random`, `volatile-ttl`, `allkeys-s3fifo`, `volatile-s3fifo`"#]],
         ),
         (
             "standby_reads = \"fresh\"",
@@ -422,5 +422,26 @@ fn every_policy_is_read_by_its_name() {
     for policy in Eviction::ALL {
         let node = load(&format!("maxmemory_policy = \"{}\"", policy.name()), &[]).unwrap();
         assert_eq!(node.maxmemory_policy, policy);
+    }
+}
+
+#[test]
+fn the_settings_of_a_cache_are_read_as_people_type_them() {
+    let text = format!("{GOOD}Durability = ' ASYNC'\nmaxmemory-policy = 'Volatile_S3FIFO'");
+    let flags = [("async_lag_ms".into(), "2s".into())];
+    let (node, extras) = Node::parse_with_extras(&text, &[], &flags).unwrap();
+
+    assert_eq!(extras.durability, Durability::Async);
+    assert_eq!(extras.async_lag_ms, 2000);
+    assert_eq!(extras.s3fifo_policy, Some("volatile-s3fifo"));
+    assert_eq!(node.maxmemory_policy, Eviction::VolatileLfu);
+
+    for (line, advice) in [
+        ("durability = 'fast'", "expected `sync` or `async`"),
+        ("async_lag_ms = 0", "use 1 to 10000 milliseconds"),
+        ("async_lag_ms = '11s'", "use 1 to 10000 milliseconds"),
+    ] {
+        let error = load(line, &[]).unwrap_err().to_string();
+        assert!(error.ends_with(advice), "{error}");
     }
 }
