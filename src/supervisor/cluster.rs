@@ -174,12 +174,17 @@ impl Cluster {
                 None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         };
+
+        // All at once, because a primary needs its standbys to commit its asynchronous writes.
+        let mut orphans = tokio::task::JoinSet::new();
         for identity in read_processes(dir).into_values() {
             if let Some(mut orphan) = Running::find(&identity) {
                 stopped.was_running = true;
-                orphan.stop(STOP_TIMEOUT).await;
+                orphans.spawn(async move { orphan.stop(STOP_TIMEOUT).await });
             }
         }
+        orphans.join_all().await;
+
         // Needed even after an orderly stop: a container's proxy may have exited just before.
         let left = container::halt_left(dir).await.unwrap_or_else(|error| {
             let warning = format!("containers may still be running: {error:#}");

@@ -334,6 +334,8 @@ pub(crate) fn check_ports(spec: &Spec) -> anyhow::Result<()> {
 /// Finds the processes of an earlier run. Those that are what would be begun now go on; the others are stopped.
 async fn take_over(dir: &Path, plans: &[ProcessSpec]) -> anyhow::Result<BTreeMap<String, Running>> {
     let mut kept = BTreeMap::new();
+    // They stop together, because a primary needs its standbys to commit its asynchronous writes.
+    let mut outdated = JoinSet::new();
     for (name, identity) in read_processes(dir) {
         let Some(mut running) = Running::find(&identity) else {
             continue;
@@ -347,9 +349,11 @@ async fn take_over(dir: &Path, plans: &[ProcessSpec]) -> anyhow::Result<BTreeMap
                 pid = identity.pid,
                 "stopping an outdated process from an earlier run"
             );
-            running.stop(STOP_TIMEOUT).await;
+            outdated.spawn(async move { running.stop(STOP_TIMEOUT).await });
         }
     }
+
+    outdated.join_all().await;
     Ok(kept)
 }
 
