@@ -110,6 +110,12 @@ impl AdminSession {
     }
 }
 
+/// The text of one section of INFO; none if the node refuses or does not reply.
+pub async fn info(session: &mut AdminSession, section: &str) -> Option<String> {
+    let reply = session.ask(&["INFO", section]).await.ok()?;
+    Some(String::from_utf8_lossy(reply.as_bytes()?).into_owned())
+}
+
 async fn within_timeout<T>(exchange: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let answered = tokio::time::timeout(REPLY_TIMEOUT, exchange);
     answered.await.unwrap_or_else(|_| {

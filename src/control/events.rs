@@ -40,6 +40,8 @@ pub enum Severity {
 pub enum Reason {
     /// A restore in place or a recovery failed, or was not carried out.
     RestoreFailed,
+    /// A primary failed, and its last asynchronous writes may have been lost.
+    AsyncLoss,
 }
 
 /// Why a service was unavailable.
@@ -148,6 +150,14 @@ impl Details {
         Details {
             reason: Some(Reason::RestoreFailed),
             ..Details::of(PROBLEM)
+        }
+    }
+
+    /// An `event` which reports that asynchronous writes may have been lost.
+    pub fn of_async_loss(event: &str) -> Details {
+        Details {
+            reason: Some(Reason::AsyncLoss),
+            ..Details::of(event)
         }
     }
 

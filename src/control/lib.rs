@@ -4,7 +4,9 @@
 //! This crate uses no database, web server or process, so any controller can share it.
 
 pub mod colocation;
+pub mod durability;
 pub mod events;
 pub mod model;
 pub mod plan;
 pub mod planner;
+pub mod workload;

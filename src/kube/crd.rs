@@ -16,13 +16,15 @@ use crate::names::{NAME_LEN_MAX, RESERVED_SUFFIXES};
 /// The most entries in one of the spec's lists of strings.
 const LIST_LEN_MAX: usize = 256;
 
-const POLICIES: [&str; 8] = [
+const POLICIES: [&str; 10] = [
     "noeviction",
     "allkeys-lru",
     "allkeys-lfu",
+    "allkeys-s3fifo",
     "allkeys-random",
     "volatile-lru",
     "volatile-lfu",
+    "volatile-s3fifo",
     "volatile-random",
     "volatile-ttl",
 ];
@@ -62,6 +64,7 @@ fn columns() -> Value {
         { "name": "Backup", "type": "date", "jsonPath": ".status.backup.lastArchived" },
         { "name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp" },
         column("Cluster", ".status.clusterId", 1),
+        column("Durability", ".status.durability.mode", 1),
         column("Message", ".status.message", 1),
     ])
 }
@@ -271,6 +274,8 @@ fn restrict_settings(schema: &mut Schema) {
         "isIP(self) || isCIDR(self)",
         "must be an IP address or a CIDR block, such as 10.0.0.0/8",
     );
+    schema.choice("spec.settings.durability", &["sync", "async"]);
+    schema.range("spec.settings.asyncLagMs", 1, 10_000);
     schema.choice("spec.settings.maxmemoryPolicy", &POLICIES);
     schema.at("spec.settings.restrictedCommands")["maxItems"] = json!(LIST_LEN_MAX);
     schema.pattern(

@@ -114,6 +114,9 @@ pub mod reason {
     pub const PROBLEM: &str = "Problem";
 }
 
+/// The `action` of an event which reports that asynchronous writes may have been lost.
+pub const ASYNC_LOSS: &str = "async-loss";
+
 /// The names of one cache's objects.
 #[derive(Debug, Clone, Copy)]
 pub struct Names<'a> {

@@ -176,6 +176,8 @@ impl CacheSpec {
         let buffer_limit = s.pubsub_buffer_limit.as_ref();
         [
             ("allow-list", words(&self.allow_list)),
+            ("durability", s.durability.clone()),
+            ("async-lag-ms", number(s.async_lag_ms)),
             ("maxmemory-policy", s.maxmemory_policy.clone()),
             ("lfu-log-factor", number(s.lfu_log_factor)),
             ("lfu-decay-time", number(s.lfu_decay_time)),
@@ -201,7 +203,14 @@ impl CacheSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Settings {
-    /// Which keys are evicted when memory is full, such as allkeys-lru. The default is noeviction.
+    /// sync (the default) acknowledges a write once a majority of the nodes has it on disk. async
+    /// does not wait for that, so a crash can lose the last writes.
+    pub durability: Option<String>,
+    /// Asynchronous replies wait while a write has been uncommitted for this many milliseconds.
+    /// The default is 100.
+    pub async_lag_ms: Option<u32>,
+    /// Which keys are evicted when memory is full, such as allkeys-s3fifo or allkeys-lru. The
+    /// default is noeviction.
     pub maxmemory_policy: Option<String>,
     /// How slowly a key's access counter grows under the LFU policies.
     pub lfu_log_factor: Option<u32>,

@@ -43,6 +43,8 @@ pub struct CacheStatus {
     pub external_address: Option<String>,
     /// The same for the Service NAME-replica.
     pub external_replica_address: Option<String>,
+    /// The durability mode and the lag, as a primary last reported them.
+    pub durability: Option<DurabilityReport>,
     /// The nodes.
     pub nodes: Vec<NodeReport>,
     /// The backups, if the spec names a store.
@@ -57,6 +59,19 @@ impl CacheStatus {
         let mut all = self.conditions.iter();
         all.any(|c| c.type_ == condition && c.status == "True")
     }
+}
+
+/// The durability of a cache's writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DurabilityReport {
+    /// sync or async. Users and connections can override it.
+    pub mode: String,
+    /// The longest that an acknowledged write was recently uncommitted, rounded up to 10 ms. A
+    /// change of this alone is written at most every 30 seconds.
+    pub lag_ms: u64,
+    /// The lag at which asynchronous replies wait.
+    pub lag_limit_ms: u64,
 }
 
 /// The observed state of a node.

@@ -113,7 +113,8 @@ impl Pass<'_> {
         secret.save(self.ctx, self.cache).await
     }
 
-    async fn session(&self) -> anyhow::Result<AdminSession> {
+    /// An admin session at the primary.
+    pub async fn session(&self) -> anyhow::Result<AdminSession> {
         let (cluster, id, address) = self.seen.primary_address()?;
         Ok(AdminSession::open(&cluster.credentials, address, id, CONNECT_TIMEOUT).await?)
     }
@@ -162,9 +163,15 @@ impl Pass<'_> {
             let mut session = self.session().await?;
             for name in due {
                 let original = match applied.get(name) {
-                    Some(setting) => setting.original.clone(),
+                    Some(setting) => Some(setting.original.clone()),
                     None => current_value(&mut session, name).await?,
                 };
+                let Some(original) = original else {
+                    let why = "the nodes' release does not have it; change spec.version";
+                    self.problems.push(format!("cannot set {name}: {why}"));
+                    continue;
+                };
+
                 let value = wanted.get(name).unwrap_or(&original).clone();
                 let reply = session.ask(&["CONFIG", "SET", name, &value]).await;
                 match reply.with_context(|| format!("cannot set {name}"))? {
@@ -192,16 +199,20 @@ impl Pass<'_> {
         if !changed.is_empty() {
             let text = format!("set {}", changed.join(", "));
             self.ctx.note(self.cache, reason::SETTINGS, text).await;
+            self.observe_durability().await;
         }
         Ok(())
     }
 }
 
-async fn current_value(session: &mut AdminSession, name: &str) -> anyhow::Result<String> {
+/// None if the node does not know the setting.
+async fn current_value(session: &mut AdminSession, name: &str) -> anyhow::Result<Option<String>> {
     let reply = session.ask(&["CONFIG", "GET", name]).await?;
-    let value = reply.as_slice().and_then(|pair| pair.get(1)?.as_bytes());
-    let value = value.ok_or_else(|| anyhow!("cannot read the setting {name}"))?;
-    Ok(String::from_utf8_lossy(value).into())
+    let pair = reply
+        .as_slice()
+        .ok_or_else(|| anyhow!("cannot read the setting {name}"))?;
+    let value = pair.get(1).and_then(Value::as_bytes);
+    Ok(value.map(|value| String::from_utf8_lossy(value).into()))
 }
 
 #[cfg(test)]

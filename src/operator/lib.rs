@@ -11,6 +11,7 @@ mod configure;
 mod context;
 mod copies;
 mod creation;
+mod durability;
 mod lease;
 mod limits;
 mod machines;

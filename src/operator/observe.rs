@@ -16,6 +16,7 @@ use k8s_openapi::api::core::v1::{
 use kube::ResourceExt;
 
 use pontoon_admin_client::{Address, ObservedNode, Topology, grpc};
+use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::plan::Plan;
 use pontoon_control::planner::{NodeStatus, ServiceStatus};
 use pontoon_kube::launch::exit;
@@ -257,6 +258,8 @@ pub struct Seen {
     /// An entry for each node in the state.
     pub placed: BTreeMap<u64, Placed>,
     pub cluster: Option<Cluster>,
+    /// The primary's durability mode, if it reported that in time.
+    pub durability: Option<DurabilityStatus>,
     /// The planner's view.
     pub service: ServiceStatus,
 }

@@ -177,7 +177,9 @@ impl Pass<'_> {
         self.find_nodes().await?;
         let (cluster, term) = (&self.state.cluster, self.endpoints.term);
         self.seen.poll(cluster, credentials, term).await;
+        self.observe_durability().await;
         self.note_primary().await?;
+        self.note_loss().await?;
         if self.undo_failed_restore().await? {
             self.seen = Seen::default();
             return Ok(());
@@ -318,6 +320,7 @@ impl Pass<'_> {
                 (reason::SERVING, format!("node {id} is the primary"))
             };
             (self.state.has_served, self.state.primary) = (true, Some(id));
+            self.ignore_earlier_losses();
             self.state
                 .nodes
                 .iter_mut()
@@ -338,17 +341,26 @@ impl Pass<'_> {
         let (placed, answer) = (self.seen.placed.get(&old), self.seen.answer(old));
         let has_restarted = placed.is_some_and(|placed| placed.exit().is_some());
         let was_requested = self.memory.history.switching_from.take() == Some(old);
-        if was_requested || was_watching && answer.is_some() && !has_restarted {
+        let looks_planned = was_requested || was_watching && answer.is_some() && !has_restarted;
+        // A switchover loses nothing, so a loss proves that this was not one.
+        let loss = self.new_loss();
+        if looks_planned && loss.is_none() {
             let text = format!("switchover from node {old} to node {new}");
             return self.commit(reason::SWITCHOVER, text).await;
         }
+
         let why = match placed {
             _ if !was_watching => " while the operator was not running".into(),
             Some(placed) if has_restarted => format!(", which {}", placed.trouble()),
             _ => ", which became unreachable".into(),
         };
-        self.save().await?;
         let text = format!("node {new} was promoted to primary and replaced node {old}{why}");
+        if let Some(loss) = loss {
+            let text = format!("{text}; {loss}");
+            return self.report_loss(loss, reason::FAILOVER, text).await;
+        }
+
+        self.save().await?;
         self.ctx.warn(self.cache, reason::FAILOVER, text).await;
         Ok(())
     }

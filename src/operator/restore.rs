@@ -232,7 +232,7 @@ impl Pass<'_> {
     }
 
     /// The node that is left of two voters, as during the replacement of a single node. Each commit
-    /// needed both, so it has every acknowledged write.
+    /// needed both, so it has every committed write.
     pub fn complete_survivor(&self) -> Option<u64> {
         let voters = self.seen.service.nodes.iter().filter(|node| node.voter);
         let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|node| node.lost);

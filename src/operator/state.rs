@@ -13,6 +13,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use pontoon_control::durability::AsyncLoss;
 use pontoon_control::plan::Plan;
 use pontoon_kube::Cache;
 use pontoon_kube::launch::{Member, Origin};
@@ -43,6 +44,8 @@ pub struct State {
     pub has_served: bool,
     /// The last primary that was seen.
     pub primary: Option<u64>,
+    /// Losses of asynchronous writes up to this one need no further event.
+    pub reported_loss: AsyncLoss,
     pub nodes: Vec<NodeRecord>,
     last_id: u64,
     pub stopped: bool,

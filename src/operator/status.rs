@@ -27,7 +27,7 @@ use crate::machines::ZONE;
 use crate::pods::MEMORY;
 use crate::reconcile::Pass;
 
-/// The least time between two writes that differ only in the nodes' lag.
+/// The least time between two writes that differ only in lag.
 const LAG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long a cache may be without a primary before it is reported as down.
@@ -42,6 +42,9 @@ type Verdict = (bool, &'static str, String);
 fn without_lag(status: &CacheStatus) -> CacheStatus {
     let mut status = status.clone();
     status.nodes.iter_mut().for_each(|node| node.lag = 0);
+    if let Some(durability) = &mut status.durability {
+        durability.lag_ms = 0;
+    }
     status
 }
 
@@ -339,6 +342,7 @@ impl Pass<'_> {
             external_address: self.endpoints.external.clone(),
             external_replica_address: self.endpoints.external_replica.clone(),
             nodes,
+            durability: self.durability_report().or(old.durability.clone()),
             down_since: None,
             backup: None,
             restore: state.restore.clone(),

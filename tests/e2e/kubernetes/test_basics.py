@@ -34,6 +34,8 @@ BAD_SPECS = [
     ({"service": {"loadBalancerSourceRanges": ["10.0.0.0/8"]}}, "spec.service"),
     ({"allowList": ["10.0.0.0/8", "10.0.0.0/33"]}, "spec.allowList[1]"),
     ({"settings": {"maxmemoryPolicy": "oldest"}}, "spec.settings.maxmemoryPolicy"),
+    ({"settings": {"durability": "fast"}}, "spec.settings.durability"),
+    ({"settings": {"asyncLagMs": 0}}, "spec.settings.asyncLagMs"),
     ({"settings": {"databases": 0}}, "spec.settings.databases"),
     ({"settings": {"timeout": -1}}, "spec.settings.timeout"),
     ({"settings": {"notifyKeyspaceEvents": "Q"}}, "spec.settings.notifyKeyspaceEvents"),

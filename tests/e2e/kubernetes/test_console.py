@@ -121,9 +121,9 @@ class Region:
         assert check or done.returncode != 0, done.stdout
         return json.loads(done.stdout) if check else done.stderr
 
-    def create(self, plan, region="eu-central-1"):
+    def create(self, plan, region="eu-central-1", workload="database"):
         spec = ["--name", "Café <1>", "--plan", plan, "--cloud", "aws", "--region", region]
-        service = Service(self, self.cli("create", *spec)["id"])
+        service = Service(self, self.cli("create", *spec, "--workload", workload)["id"])
         service.wait_running()
         return service
 
@@ -221,7 +221,9 @@ def region(namespace, new_console, tmp_path):
 
 
 def test_a_service_is_created_used_and_deleted(region, namespace):
-    service = region.create("business")
+    service = region.create("business", workload="cache")
+    assert service.do("CLIENT", "DURABILITY") == "async"
+    assert service.do("INFO", "memory")["maxmemory_policy"] == "allkeys-s3fifo"
     overview, secret = service.get(), service.cache.connection()
     assert column(overview, "role") == ["primary", "standby", "witness"]
     assert overview["connection"]["uri"] == secret["uri"]
@@ -236,6 +238,8 @@ def test_a_service_is_created_used_and_deleted(region, namespace):
     wait_for("the Service to follow", lambda: service.cache.primary() == f"{service.id}-{standby}")
     assert service.do("GET", "key") == "value"
     service.wait_event("serving")
+    service.wait("the mode", lambda o: o["durability"] and o["durability"]["mode"] == "async")
+    wait_for("the status", lambda: service.cache.status()["durability"]["mode"] == "async")
 
     service.cli("delete", "--yes")
     service.wait_deleted()

@@ -1,6 +1,8 @@
 """The Services follow Raft when a machine is cut off, without help from the operator."""
 
 import contextlib
+import os
+import signal
 import statistics
 import time
 
@@ -129,3 +131,28 @@ def test_the_replica_service_follows_the_standbys(namespace):
     cache.change(plan="startup")
     cache.wait_ready(lambda status: len(status["nodes"]) == 1)
     assert reader.contents() == writer.contents()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("plan", ["startup", "business"])
+def test_a_crash_reports_that_asynchronous_writes_may_be_lost(kube, namespace, plan):
+    settings = {"durability": "Async", "asyncLagMs": 250, "maxmemoryPolicy": "allkeys-s3fifo"}
+    cache = namespace.new_cache("cache", plan, settings=settings)
+    durability = cache.wait_ready()["durability"]
+    assert (durability["mode"], durability["lagLimitMs"]) == ("async", 250)
+
+    def has_replied_early():
+        cache.command("SET", "key", "value")
+        return cache.command("INFO", "persistence")["async_replies"]
+
+    def losses():
+        texts = cache.events("Failover") + cache.events("Problem")
+        return [text for text in texts if "may have been lost" in text]
+
+    wait_for("an early reply", has_replied_early)
+    os.kill(kube.pid_of(cache.pods()[cache.primary()]), signal.SIGKILL)
+    wait_for("the event", losses, 180)
+
+    cache.change(settings={"durability": None})
+    cache.wait_ready(lambda status: status["durability"]["mode"] == "sync")
+    assert len(losses()) == len(set(losses()))

@@ -1,0 +1,74 @@
+//! Reads the primary's durability mode and lag, and reports lost asynchronous writes.
+//!
+//! Invariant: the state records the last loss that was reported, so each causes one event.
+
+use pontoon_admin_client::resp_client::info;
+use pontoon_control::durability::{AsyncLoss, DurabilityStatus};
+use pontoon_kube::names::{ASYNC_LOSS, reason};
+use pontoon_kube::status::DurabilityReport;
+
+use crate::context::now_s;
+use crate::observe::CONNECT_TIMEOUT;
+use crate::reconcile::Pass;
+
+/// The status has the lag in steps of this size, so that a steady load does not change it.
+const LAG_STEP_MS: u64 = 10;
+
+impl Pass<'_> {
+    /// Asks the primary. One that is busy or paused is asked again in the next pass.
+    pub async fn observe_durability(&mut self) {
+        let ask = async {
+            let mut session = self.session().await.ok()?;
+            DurabilityStatus::from_info(&info(&mut session, "persistence").await?)
+        };
+        let answer = tokio::time::timeout(CONNECT_TIMEOUT, ask).await;
+        self.seen.durability = answer.ok().flatten();
+    }
+
+    pub fn durability_report(&self) -> Option<DurabilityReport> {
+        let seen = self.seen.durability.as_ref()?;
+        Some(DurabilityReport {
+            mode: seen.mode.clone(),
+            lag_ms: seen.lag_ms.next_multiple_of(LAG_STEP_MS),
+            lag_limit_ms: seen.lag_limit_ms,
+        })
+    }
+
+    /// Call this for a cluster's first primary, to which restored data looks like a crash.
+    pub fn ignore_earlier_losses(&mut self) {
+        self.state.reported_loss = AsyncLoss {
+            term: self.endpoints.term,
+            after_ms: (now_s() + 1).cast_unsigned() * 1000,
+        };
+    }
+
+    /// The loss that no event has reported yet.
+    pub fn new_loss(&self) -> Option<AsyncLoss> {
+        let loss = self.seen.durability.as_ref()?.loss;
+        loss.filter(|loss| self.state.has_served && *loss > self.state.reported_loss)
+    }
+
+    /// Records the event for a loss.
+    pub async fn report_loss(
+        &mut self,
+        loss: AsyncLoss,
+        reason: &str,
+        text: String,
+    ) -> anyhow::Result<()> {
+        self.state.reported_loss = loss;
+        self.save().await?;
+        self.ctx
+            .warn_with_cause(self.cache, reason, ASYNC_LOSS, text)
+            .await;
+        Ok(())
+    }
+
+    /// Reports a loss without a failover, as after the crash of a cache's only node.
+    pub async fn note_loss(&mut self) -> anyhow::Result<()> {
+        let Some(loss) = self.new_loss() else {
+            return Ok(());
+        };
+        self.report_loss(loss, reason::PROBLEM, loss.event_text())
+            .await
+    }
+}
