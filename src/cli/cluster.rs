@@ -52,7 +52,7 @@ Examples:
   pontoon cluster start --dir ./shared --bind 0.0.0.0 \\
       --service-host cache.example.com                      accept remote clients
   pontoon cluster start --dir ./one --plan hobbyist --port 6400 \\
-      --set maxmemory-policy=allkeys-lru
+      --set durability=async --set maxmemory-policy=allkeys-s3fifo
   pontoon cluster start --dir ./big --engines hosts.toml    run nodes in Docker")]
     Start(Box<Start>),
     #[command(flatten)]

@@ -21,7 +21,7 @@ Examples:
   pontoon dev --dir ./cluster                               resume the cluster
   pontoon dev --dir ./cluster --console 8443                add a web console
   pontoon dev --plan hobbyist --dir ./one --port 6400 \\
-      --set maxmemory-policy=allkeys-lru
+      --set durability=async --set maxmemory-policy=allkeys-s3fifo
   pontoon dev status --dir ./cluster
   pontoon dev stop --dir ./cluster"
 )]

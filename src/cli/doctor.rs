@@ -414,7 +414,7 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
 fn disk(facts: &Facts) -> Finding {
     use Grade::{Bad, Note};
     if facts.in_memory {
-        let fix = "choose a directory on a disk: acknowledged writes must survive a power failure";
+        let fix = "choose a directory on a disk: synchronous writes must survive a power failure";
         return wrong(Bad, "disk", "the directory is in memory (tmpfs)", fix);
     }
     let took = match &facts.syncs {

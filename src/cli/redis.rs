@@ -1,13 +1,14 @@
 //! The options that select the service for `pontoon import` and `pontoon export`.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context;
 
 pub use pontoon_psync::{Conn, Uri};
+use pontoon_resp::Value;
 
 /// The service that data are carried into or out of.
 #[derive(Debug, clap::Args)]
@@ -70,6 +71,27 @@ impl Service {
     /// The same.
     pub fn open_until(&self, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
         let (uri, ca) = self.place()?;
-        Conn::open_until(&uri, ca.as_deref(), Duration::from_secs(1), halt)
+        let mut conn = Conn::open_until(&uri, ca.as_deref(), Duration::from_secs(1), halt)?;
+        request_sync(&mut conn).context("CLIENT DURABILITY")?;
+        Ok(conn)
     }
+}
+
+/// Makes the connection synchronous, because an import takes a reply as proof that a write is
+/// durable, and an export must hold only committed data. Redis and earlier releases refuse this.
+fn request_sync(conn: &mut Conn) -> anyhow::Result<()> {
+    static WARNING: Once = Once::new();
+
+    conn.queue(&[b"CLIENT", b"DURABILITY", b"SYNC"]);
+    conn.send()?;
+
+    if matches!(conn.reply()?, Value::Error(text) if text.starts_with("NOPERM")) {
+        WARNING.call_once(|| {
+            eprintln!(
+                "warning: this user may not run CLIENT DURABILITY SYNC; if its mode is async, a \
+                 crash can undo the last writes that this command makes or reads"
+            );
+        });
+    }
+    Ok(())
 }

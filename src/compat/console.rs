@@ -70,9 +70,8 @@ pub mod limits {
     };
 }
 pub mod metrics_history {
-    pub use pontoon_console::metrics_history::{
-        Marker, Metric, Metrics, Range, Sample, Sampler, Series, Unit,
-    };
+    pub use pontoon_console::metrics_history::released::{Metric, Metrics, Series};
+    pub use pontoon_console::metrics_history::{Marker, Range, Sample, Sampler, Unit};
 }
 pub mod model {
     pub use pontoon_control::model::{
@@ -99,9 +98,8 @@ pub mod provider {
     };
 }
 pub mod samples {
-    pub use pontoon_console::metrics_history::{
-        Marker, Metric, Metrics, Range, Sample, Sampler, Series, Unit,
-    };
+    pub use pontoon_console::metrics_history::released::{Metric, Metrics, Series};
+    pub use pontoon_console::metrics_history::{Marker, Range, Sample, Sampler, Unit};
 }
 pub mod store {
     pub use pontoon_console::db::{ARCHIVED, Denied, NewEvent, NewEvent as Note, SIGN_IN, Store};

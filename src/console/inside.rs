@@ -17,6 +17,7 @@ use pontoon_resp::Value;
 use crate::{Console, Error, limits};
 pub use browser::{Key, Keys, Slow};
 pub use settings::{SETTINGS, Set, Setting};
+pub(crate) use users::UserDurability;
 pub use users::{Preset, User};
 
 /// How long a node may take to accept a session.
@@ -54,6 +55,8 @@ enum CommandError {
     InvalidSetting { name: String, reason: String },
     #[error("{PASSWORD_NOT_FOUND}")]
     PasswordNotFound,
+    #[error("the service's release does not have the setting {0}; upgrade the service first")]
+    Unsupported(String),
     #[error("{0}")]
     Other(String),
 }
@@ -69,6 +72,15 @@ impl CommandError {
                 reason: reason.into(),
             };
         }
+
+        let unknown = "ERR Unknown option or number of arguments for CONFIG SET - ";
+        if let Some(name) = reply.strip_prefix(unknown) {
+            return CommandError::Unsupported(name.trim_matches('\'').into());
+        }
+        if reply.contains("modifier 'durability=") && reply.ends_with("Syntax error") {
+            return CommandError::Unsupported("durability".into());
+        }
+
         if reply.ends_with(PASSWORD_NOT_FOUND) {
             return CommandError::PasswordNotFound;
         }

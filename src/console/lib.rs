@@ -22,6 +22,7 @@ pub mod catalog;
 pub mod db;
 pub mod deleted;
 pub mod dns;
+mod durability;
 mod events;
 pub mod forks;
 pub mod imports;
@@ -35,6 +36,7 @@ mod quorum_loss;
 mod reconciler;
 pub mod web;
 pub mod webhooks;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,6 +48,7 @@ use anyhow::Context;
 use tokio::sync::{Semaphore, watch};
 
 use pontoon_admin_client::{Topology, grpc};
+use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::{DesiredState, Health, Overview, Service};
 
 use backups::Archives;
@@ -122,6 +125,8 @@ pub struct Console {
     /// Turns to look into a service, whose answer may be large.
     looks: Semaphore,
     history: metrics_history::History,
+    /// What the primary of each service last reported.
+    durabilities: parking_lot::Mutex<BTreeMap<String, DurabilityStatus>>,
 }
 
 impl Console {
@@ -200,6 +205,7 @@ impl Console {
             read: Default::default(),
             looks: Semaphore::new(limits::LOOKS_MAX),
             history: metrics_history::History::new(dir.join("metrics")),
+            durabilities: parking_lot::Mutex::default(),
         });
         console.start_webhooks()?;
         console.adopt()?;

@@ -4,6 +4,7 @@
 //! Invariant: a sample that does not arrive in time is skipped, and nothing else waits for it.
 
 mod metric;
+pub mod released;
 mod store;
 
 use std::collections::HashMap;
@@ -13,6 +14,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_control::durability::DurabilityStatus;
 use pontoon_net::tls::peer::Credentials;
 use pontoon_resp::Value;
 
@@ -138,6 +140,14 @@ impl Snapshot {
             let calls = total(now).saturating_sub(total(before));
             Some((latency(before, now, share), calls as f64))
         };
+        let estimate = |hits: &str| {
+            // The node omits this field while it has sampled too few lookups.
+            self.field("estimated_hit_ratio_half")?;
+            let sampled = increase(&["hit_estimate_lookups"])?;
+            let ratio = increase(&[hits])? / sampled;
+            Some((ratio.min(1.0) * 100.0, sampled))
+        };
+
         let reading = Reading::new(|metric| match metric {
             Metric::Operations => {
                 let of_clients = (commands - COMMANDS_PER_SAMPLE).max(0.0);
@@ -158,6 +168,9 @@ impl Snapshot {
             Metric::NetworkIn => rate(&["total_net_input_bytes"]),
             Metric::NetworkOut => rate(&["total_net_output_bytes"]),
             Metric::Lag => Some(once(lag as f64)),
+            Metric::HitRateHalf => estimate("hit_estimate_hits_half"),
+            Metric::HitRateDouble => estimate("hit_estimate_hits_double"),
+            Metric::AsyncLag => self.field("async_lag_peak_ms").map(|ms| once(ms * 1000.0)),
         });
         (sample, reading)
     }
@@ -173,6 +186,8 @@ pub struct Sampler {
     pub(super) has_failed_to_save: bool,
     /// Reads the same INFO for changes that an import or REPLICAOF could not apply.
     pub(super) unapplied: super::imports::UnappliedChanges,
+    /// The status in the last answer, until the caller takes it.
+    pub(super) durability: Option<DurabilityStatus>,
 }
 
 impl Sampler {
@@ -185,6 +200,12 @@ impl Sampler {
     ) -> Option<Sample> {
         let (sample, _) = self.measure(place, node, lag).await?;
         Some(sample)
+    }
+
+    /// Closes the session, so that the next primary is asked without delay.
+    pub(crate) fn reset(&mut self) {
+        self.talk = None;
+        self.asked = None;
     }
 
     /// Like [`Sampler::take`], with the reading for the history.
@@ -204,6 +225,7 @@ impl Sampler {
             return None;
         };
         self.unapplied.observe(&info);
+        self.durability = DurabilityStatus::from_info(&info);
         let before = self.before.take();
         self.before = Snapshot::parse(Instant::now(), &info, curve);
         Some(self.before.as_ref()?.since(&before?, lag))
@@ -321,6 +343,9 @@ mod tests {
             ("keyspace_hits", 3),
             ("keyspace_misses", 1),
             ("evicted_keys", 50),
+            ("hit_estimate_lookups", 8),
+            ("hit_estimate_hits_half", 4),
+            ("hit_estimate_hits_double", 7),
             ("used_cpu_sys", 1),
             ("used_cpu_user", 2),
             ("total_net_input_bytes", 500),
@@ -346,6 +371,7 @@ mod tests {
         assert_eq!(most(&info(1)), "get");
         let before = info(1) + "commit_histogram_usec:le_512=4\r\n";
         let now = info(2) + "commit_histogram_usec:le_512=4,le_2048=14\r\n";
+        let now = now + "estimated_hit_ratio_half:0.4\r\nasync_lag_peak_ms:12\r\n";
         let (sample, reading) =
             between((&before, vec![(2, 100)]), (&now, vec![(2, 100), (4, 200)]));
         assert_eq!(sample.operations, 200.4);
@@ -368,6 +394,9 @@ mod tests {
             (Metric::NetworkIn, 100.0),
             (Metric::NetworkOut, 1000.0),
             (Metric::Lag, 7.0),
+            (Metric::HitRateHalf, 50.0),
+            (Metric::HitRateDouble, 87.5),
+            (Metric::AsyncLag, 12_000.0),
         ] {
             assert_eq!(reading.value(metric), Some(value), "{metric:?}");
         }

@@ -23,14 +23,16 @@ use pontoon_common::suggest::nearest;
 use pontoon_control::model::{
     Connection, Create, DesiredState, Event, Overview, Principal, Role, Service,
 };
+use pontoon_control::workload::Workload;
 use pontoon_net::allowlist::Allow;
 
 use super::backups::{Backup, Base, ForkRequest, Forked, PointInTime, RestoreTarget};
 use super::catalog::Runtime;
 use super::db::NewEvent;
+use super::durability::DetailedOverview;
 use super::events::DetailedEvent;
 use super::imports::Import;
-use super::inside::{Keys, Preset, Set, Slow, User};
+use super::inside::{Keys, Preset, Set, Slow, User, UserDurability};
 use super::metrics_history::Sample;
 use super::{Console, Error, catalog, checked_name, kubernetes, new_id, now_ms, reconciler};
 pub use plan_change::PlanChange;
@@ -109,6 +111,11 @@ impl Operations {
     /// # Errors
     /// When the wish is not valid.
     pub fn create(&self, wish: &Create) -> Result<Service, Error> {
+        self.create_for(wish, Workload::default())
+    }
+
+    /// Creates a service with the initial settings of a workload.
+    pub(crate) fn create_for(&self, wish: &Create, workload: Workload) -> Result<Service, Error> {
         self.may(Role::Operator)?;
         let console = &self.console;
         let name = checked_name(&wish.name)?;
@@ -131,16 +138,24 @@ impl Operations {
         let mut releases = console.catalog.releases.iter();
         let release = releases.find(|r| r.is_for(containers));
         let release = release.map_or(catalog::OWN, |r| &r.id);
-        let service = if in_kubernetes {
-            let service = kubernetes::new_service(&new_id(), org, (&wish, memory, release));
+
+        let id = new_id();
+        let service = console.with_workload(&id, workload, || {
+            if !in_kubernetes {
+                return store.create(&id, org, (&wish, memory, release), now_ms(), port);
+            }
+            let service = kubernetes::new_service(&id, org, (&wish, memory, release));
             store.add_kubernetes(&service, false)?;
-            service
-        } else {
-            store.create(&new_id(), org, (&wish, memory, release), now_ms(), port)?
+            Ok(service)
+        })?;
+
+        let purpose = match workload {
+            Workload::Database => "",
+            Workload::Cache => " as a cache",
         };
         let (cloud, region) = (&service.cloud, &service.region);
         let text = format!(
-            "service {} created with plan {} in {cloud}, {region}",
+            "service {} created{purpose} with plan {} in {cloud}, {region}",
             service.name, service.plan
         );
         self.note(Some(&service.id), "create", &text);
@@ -168,6 +183,18 @@ impl Operations {
     /// Where there is none.
     pub fn overview(&self, id: &str) -> Result<Overview, Error> {
         Ok(self.seen(self.console.as_seen(self.service(id)?)))
+    }
+
+    /// A service as the API shows it.
+    pub(crate) fn detailed_overview(&self, id: &str) -> Result<DetailedOverview, Error> {
+        Ok(self.with_details(self.overview(id)?))
+    }
+
+    pub(crate) fn with_details(&self, overview: Overview) -> DetailedOverview {
+        DetailedOverview {
+            durability: self.console.durability(&overview.service.id),
+            overview,
+        }
     }
 
     /// Whoever may change nothing gets no password either.
@@ -511,12 +538,45 @@ impl Operations {
     /// # Errors
     /// When the name is not valid or taken.
     pub async fn add_user(&self, id: &str, name: &str, preset: Preset) -> Result<String, Error> {
+        self.add_user_with(id, name, preset, UserDurability::Default)
+            .await
+    }
+
+    /// Like [`Operations::add_user`], with a durability mode for the user's connections.
+    pub(crate) async fn add_user_with(
+        &self,
+        id: &str,
+        name: &str,
+        preset: Preset,
+        durability: UserDurability,
+    ) -> Result<String, Error> {
         self.changing(id)?;
         let name = member_name(name)?;
-        let password = self.console.add_user(id, &name, preset).await?;
-        let text = format!("user {name} created with preset {}", preset.name());
+        let password = self.console.add_user(id, &name, preset, durability).await?;
+
+        let mut text = format!("user {name} created with preset {}", preset.name());
+        if durability != UserDurability::Default {
+            text += &format!(" and durability {}", durability.name());
+        }
         self.note(Some(id), "user", &text);
         Ok(password)
+    }
+
+    /// Changes the durability mode of a user's connections, and returns the user.
+    pub(crate) async fn set_user_durability(
+        &self,
+        id: &str,
+        name: &str,
+        durability: UserDurability,
+    ) -> Result<User, Error> {
+        self.changing(id)?;
+        self.console
+            .set_user_durability(id, name, durability)
+            .await?;
+
+        let text = format!("durability of user {name} set to {}", durability.name());
+        self.note(Some(id), "user", &text);
+        self.console.user(id, name).await
     }
 
     /// Removes a user of a service, and disconnects it.

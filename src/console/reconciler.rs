@@ -21,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 
 use pontoon_admin_client::{Topology, Watcher, grpc};
-use pontoon_control::events::{Cause, FAILOVER, Outage, PROBLEM};
+use pontoon_control::events::PROBLEM;
 use pontoon_control::model::{DesiredState, Health, Overview, RecoveryOption, Service};
 use pontoon_control::planner::{self, Action, ServiceSpec, ServiceStatus};
 use pontoon_gateway::loading_responder::LoadingResponder;
@@ -190,7 +190,9 @@ pub async fn wait(bell: &Notify, watcher: Option<&Watcher>, time: Duration) {
 // The steps that the loops of local services and of those in Kubernetes have in common.
 impl Console {
     /// Makes a service's status visible to pages and the API.
-    pub(crate) fn publish(&self, status: CachedStatus) {
+    pub(crate) fn publish(&self, mut status: CachedStatus) {
+        self.show_pending_workload(&mut status.overview);
+
         let (id, health) = (&status.overview.service.id, status.overview.health);
         let previous = self
             .board
@@ -217,6 +219,7 @@ impl Console {
         self.board.restart_times.lock().remove(id);
         self.board.switchovers.lock().remove(id);
         self.history.remove(id);
+        self.set_durability(id, None);
         self.changed.send_modify(|n| *n += 1);
     }
 
@@ -249,11 +252,18 @@ impl Console {
             Some((p, node))
         });
         let Some((place, node)) = primary else {
-            return;
+            sampler.reset();
+            return self.set_durability(id, None);
         };
+
         let lags = observed.nodes.iter().filter(|n| !n.witness && n.voter);
         let lag = lags.map(|n| n.lag).max().unwrap_or(0);
-        if let Some((sample, reading)) = sampler.measure(place, node, lag).await {
+        let measured = sampler.measure(place, node, lag).await;
+        if let Some(status) = sampler.durability.take() {
+            self.set_durability(id, Some(status));
+        }
+
+        if let Some((sample, reading)) = measured {
             let saved = self.history.record(id, sample.at_ms, reading).await;
             if let Err(error) = &saved
                 && !sampler.has_failed_to_save
@@ -366,7 +376,7 @@ impl Reconciler {
                 Vec::new()
             }
         };
-        self.note_primary(place.as_ref(), &observed, &view);
+        self.note_primary(place.as_ref(), &observed, &view).await;
         self.sick = sick(&view);
         if self.service.wanted == DesiredState::On {
             let last = self.console.archived_ms(&id)?;
@@ -437,6 +447,12 @@ impl Reconciler {
         self.console
             .sample(&id, &mut self.sampler, place.as_ref(), &observed)
             .await;
+        if let Some(primary) = observed.primary {
+            self.note_loss(primary, &view);
+            let applied = self.console.apply_workload(&id).await.map_err(Error::from);
+            self.debug_once("cannot record the initial settings", applied);
+        }
+
         let Some(action) = action else {
             self.said.clear();
             return Ok(false);
@@ -489,40 +505,6 @@ impl Reconciler {
             self.watch = Some((place.cluster.clone(), watch));
         }
         Ok(())
-    }
-
-    fn note_primary(
-        &mut self,
-        place: Option<&Deployment>,
-        observed: &ServiceStatus,
-        view: &Topology,
-    ) {
-        let Some(now) = observed.primary else { return };
-        let status = view.nodes.get(&now).and_then(|o| o.status.as_ref());
-        // Of note after a restore: they were there at the moment that was restored.
-        let expired = match status.map_or(0, |s| s.expired_before) {
-            0 => String::new(),
-            n => format!("; {n} keys had already expired"),
-        };
-        match self.primary {
-            None => self.note("serving", format!("node {now} is the primary{expired}")),
-            Some(before) if before != now => {
-                let was_requested = self.console.take_switchover(&self.service.id);
-                let unix_ms = |at: Instant| now_ms() - at.elapsed().as_millis() as i64;
-                let promoted_ms = view.primary.map_or_else(now_ms, |(_, at)| unix_ms(at));
-                let outage =
-                    Outage::since(unix_ms(self.primary_heard), Cause::Failover).until(promoted_ms);
-                let report =
-                    primary_change::describe(before, now, was_requested, outage, place, view);
-                self.console.note_report(&self.service.id, FAILOVER, report);
-            }
-            Some(_) => {}
-        }
-
-        let heard = view.nodes.get(&now).and_then(|node| node.heard);
-        self.primary_heard = heard.unwrap_or_else(Instant::now);
-        (self.primary, self.served) = (Some(now), true);
-        self.rest = restore_backoff::RestoreBackoff::default();
     }
 
     async fn act(
@@ -583,6 +565,7 @@ impl Reconciler {
             Action::Restore => {
                 console.refresh_rules(&id).await;
                 provider.stop(&id).await?;
+                console.set_durability(&id, None);
                 (self.watch, self.primary, self.admitted) = (None, None, None);
                 // It takes a while, in which it does not serve.
                 let (now, none) = (provider.place(&id)?, Topology::default());

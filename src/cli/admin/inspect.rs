@@ -91,6 +91,7 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
     let notices = modes
         .as_ref()
         .map_or_else(|e| vec![format!("{e:#}")], Modes::notices);
+    let durability = modes.as_ref().ok().and_then(Modes::durability);
     print(
         output,
         || {
@@ -142,6 +143,9 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
                 known.map(|s| format!("node {} supports {}", s.id, s.vocabulary_known.max(1)));
             let known = known.collect::<Vec<_>>().join(", ");
             text.push_str(&format!("\ncluster version: {vocabulary} ({known})"));
+            if let Some(durability) = &durability {
+                text.push_str(&format!("\ndurability: {durability}"));
+            }
             let leader = answers.nodes.values().find(|n| n.status.serving);
             for said in leader.map_or(Vec::new(), |n| shared(&n.status.members)) {
                 text.push_str(&format!("\n{said}"));
@@ -162,6 +166,7 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
                 "serving": serves,
                 "modes": modes.as_ref().ok().map(Modes::names),
                 "notices": notices,
+                "durability": durability,
                 "vocabulary": vocabulary,
                 "nodes": answers.nodes.values().map(|n| status_json(&n.status, &n.addr)).collect::<Vec<_>>(),
                 "silent": answers.silent.iter().map(|(a, why)| json!({ "addr": a, "reason": why })).collect::<Vec<_>>(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 
 use pontoon_admin_client::resp_client::AdminSession;
+use pontoon_control::durability::DurabilityStatus;
 use pontoon_resp::Value;
 
 use super::target::{Answers, Cluster};
@@ -14,13 +15,13 @@ use super::target::{Answers, Cluster};
 /// How long `status` waits for INFO, which CLIENT PAUSE and long scripts hold back.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The text of the primary's `INFO pontoon`.
+/// The text of the primary's `INFO pontoon persistence`.
 #[derive(Default)]
 pub struct Modes(String);
 
 impl Modes {
     pub async fn ask(talk: &mut AdminSession) -> anyhow::Result<Modes> {
-        let reply = talk.ask(&["INFO", "pontoon"]).await?;
+        let reply = talk.ask(&["INFO", "pontoon", "persistence"]).await?;
         if let Value::Error(error) = reply {
             bail!(error);
         }
@@ -47,6 +48,10 @@ impl Modes {
 
     fn count(&self, name: &str) -> u64 {
         self.field(name).parse().unwrap_or(0)
+    }
+
+    pub fn durability(&self) -> Option<DurabilityStatus> {
+        DurabilityStatus::from_info(&self.0)
     }
 
     pub fn names(&self) -> Vec<&str> {

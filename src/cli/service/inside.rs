@@ -11,6 +11,8 @@ use super::client::encoded;
 use super::lookup::One;
 use super::text::{items, titled, word};
 
+const DURABILITIES: [&str; 3] = ["sync", "async", "default"];
+
 #[derive(Debug, clap::Subcommand)]
 pub enum Action {
     /// Show or change a service's settings
@@ -19,6 +21,7 @@ pub enum Action {
     #[command(after_help = "\
 Examples:
   pontoon service settings sessions --dir ./console
+  pontoon service settings sessions --set durability=async --dir ./console
   pontoon service settings sessions --set maxmemory-policy=allkeys-lru \\
       --set timeout=300 --dir ./console")]
     Settings {
@@ -59,6 +62,24 @@ Example:
         /// Permissions of the user
         #[arg(long, value_parser = ["all", "no-dangerous", "read-only"])]
         preset: String,
+        /// Durability mode of the user's connections [default: the service's setting]
+        #[arg(long, value_name = "MODE", value_parser = DURABILITIES)]
+        durability: Option<String>,
+    },
+    /// Change a user's durability mode; its password and permissions stay the same
+    #[command(after_help = "\
+Example:
+  pontoon service change-user sessions --name pages --durability async \\
+      --dir ./console")]
+    ChangeUser {
+        #[command(flatten)]
+        one: One,
+        /// User name
+        #[arg(long)]
+        name: String,
+        /// Durability mode of the user's connections; `default` follows the service's setting
+        #[arg(long, value_name = "MODE", value_parser = DURABILITIES)]
+        durability: String,
     },
     /// Delete a user and close its connections
     #[command(after_help = "\
@@ -107,11 +128,34 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             let text = rows_of(&users, ["name", "rules"]);
             service.console.print(&users, &text);
         }
-        Action::AddUser { one, name, preset } => {
+        Action::AddUser {
+            one,
+            name,
+            preset,
+            durability,
+        } => {
             let service = one.find().await?;
-            let request = json!({ "name": name, "preset": preset });
+            let mut request = json!({ "name": name, "preset": preset });
+            // A console of an earlier release refuses this field.
+            if let Some(durability) = durability {
+                request["durability"] = json!(durability);
+            }
+
             let user = service.post("/users", request).await?;
             service.console.print(&user, word(&user, "password"));
+        }
+        Action::ChangeUser {
+            one,
+            name,
+            durability,
+        } => {
+            let service = one.find().await?;
+            let path = format!("/users/{}", encoded(&name));
+            let request = Some(json!({ "durability": durability }));
+            let user = service.send(Method::PATCH, &path, request).await?;
+
+            let text = format!("durability of user {name} set to {durability}");
+            service.console.print(&user, &text);
         }
         Action::RemoveUser { one, name } => {
             let service = one.find().await?;

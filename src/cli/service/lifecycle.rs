@@ -4,6 +4,7 @@ use anyhow::bail;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use pontoon_control::workload::Workload;
 use pontoon_term::ExitStatus;
 
 use super::catalog::{self, Location, REGIONS};
@@ -26,6 +27,8 @@ pub enum Action {
     #[command(after_help = "\
 Examples:
   pontoon service create --name sessions --plan premium --wait --dir ./console
+  pontoon service create --name pages --plan business --workload cache \\
+      --dir ./console
   pontoon service create --name carts --plan startup-4 --region eu-central-1 \\
       --dir ./console")]
     Create {
@@ -37,6 +40,10 @@ Examples:
         /// Plan and size, such as hobbyist, business or premium-16; see `pontoon service plans`
         #[arg(long)]
         plan: String,
+        /// What the service is for: a database or queue has synchronous writes and no eviction, and
+        /// a cache has asynchronous writes and evicts keys. Both are settings that you can change
+        #[arg(long, value_enum, default_value_t)]
+        workload: Workload,
         #[command(flatten)]
         location: Location,
         #[command(flatten)]
@@ -93,13 +100,23 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             place,
             name,
             plan,
+            workload,
             location,
             wait,
         } => {
             let console = place.open()?;
             let plan = catalog::plan_id(&console, &plan).await?;
             let (cloud, region) = location.resolve(&console).await?;
-            let request = json!({ "name": name, "plan": plan, "cloud": cloud, "region": region });
+            // A console of an earlier release would ignore the field.
+            if workload != Workload::default()
+                && console.get_if_supported("workloads").await?.is_none()
+            {
+                bail!("the console's release does not support --workload; upgrade the console");
+            }
+
+            let request = json!({
+                "name": name, "plan": plan, "cloud": cloud, "region": region, "workload": workload,
+            });
             let created = console.send(Method::POST, "services", Some(request));
             let created = created.await?;
             let service = Service::new(console, &created);

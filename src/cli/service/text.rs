@@ -4,6 +4,7 @@ use serde_json::Value as Json;
 
 use pontoon_common::time::stamp;
 use pontoon_console::catalog::mib_text;
+use pontoon_control::durability::DurabilityStatus;
 use pontoon_term::table;
 
 use super::catalog::region_in;
@@ -133,6 +134,9 @@ pub fn text_of(seen: &Json, window: Option<&str>) -> String {
     }
     if let Some(mib) = s["memory_mib"].as_u64() {
         facts += &format!("Memory  {} per node\n", mib_text(mib));
+    }
+    if let Ok(durability) = serde_json::from_value::<DurabilityStatus>(seen["durability"].clone()) {
+        facts += &format!("Durability  {durability}\n");
     }
     if let Some(window) = window {
         facts += &format!("Recovery window  {window}\n");

@@ -215,8 +215,10 @@ fn details_of(event: &Json) -> Details {
     })
 }
 
+/// A loss of asynchronous writes is over when it is reported, so it blocks nothing.
 fn is_problem(event: &Json) -> bool {
-    details_of(event).event == PROBLEM
+    let details = details_of(event);
+    details.event == PROBLEM && details.reason != Some(Reason::AsyncLoss)
 }
 
 /// Why the restore after the event `mark` failed. The service then runs with its previous data.

@@ -31,15 +31,29 @@ pub const SETTINGS: &[Setting] = &[
         choices: &[],
     },
     Setting {
+        name: "durability",
+        about: "sync replies to a write once it is on disk; async replies sooner, but a crash can \
+                lose the last writes. Users and connections can override it",
+        choices: &["sync", "async"],
+    },
+    Setting {
+        name: "async-lag-ms",
+        about: "Milliseconds of asynchronous writes that a crash can lose, from 1 to 10000; \
+                beyond that, replies wait",
+        choices: &[],
+    },
+    Setting {
         name: "maxmemory-policy",
         about: "Which keys are evicted when memory is full",
         choices: &[
             "noeviction",
             "allkeys-lru",
             "allkeys-lfu",
+            "allkeys-s3fifo",
             "allkeys-random",
             "volatile-lru",
             "volatile-lfu",
+            "volatile-s3fifo",
             "volatile-random",
             "volatile-ttl",
         ],
@@ -152,6 +166,7 @@ impl Console {
         }
         let mut talk = self.talk(id).await?;
         execute(&mut talk, &words).await?;
+        self.refresh_durability(id, &mut talk).await;
         self.update_rules_copy(id).await;
         Ok(())
     }
@@ -171,6 +186,7 @@ fn normalize(name: &str, value: &str) -> Result<String, String> {
             }
             items.join(" ")
         }
+        "async-lag-ms" => input::milliseconds(value)?.to_string(),
         "timeout" => input::seconds(value)?.to_string(),
         "lfu-decay-time" => input::duration(value, input::MINUTE)?.to_string(),
         "client-output-buffer-limit" => buffer_limits(value)?,
@@ -240,6 +256,8 @@ mod tests {
                 " ALLKEYS_LRU",
                 "maxmemory-policy=allkeys-lru",
             ),
+            ("Durability", "ASYNC ", "durability=async"),
+            ("async_lag_ms", "2s", "async-lag-ms=2000"),
             ("functions", "True", "functions=yes"),
             ("timeout", "5 min", "timeout=300"),
             ("lfu-decay-time", "1h", "lfu-decay-time=60"),

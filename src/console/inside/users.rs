@@ -75,6 +75,57 @@ impl<'de> serde::Deserialize<'de> for Preset {
     }
 }
 
+/// The durability mode of a user's connections; `default` follows the service's setting.
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    Default,
+    PartialEq,
+    Eq,
+    Serialize,
+    serde::Deserialize,
+    ToSchema,
+    strum::IntoStaticStr,
+)]
+#[serde(rename_all = "lowercase", try_from = "String")]
+#[strum(serialize_all = "lowercase")]
+pub enum UserDurability {
+    #[default]
+    Default,
+    Sync,
+    Async,
+}
+
+impl UserDurability {
+    pub const ALL: [Self; 3] = [Self::Default, Self::Sync, Self::Async];
+
+    /// The name used in the API.
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+
+    /// The mode that a user's rules select.
+    pub fn of(user: &User) -> Self {
+        let is_set = |mode: &Self| user.rules.split(' ').any(|rule| rule == mode.rule());
+        Self::ALL.into_iter().find(is_set).unwrap_or_default()
+    }
+
+    fn rule(self) -> String {
+        format!("durability={}", self.name())
+    }
+}
+
+impl TryFrom<String> for UserDurability {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let name = input::choice("durability", &text, &Self::ALL.map(Self::name))?;
+        let found = Self::ALL.into_iter().find(|mode| mode.name() == name);
+        Ok(found.unwrap_or_default())
+    }
+}
+
 /// An ACL user of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
 pub struct User {
@@ -199,6 +250,7 @@ impl Console {
         id: &str,
         name: &str,
         preset: Preset,
+        durability: UserDurability,
     ) -> Result<String, Error> {
         let users = self.users(id).await?;
         if users.iter().any(|u| u.name == name) {
@@ -214,10 +266,40 @@ impl Console {
         let given = format!(">{password}");
         let mut words = vec!["ACL", "SETUSER", name, "reset", "on", &given];
         words.extend(preset.rules());
+        // Nodes of earlier releases do not know this rule.
+        let rule = durability.rule();
+        if durability != UserDurability::Default {
+            words.push(&rule);
+        }
+
         let mut talk = self.talk(id).await?;
         execute(&mut talk, &words).await?;
         self.update_rules_copy(id).await;
         Ok(password)
+    }
+
+    pub(crate) async fn user(&self, id: &str, name: &str) -> Result<User, Error> {
+        let users = self.users(id).await?;
+        let found = users.into_iter().find(|user| user.name == name);
+        found.ok_or_else(|| Error::Missing(format!("user {name:?} not found")))
+    }
+
+    pub(crate) async fn set_user_durability(
+        &self,
+        id: &str,
+        name: &str,
+        durability: UserDurability,
+    ) -> Result<(), Error> {
+        // ACL SETUSER would create a user that does not exist.
+        let user = self.user(id, name).await?;
+        if UserDurability::of(&user) == durability {
+            return Ok(());
+        }
+
+        let mut session = self.talk(id).await?;
+        execute(&mut session, &["ACL", "SETUSER", name, &durability.rule()]).await?;
+        self.update_rules_copy(id).await;
+        Ok(())
     }
 
     /// Removes a user, and disconnects it.

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use pontoon_common::time::millis;
 use pontoon_control::events::{Cause, Details, OUTAGE, Outage, PROBLEM, RESOLVED, SWITCHOVER};
-use pontoon_kube::names::reason;
+use pontoon_kube::names::{ASYNC_LOSS, reason};
 
 use crate::events::automatic;
 use crate::{Console, now_ms};
@@ -61,6 +61,7 @@ pub fn parse(object: &Value) -> Option<(String, CacheEvent)> {
     let message = text("/message")?;
     let kind = kind_of(reason, text("/type") == Some("Warning"));
     let details = match reason {
+        _ if text("/action") == Some(ASYNC_LOSS) => Details::of_async_loss(kind),
         reason::OUTAGE => {
             let cause = text("/action").and_then(|action| action.parse().ok());
             let outage = Outage::since(at_ms, cause.unwrap_or(Cause::NoPrimary));

@@ -365,6 +365,11 @@ impl Monitor {
         console
             .sample(id, &mut self.sampler, deployment.as_ref(), &live)
             .await;
+        if live.primary.is_some()
+            && let Err(error) = console.apply_workload(id).await
+        {
+            tracing::debug!(service = id, %error, "cannot record the initial settings");
+        }
         if !self.has_resumed_import && live.primary.is_some() {
             self.has_resumed_import = console.resume_import(&self.service).await.is_ok();
         }

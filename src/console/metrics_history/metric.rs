@@ -11,7 +11,7 @@ use pontoon_common::input;
 use crate::Error;
 
 /// A metric of a service's primary.
-// The order is that of the history file.
+// The order is that of the history files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema, EnumCount, VariantArray)]
 #[serde(rename_all = "snake_case")]
 pub enum Metric {
@@ -30,6 +30,9 @@ pub enum Metric {
     NetworkIn,
     NetworkOut,
     Lag,
+    HitRateHalf,
+    HitRateDouble,
+    AsyncLag,
 }
 
 /// The unit of a series.
@@ -50,9 +53,9 @@ impl Metric {
         use Metric::*;
         match self {
             Operations | Evictions => Unit::PerSecond,
-            CommitP50 | CommitP99 | ExecutionP50 | ExecutionP99 => Unit::Microseconds,
+            CommitP50 | CommitP99 | ExecutionP50 | ExecutionP99 | AsyncLag => Unit::Microseconds,
             UsedMemory | Maxmemory | Disk => Unit::Bytes,
-            HitRate | Cpu => Unit::Percent,
+            HitRate | HitRateHalf | HitRateDouble | Cpu => Unit::Percent,
             Connections | Lag => Unit::Count,
             NetworkIn | NetworkOut => Unit::BytesPerSecond,
         }
@@ -60,8 +63,10 @@ impl Metric {
 
     /// Whether a point is the maximum of its readings, because a mean would hide the peaks.
     fn keeps_maximum(self) -> bool {
-        matches!(self, Metric::CommitP99 | Metric::ExecutionP99)
-            || matches!(self.unit(), Unit::Bytes | Unit::Count)
+        matches!(
+            self,
+            Metric::CommitP99 | Metric::ExecutionP99 | Metric::AsyncLag
+        ) || matches!(self.unit(), Unit::Bytes | Unit::Count)
     }
 }
 
@@ -174,7 +179,8 @@ pub struct Metrics {
     pub start_ms: i64,
     /// The time that one point covers, in milliseconds.
     pub step_ms: i64,
-    /// One series for each metric.
+    /// One series for each metric. `hit_rate_half`, `hit_rate_double` and `async_lag` are listed
+    /// only if they have a value in this period.
     pub series: Vec<Series>,
     /// The newest 100 changes of primary in this period, oldest first.
     pub markers: Vec<Marker>,
@@ -187,8 +193,8 @@ pub struct Series {
     pub name: Metric,
     /// The unit of the values.
     pub unit: Unit,
-    /// One value for each point, oldest first; null where nothing was measured. Sizes, counts and
-    /// 99th percentiles are the maximum of the point's samples, and other values are their mean.
+    /// One value for each point, oldest first; null where nothing was measured. Sizes, counts,
+    /// lags and 99th percentiles are the maximum of the point's samples; others are their mean.
     pub values: Vec<Option<f64>>,
 }
 
@@ -216,11 +222,21 @@ impl Metrics {
             unit: name.unit(),
             values: points.iter().map(|point| point.value(name)).collect(),
         };
+        let is_listed = |series: &Series| {
+            use Metric::{AsyncLag, HitRateDouble, HitRateHalf};
+            let is_optional = matches!(series.name, HitRateHalf | HitRateDouble | AsyncLag);
+            !is_optional || series.values.iter().any(Option::is_some)
+        };
+
         Metrics {
             range,
             start_ms,
             step_ms: range.step_ms(),
-            series: Metric::VARIANTS.iter().map(series).collect(),
+            series: Metric::VARIANTS
+                .iter()
+                .map(series)
+                .filter(is_listed)
+                .collect(),
             markers,
         }
     }

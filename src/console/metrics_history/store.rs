@@ -1,11 +1,13 @@
-//! Keeps each service's metric history in a file of its own, which has one ring of slots for each
-//! range. A slot holds one point, and the point's time determines the slot.
+//! Keeps each service's metric history in files of its own: `ID` has the first 15 metrics, and
+//! `ID.2` the next 15. A file has one ring of slots for each range. A slot holds one point, and
+//! the point's time determines the slot.
 //!
 //! Invariants:
 //! - A file never exceeds 216 KiB: 864 slots of 256 bytes.
 //! - Nothing is synced, and nothing is kept in memory. A slot that is missing, corrupt or left over
 //!   from an earlier round fails its checksum or its time check, and reads as a gap.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -21,8 +23,13 @@ use super::metric::{Metric, Range, Reading};
 
 /// Seeds the checksums, so that a slot in another format reads as a gap.
 const FORMAT: u64 = 1;
+/// The metrics in one file. This is part of the format.
+const METRICS_PER_FILE: usize = 15;
+/// What follows the service's ID in the name of each file.
+const SUFFIXES: [&str; Metric::COUNT.div_ceil(METRICS_PER_FILE)] = ["", ".2"];
+
 /// A checksum, the point's start time, and each metric's value and weight, all little-endian.
-type Slot = [[u8; 8]; 2 + 2 * Metric::COUNT];
+type Slot = [[u8; 8]; 2 + 2 * METRICS_PER_FILE];
 
 /// The directory of history files, which are named after the services' IDs.
 pub struct History {
@@ -35,50 +42,69 @@ impl History {
         History { dir }
     }
 
+    fn paths(&self, id: &str) -> [PathBuf; SUFFIXES.len()] {
+        SUFFIXES.map(|suffix| self.dir.join(format!("{id}{suffix}")))
+    }
+
     /// Adds a reading to the point of each range that contains `at_ms`.
     pub async fn record(&self, id: &str, at_ms: i64, reading: Reading) -> io::Result<()> {
-        let (dir, path) = (self.dir.clone(), self.dir.join(id));
+        let dir = self.dir.clone();
+        let paths = self.paths(id);
         let record = move || {
             fs::create_dir_all(dir)?;
-            record(&path, at_ms, &reading)
+            let mut parts = paths.iter().enumerate();
+            parts.try_for_each(|(part, path)| record(path, part, at_ms, &reading))
         };
         background::blocking(record).await?
     }
 
     /// The points of `range` from `start_ms` on.
     pub fn read(&self, id: &str, range: Range, start_ms: i64) -> io::Result<Vec<Reading>> {
-        let starts = (0..range.points()).map(|point| start_ms + point * range.step_ms());
-        match File::open(self.dir.join(id)) {
-            Ok(file) => starts.map(|at| read_point(&file, range, at)).collect(),
-            Err(e) if e.kind() == ErrorKind::NotFound => {
-                Ok(starts.map(|_| Reading::default()).collect())
+        let mut points = vec![Reading::default(); range.points() as usize];
+        for (part, path) in self.paths(id).iter().enumerate() {
+            let file = match File::open(path) {
+                Err(e) if e.kind() == ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
+            for (index, point) in (0..).zip(&mut points) {
+                let at_ms = start_ms + index * range.step_ms();
+                read_slot(&file, range, at_ms, part_of(point, part))?;
             }
-            Err(e) => Err(e),
         }
+        Ok(points)
     }
 
     /// Deletes a service's history.
     pub fn remove(&self, id: &str) {
-        if let Err(error) = fs::remove_file(self.dir.join(id))
-            && error.kind() != ErrorKind::NotFound
-        {
-            tracing::warn!(service = id, %error, "cannot delete the metric history");
-        }
+        self.paths(id).iter().for_each(|path| remove_file(path));
     }
 
     /// Deletes the history of all other services, which a console that was killed may have left.
     pub fn retain(&self, services: &[Service]) {
+        let kept: HashSet<PathBuf> = services.iter().flat_map(|s| self.paths(&s.id)).collect();
         for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            if let Some(id) = entry.file_name().to_str()
-                && services.iter().all(|service| service.id != id)
-            {
-                self.remove(id);
+            if !kept.contains(&entry.path()) {
+                remove_file(&entry.path());
             }
         }
     }
 }
 
-fn record(path: &Path, at_ms: i64, reading: &Reading) -> io::Result<()> {
+fn remove_file(path: &Path) {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "cannot delete the metric history");
+    }
+}
+
+/// The metrics of a point that the file with this index holds.
+fn part_of(point: &mut Reading, part: usize) -> &mut [(f64, f64)] {
+    let mut parts = point.0.chunks_mut(METRICS_PER_FILE);
+    parts.nth(part).unwrap_or_default()
+}
+
+fn record(path: &Path, part: usize, at_ms: i64, reading: &Reading) -> io::Result<()> {
     let file = File::options()
         .read(true)
         .write(true)
@@ -88,19 +114,35 @@ fn record(path: &Path, at_ms: i64, reading: &Reading) -> io::Result<()> {
         .open(path)?;
     for range in Range::ALL {
         let start_ms = at_ms - at_ms.rem_euclid(range.step_ms());
-        let point = read_point(&file, range, start_ms)?.merge(reading);
-        let slot = encode(start_ms, &point);
+        let mut point = Reading::default();
+        read_slot(&file, range, start_ms, part_of(&mut point, part))?;
+
+        let slot = encode(start_ms, part_of(&mut point.merge(reading), part));
         file.write_all_at(slot.as_flattened(), offset(range, start_ms))?;
     }
     Ok(())
 }
 
-fn read_point(file: &File, range: Range, start_ms: i64) -> io::Result<Reading> {
+/// Leaves `metrics` unchanged if the slot is a gap.
+fn read_slot(
+    file: &File,
+    range: Range,
+    start_ms: i64,
+    metrics: &mut [(f64, f64)],
+) -> io::Result<()> {
     let mut slot = Slot::default();
     match file.read_exact_at(slot.as_flattened_mut(), offset(range, start_ms)) {
-        Err(e) if e.kind() != ErrorKind::UnexpectedEof => Err(e),
-        _ => Ok(decode(start_ms, &slot).unwrap_or_default()),
+        Err(e) if e.kind() == ErrorKind::UnexpectedEof => return Ok(()),
+        read => read?,
     }
+
+    if slot[1] == start_ms.to_le_bytes() && slot[0] == checksum(&slot) {
+        let number = |word: usize| f64::from_le_bytes(slot[word]);
+        for (index, metric) in metrics.iter_mut().enumerate() {
+            *metric = (number(2 + 2 * index), number(3 + 2 * index));
+        }
+    }
+    Ok(())
 }
 
 fn offset(range: Range, start_ms: i64) -> u64 {
@@ -114,22 +156,15 @@ fn checksum(slot: &Slot) -> [u8; 8] {
     xxh3_64_with_seed(slot[1..].as_flattened(), FORMAT).to_le_bytes()
 }
 
-fn encode(start_ms: i64, point: &Reading) -> Slot {
+fn encode(start_ms: i64, metrics: &[(f64, f64)]) -> Slot {
     let mut slot = Slot::default();
     slot[1] = start_ms.to_le_bytes();
-    for (index, (value, weight)) in point.0.iter().enumerate() {
+    for (index, (value, weight)) in metrics.iter().enumerate() {
         slot[2 + 2 * index] = value.to_le_bytes();
         slot[3 + 2 * index] = weight.to_le_bytes();
     }
     slot[0] = checksum(&slot);
     slot
-}
-
-fn decode(start_ms: i64, slot: &Slot) -> Option<Reading> {
-    let number = |word: usize| f64::from_le_bytes(slot[word]);
-    let metric = |index: usize| (number(2 + 2 * index), number(3 + 2 * index));
-    let is_valid = slot[1] == start_ms.to_le_bytes() && slot[0] == checksum(slot);
-    is_valid.then(|| Reading(std::array::from_fn(metric)))
 }
 
 #[cfg(test)]
@@ -195,5 +230,23 @@ mod tests {
         assert_eq!(operations(&history, Range::Hour, START_MS)[239], Some(5.0));
         history.retain(&[]);
         assert!(!dir.path().join("s-1").exists());
+    }
+
+    #[tokio::test]
+    async fn a_history_without_the_second_file_is_continued() {
+        let dir = tempfile::tempdir().unwrap();
+        let history = History::new(dir.path().into());
+        let first_point = || history.read("s-1", Range::Hour, START_MS).unwrap()[0];
+
+        add(&history, START_MS, 10.0).await;
+        fs::remove_file(dir.path().join("s-1.2")).unwrap();
+        assert_eq!(first_point().value(Metric::HitRateHalf), None);
+
+        add(&history, START_MS, 20.0).await;
+        assert_eq!(first_point().value(Metric::HitRate), Some(15.0));
+        assert_eq!(first_point().value(Metric::HitRateHalf), Some(20.0));
+
+        history.remove("s-1");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

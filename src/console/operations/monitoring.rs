@@ -8,7 +8,7 @@ use anyhow::Context;
 use pontoon_control::model::Role;
 
 use super::Operations;
-use crate::metrics_history::{Metrics, Range};
+use crate::metrics_history::{Metrics, Range, released};
 use crate::webhooks::{TestResult, Webhook};
 use crate::{Error, auth, now_ms};
 
@@ -17,7 +17,12 @@ impl Operations {
     ///
     /// # Errors
     /// When there is no such service, or its history cannot be read.
-    pub fn metrics(&self, id: &str, range: Range) -> Result<Metrics, Error> {
+    pub fn metrics(&self, id: &str, range: Range) -> Result<released::Metrics, Error> {
+        self.all_metrics(id, range).map(released::Metrics::of)
+    }
+
+    /// The same, with the series that the released type lacks.
+    pub(crate) fn all_metrics(&self, id: &str, range: Range) -> Result<Metrics, Error> {
         let id = self.service(id)?.id;
         let start_ms = range.start_ms(now_ms());
         let points = self.console.history.read(&id, range, start_ms);

@@ -5,12 +5,13 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use pontoon_control::model::{Overview, Role};
+use pontoon_control::model::Role;
 
 use super::{FORK_TIMEOUT, Operations};
 use crate::backups::{Forked, GRACE_DAYS, RecoveryWindow, Resolved, RestoreChoice, RestoreOption};
 use crate::db::Tombstone;
 use crate::deleted::{DeletedService, Undelete};
+use crate::durability::DetailedOverview;
 use crate::{Error, now_ms};
 
 /// A service's recovery window, and the states that can be chosen without a time.
@@ -26,7 +27,7 @@ pub(crate) struct Restorable {
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct RestoreAccepted {
     #[serde(flatten)]
-    pub overview: Overview,
+    pub overview: DetailedOverview,
     /// The state that is being restored, in words.
     pub target: String,
     /// Set if the restore changes nothing, or the latest writes could not be archived first.
@@ -64,7 +65,7 @@ impl Operations {
         self.note(Some(id), "restore", &text);
 
         Ok(RestoreAccepted {
-            overview: self.overview(id)?,
+            overview: self.detailed_overview(id)?,
             target: state.description,
             warning,
         })

@@ -1,4 +1,4 @@
-//! Tells a switchover, which is planned, from a failover.
+//! Reports changes of primary, and tells a switchover, which is planned, from a failover.
 //!
 //! Invariant: the stored kind of a local service's change of primary is `failover` in both cases,
 //! as API clients expect. The field `event` records the difference.
@@ -6,24 +6,28 @@
 use std::time::{Duration, Instant};
 
 use pontoon_admin_client::{Topology, grpc};
-use pontoon_control::events::{Details, FAILOVER, Outage, SWITCHOVER};
+use pontoon_control::durability::AsyncLoss;
+use pontoon_control::events::{Cause, Details, FAILOVER, Outage, PROBLEM, SWITCHOVER};
+use pontoon_control::planner::ServiceStatus;
 use pontoon_proto::{ChangeReply, NodeRequest};
 
-use super::answer;
 use super::reasons::{STEPPED_DOWN, why_succeeded};
-use crate::Console;
+use super::restore_backoff::RestoreBackoff;
+use super::{Reconciler, answer};
 use crate::events::Report;
 use crate::provider::Deployment;
+use crate::{Console, Error, now_ms};
 
 /// How long after a request a change of primary is attributed to it.
 const SWITCHOVER_WINDOW: Duration = Duration::from_secs(10);
 
 /// The event that node `new` has succeeded node `old`. Only a failover reports the `outage`.
-pub fn describe(
+fn describe(
     old: u64,
     new: u64,
     was_requested: bool,
     outage: Outage,
+    loss: Option<AsyncLoss>,
     place: Option<&Deployment>,
     view: &Topology,
 ) -> Report {
@@ -31,7 +35,9 @@ pub fn describe(
     let term = |id: u64| Some(view.nodes.get(&id)?.status.as_ref()?.term);
     // `pontoon admin switchover` bypasses the console. A primary that hangs or is cut off from its
     // peers can look healthy too, but it has not heard of the election.
-    if was_requested || why == STEPPED_DOWN && term(old) >= term(new) {
+    let looks_planned = was_requested || why == STEPPED_DOWN && term(old) >= term(new);
+    // A switchover loses nothing, so a loss proves that this was not one.
+    if looks_planned && loss.is_none() {
         let text = format!(
             "node {new} was promoted to primary in a switchover: node {old} {STEPPED_DOWN}"
         );
@@ -43,7 +49,86 @@ pub fn describe(
         why => why,
     };
     let text = format!("node {new} was promoted to primary: node {old} {why}");
-    Report::new(text, Details::of(FAILOVER).with_outage(outage))
+    let (text, details) = match loss {
+        Some(loss) => (format!("{text}; {loss}"), Details::of_async_loss(FAILOVER)),
+        None => (text, Details::of(FAILOVER)),
+    };
+    Report::new(text, details.with_outage(outage))
+}
+
+impl Reconciler {
+    /// Records the first primary since the service was started, and each change of primary.
+    pub(super) async fn note_primary(
+        &mut self,
+        place: Option<&Deployment>,
+        observed: &ServiceStatus,
+        view: &Topology,
+    ) {
+        let Some(new) = observed.primary else { return };
+        let node = view.nodes.get(&new);
+
+        match self.primary {
+            None => {
+                // After a restore, these keys existed at the moment that was restored.
+                let status = node.and_then(|node| node.status.as_ref());
+                let expired = match status.map_or(0, |status| status.expired_before) {
+                    0 => String::new(),
+                    n => format!("; {n} keys had already expired"),
+                };
+                self.note("serving", format!("node {new} is the primary{expired}"));
+            }
+            Some(old) if old != new => self.note_change(old, new, place, view).await,
+            Some(_) => {}
+        }
+
+        let heard = node.and_then(|node| node.heard);
+        self.primary_heard = heard.unwrap_or_else(Instant::now);
+        self.primary = Some(new);
+        self.served = true;
+        self.rest = RestoreBackoff::default();
+    }
+
+    async fn note_change(
+        &mut self,
+        old: u64,
+        new: u64,
+        place: Option<&Deployment>,
+        view: &Topology,
+    ) {
+        let id = self.service.id.clone();
+        let was_requested = self.console.take_switchover(&id);
+        let unix_ms = |at: Instant| now_ms() - at.elapsed().as_millis() as i64;
+        let promoted_ms = view.primary.map_or_else(now_ms, |(_, at)| unix_ms(at));
+        let outage = Outage::since(unix_ms(self.primary_heard), Cause::Failover).until(promoted_ms);
+
+        // The view ages while the new primary is asked, and would then show the old one as silent.
+        let mut report = describe(old, new, was_requested, outage, None, place, view);
+        if let Some(place) = place {
+            self.console.refresh_durability_at(&id, place, new).await;
+        }
+        if let Some(loss) = self.take_loss(new, view) {
+            report = describe(old, new, was_requested, outage, Some(loss), place, view);
+        }
+        self.console.note_report(&id, FAILOVER, report);
+    }
+
+    /// Reports a loss without a failover, as after the crash of a service's only node.
+    pub(super) fn note_loss(&mut self, primary: u64, view: &Topology) {
+        if let Some(loss) = self.take_loss(primary, view) {
+            let report = Report::new(loss.event_text(), Details::of_async_loss(PROBLEM));
+            self.console.note_report(&self.service.id, PROBLEM, report);
+        }
+    }
+
+    fn take_loss(&mut self, primary: u64, view: &Topology) -> Option<AsyncLoss> {
+        let status = view.nodes.get(&primary)?.status.as_ref()?;
+        let taken = self.console.take_loss(&self.service.id, status);
+        let loss = taken.as_ref().ok().copied().flatten();
+
+        let result = taken.map(drop).map_err(Error::from);
+        self.debug_once("cannot track losses of asynchronous writes", result);
+        loss
+    }
 }
 
 impl Console {
@@ -66,7 +151,7 @@ impl Console {
     }
 
     /// Whether the change of primary that was just observed had been requested.
-    pub(super) fn take_switchover(&self, id: &str) -> bool {
+    fn take_switchover(&self, id: &str) -> bool {
         let requested = self.board.switchovers.lock().remove(id);
         requested.is_some_and(|at| at.elapsed() < SWITCHOVER_WINDOW)
     }
@@ -74,7 +159,7 @@ impl Console {
 
 #[cfg(test)]
 mod tests {
-    use pontoon_control::events::Cause;
+    use pontoon_control::events::Reason;
 
     use super::*;
     use crate::reconciler::reasons::tests::{deployment, observed};
@@ -91,11 +176,23 @@ mod tests {
             view.nodes.insert(1, observed(uptime_s, term));
             view.nodes.insert(2, observed(3600, 5));
             let outage = Outage::since(1, Cause::Failover).until(2);
-            let Report { text, details } =
-                describe(1, 2, was_requested, outage, Some(&deployment()), &view);
+            let Report { text, details } = describe(
+                1,
+                2,
+                was_requested,
+                outage,
+                None,
+                Some(&deployment()),
+                &view,
+            );
             assert_eq!(details.event, expected);
             assert_eq!(details.outage.is_some(), expected == FAILOVER);
             assert_eq!(text.contains("healthy"), expected == SWITCHOVER, "{text}");
+
+            let loss = Some(AsyncLoss::default());
+            let lossy = describe(1, 2, was_requested, outage, loss, None, &view);
+            assert_eq!(lossy.details.event, FAILOVER);
+            assert_eq!(lossy.details.reason, Some(Reason::AsyncLoss));
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Doc comments on handlers and schema types are published as the document's descriptions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -16,7 +17,8 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
-use pontoon_control::model::{Change, Create, DesiredState, Overview, Principal, Service};
+use pontoon_control::model::{Change, Create, DesiredState, Principal, Service};
+use pontoon_control::workload::Workload;
 
 use super::problem::{Body, Path, Problem, Query, Wrong};
 use super::user::TokenUser;
@@ -24,6 +26,7 @@ use crate::Console;
 use crate::backups::{Backup, Forked, PointInTime, RestoreChoice, RestoreTarget};
 use crate::catalog::{Catalog, Cloud, Plan, Region, Runtime};
 use crate::deleted::{DeletedService, Undelete};
+use crate::durability::DetailedOverview;
 use crate::events::DetailedEvent;
 use crate::operations::{PlanChange, Restorable, RestoreAccepted};
 
@@ -53,6 +56,7 @@ pub fn router() -> (Router<Arc<Console>>, Document) {
         .routes(routes!(me))
         .routes(routes!(catalog))
         .routes(routes!(regions))
+        .routes(routes!(workloads))
         .routes(routes!(list, create))
         .routes(routes!(show, change, delete))
         .routes(routes!(plan_change))
@@ -190,49 +194,100 @@ async fn regions(_: TokenUser, State(console): Shared) -> Json<Vec<RegionOffer>>
     Json(catalog.places().enumerate().map(offer).collect())
 }
 
+/// A workload that a service can be created for.
+#[derive(Debug, Serialize, ToSchema)]
+struct WorkloadOffer {
+    /// Workload ID.
+    id: Workload,
+    /// Display name.
+    name: &'static str,
+    /// The initial settings that differ from the defaults.
+    settings: BTreeMap<String, String>,
+}
+
+/// Lists the workloads that a service can be created for, the default first.
+#[utoipa::path(get, path = "/api/v1/workloads", security(("token" = [])),
+    responses((status = 200, body = Vec<WorkloadOffer>), Reads))]
+async fn workloads(_: TokenUser) -> Json<Vec<WorkloadOffer>> {
+    let offer = |id: Workload| WorkloadOffer {
+        id,
+        name: id.title(),
+        settings: id.settings().into_iter().collect(),
+    };
+    Json(Workload::ALL.map(offer).into())
+}
+
 /// Lists the services of the token's organization, oldest first.
 #[utoipa::path(get, path = "/api/v1/services", security(("token" = [])),
-    responses((status = 200, body = Vec<Overview>), Reads))]
-async fn list(TokenUser(desk): TokenUser) -> Result<Json<Vec<Overview>>, Problem> {
-    Ok(Json(desk.overviews()?))
+    responses((status = 200, body = Vec<DetailedOverview>), Reads))]
+async fn list(TokenUser(desk): TokenUser) -> Result<Json<Vec<DetailedOverview>>, Problem> {
+    let all = desk.overviews()?.into_iter();
+    Ok(Json(all.map(|seen| desk.with_details(seen)).collect()))
+}
+
+/// A request to create a service.
+// `Create` is not flattened into this, because errors would then not name their field.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = Create)]
+struct NewService {
+    /// Display name, 1 to 60 characters.
+    name: String,
+    /// ID of a cloud in the catalog. Defaults to the first cloud that has the region.
+    #[serde(default)]
+    cloud: String,
+    /// ID of a region in the catalog. Defaults to the cloud's first region.
+    #[serde(default)]
+    region: String,
+    /// ID of a plan in the catalog, such as `startup` or `premium-16`.
+    plan: String,
+    /// `database` (the default) has synchronous writes and no eviction. `cache` has asynchronous
+    /// writes and evicts by `allkeys-s3fifo`, from before the service is `running`.
+    workload: Option<Workload>,
 }
 
 /// Creates a service.
 ///
 /// The nodes start in the background. Poll the service until its `health` is `running`.
-#[utoipa::path(post, path = "/api/v1/services", security(("token" = [])), request_body = Create,
+#[utoipa::path(post, path = "/api/v1/services", security(("token" = [])), request_body = NewService,
     responses((status = 201, body = Service), Reads, Bodies))]
 async fn create(
     TokenUser(desk): TokenUser,
-    Body(wish): Body<Create>,
+    Body(new): Body<NewService>,
 ) -> Result<(StatusCode, Json<Service>), Problem> {
-    Ok((StatusCode::CREATED, Json(desk.create(&wish)?)))
+    let request = Create {
+        name: new.name,
+        cloud: new.cloud,
+        region: new.region,
+        plan: new.plan,
+    };
+    let service = desk.create_for(&request, new.workload.unwrap_or_default())?;
+    Ok((StatusCode::CREATED, Json(service)))
 }
 
 /// Returns a service with its nodes and connection details.
 ///
 /// Connection details are omitted for viewers.
 #[utoipa::path(get, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 200, body = Overview), Reads))]
+    responses((status = 200, body = DetailedOverview), Reads))]
 async fn show(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
-) -> Result<Json<Overview>, Problem> {
-    Ok(Json(desk.overview(&id)?))
+) -> Result<Json<DetailedOverview>, Problem> {
+    Ok(Json(desk.detailed_overview(&id)?))
 }
 
 /// Updates a service's name, plan, release, maintenance window, backup hour or power state.
 ///
 /// If any of the changes is rejected, none is applied.
 #[utoipa::path(patch, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
-    request_body = Change, responses((status = 200, body = Overview), Reads, Bodies))]
+    request_body = Change, responses((status = 200, body = DetailedOverview), Reads, Bodies))]
 async fn change(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(change): Body<Change>,
-) -> Result<Json<Overview>, Problem> {
+) -> Result<Json<DetailedOverview>, Problem> {
     desk.change(&id, &change).await?;
-    Ok(Json(desk.overview(&id)?))
+    Ok(Json(desk.detailed_overview(&id)?))
 }
 
 /// The plan to compare with.
@@ -260,13 +315,13 @@ async fn plan_change(
 ///
 /// Its backups are kept for seven days, during which the service can be restored.
 #[utoipa::path(delete, path = "/api/v1/services/{id}", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 202, body = Overview), Reads))]
+    responses((status = 202, body = DetailedOverview), Reads))]
 async fn delete(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
-) -> Result<(StatusCode, Json<Overview>), Problem> {
+) -> Result<(StatusCode, Json<DetailedOverview>), Problem> {
     desk.want(&id, DesiredState::Gone)?;
-    Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
+    Ok((StatusCode::ACCEPTED, Json(desk.detailed_overview(&id)?)))
 }
 
 /// Lists the deleted services that can still be restored, newest first.
@@ -484,14 +539,14 @@ struct GoOn {
 ///
 /// Writes that the chosen source does not contain are lost.
 #[utoipa::path(post, path = "/api/v1/services/{id}/recover", security(("token" = [])), params(("id" = String, Path)),
-    request_body = GoOn, responses((status = 202, body = Overview), Reads, Bodies))]
+    request_body = GoOn, responses((status = 202, body = DetailedOverview), Reads, Bodies))]
 async fn recover(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(with): Body<GoOn>,
-) -> Result<(StatusCode, Json<Overview>), Problem> {
+) -> Result<(StatusCode, Json<DetailedOverview>), Problem> {
     desk.recover(&id, &with.confirm)?;
-    Ok((StatusCode::ACCEPTED, Json(desk.overview(&id)?)))
+    Ok((StatusCode::ACCEPTED, Json(desk.detailed_overview(&id)?)))
 }
 
 /// Restarts a node.

@@ -2,10 +2,11 @@
 
 use axum::extract::Form;
 use axum::response::{IntoResponse, Response};
-use maud::html;
+use maud::{Markup, html};
 
 use pontoon_common::input;
 use pontoon_control::model::{Create, Role, Service};
+use pontoon_control::workload::Workload;
 
 use super::forms::{AtField, FieldError, FormState};
 use super::layout::{Answer, Fields, done, failed, field, page, token};
@@ -48,6 +49,7 @@ fn render(person: &SessionUser, form: &FormState) -> Response {
                     (location)
                 }
             }
+            div.card { (workloads(form)) }
             div.card { (Picker::for_new(person.console(), chosen).render(form)) }
             div.actions {
                 button { "Create" }
@@ -56,6 +58,56 @@ fn render(person: &SessionUser, form: &FormState) -> Response {
         }
     };
     form.respond(page("Create a service", Some(person), &body).into_response())
+}
+
+fn workloads(form: &FormState) -> Markup {
+    let chosen = parse_workload(form.value("workload", "")).unwrap_or_default();
+    html! {
+        fieldset.workloads {
+            legend { "Workload" }
+            (form.error_at("workload"))
+            div.tiers {
+                @for workload in Workload::ALL { (workload_card(workload, workload == chosen)) }
+            }
+            p.hint {
+                "This sets durability and maxmemory-policy, which you can change later under "
+                "Advanced settings."
+            }
+        }
+    }
+}
+
+fn workload_card(workload: Workload, is_chosen: bool) -> Markup {
+    let [purpose, writes, when_full] = match workload {
+        Workload::Database => [
+            "Jobs, locks, sessions and other data that you must keep",
+            "Synchronous: on disk before the reply",
+            "Writes are refused",
+        ],
+        Workload::Cache => [
+            "Data that you can compute again",
+            "Asynchronous: faster, but a crash can lose the last 100 ms",
+            "Rarely used keys are evicted",
+        ],
+    };
+    html! {
+        label.tier {
+            span {
+                input type="radio" name="workload" value=(workload.name()) checked[is_chosen];
+                strong { (workload.title()) }
+            }
+            span { small { "For " } (purpose) }
+            span { small { "Writes " } (writes) }
+            span { small { "When memory is full " } (when_full) }
+        }
+    }
+}
+
+fn parse_workload(text: &str) -> Result<Workload, String> {
+    match text {
+        "" => Ok(Workload::default()),
+        text => text.to_string().try_into(),
+    }
 }
 
 pub async fn submit(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
@@ -93,11 +145,13 @@ fn create(person: &SessionUser, fields: &Fields) -> Result<Service, FieldError> 
         .catalog()
         .located(cloud, region)
         .at("place")?;
+    let workload = parse_workload(field(fields, "workload")).at("workload")?;
+
     let request = Create {
         name,
         cloud: cloud.into(),
         region: region.into(),
         plan: field(fields, "plan").into(),
     };
-    person.desk.create(&request).at("plan")
+    person.desk.create_for(&request, workload).at("plan")
 }

@@ -21,6 +21,7 @@ use prometheus_client::registry::Registry;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use pontoon_control::durability::DurabilityStatus;
 use pontoon_control::model::Health;
 
 use super::api::Reads;
@@ -59,6 +60,7 @@ async fn metrics(
             unreachable: overview.nodes.len() - reachable,
             sample: latest.filter(|sample| now_ms() - sample.at_ms < SAMPLE_MAX_AGE_MS),
             archived_ms: console.archived_ms(&id)?,
+            durability: console.durability(&id),
             id,
         });
     }
@@ -92,6 +94,7 @@ struct ServiceMetrics {
     /// The primary's latest sample. Nodes in containers have no metrics endpoint of their own.
     sample: Option<Sample>,
     archived_ms: Option<i64>,
+    durability: Option<DurabilityStatus>,
 }
 
 impl Scrape {
@@ -206,6 +209,18 @@ impl Collector for Scrape {
             "Unix time at which the service's log was last archived.",
             |service| Some(service.archived_ms? / 1000),
         )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_durability_async",
+            "1 if the service's durability setting is async, 0 if it is sync.",
+            |service| Some(u32::from(service.durability.as_ref()?.is_async())),
+        )?;
+        self.encode_per_service(
+            encoder,
+            "pontoon_service_async_lag_seconds",
+            "The longest that an acknowledged write was recently uncommitted.",
+            |service| Some(service.durability.as_ref()?.lag_ms as f64 / 1000.0),
+        )?;
         self.encode_events(encoder)
     }
 }
@@ -223,6 +238,7 @@ mod tests {
             unreachable: 1,
             sample: None,
             archived_ms: None,
+            durability: None,
         }
     }
 
@@ -250,6 +266,7 @@ mod tests {
         let text = scrape(ServiceMetrics {
             sample: Some(sample),
             archived_ms: Some(1_795_615_200_999),
+            durability: DurabilityStatus::from_info("loading:0\ndurability:async\nasync_lag_ms:25"),
             ..service()
         });
         let lines = text.lines().filter(|line| !line.starts_with("# HELP "));
@@ -276,6 +293,10 @@ pontoon_service_clients{service="s-1"} 3
 pontoon_service_lag_entries{service="s-1"} 7
 # TYPE pontoon_service_archived_timestamp_seconds gauge
 pontoon_service_archived_timestamp_seconds{service="s-1"} 1795615200
+# TYPE pontoon_service_durability_async gauge
+pontoon_service_durability_async{service="s-1"} 1
+# TYPE pontoon_service_async_lag_seconds gauge
+pontoon_service_async_lag_seconds{service="s-1"} 0.025
 # TYPE pontoon_events_total counter
 pontoon_events_total{kind="problem"} 0"#;
         assert_eq!(lines.collect::<Vec<_>>().join("\n"), expected);

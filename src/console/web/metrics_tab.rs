@@ -28,12 +28,12 @@ use crate::{Console, Error};
 struct Chart {
     id: &'static str,
     title: &'static str,
-    /// One or two metrics of the same unit, with their labels.
+    /// Up to three metrics of the same unit, with their labels.
     lines: &'static [(Metric, &'static str)],
     hint: &'static str,
 }
 
-const CHARTS: [Chart; 11] = [
+const CHARTS: [Chart; 12] = [
     Chart {
         id: "operations",
         title: "Operations",
@@ -51,7 +51,8 @@ const CHARTS: [Chart; 11] = [
         id: "execution",
         title: "Execution latency",
         lines: &[(Metric::ExecutionP50, "p50"), (Metric::ExecutionP99, "p99")],
-        hint: "Time to execute the most frequent command. A write also waits for its commit.",
+        hint: "Time to execute the most frequent command. A synchronous write also waits for \
+               its commit.",
     },
     Chart {
         id: "memory",
@@ -68,8 +69,13 @@ const CHARTS: [Chart; 11] = [
     Chart {
         id: "hit-rate",
         title: "Hit rate",
-        lines: &[(Metric::HitRate, "Hits")],
-        hint: "Lookups that found their key. Empty without lookups.",
+        lines: &[
+            (Metric::HitRate, "Actual"),
+            (Metric::HitRateHalf, "½×"),
+            (Metric::HitRateDouble, "2×"),
+        ],
+        hint: "Lookups that found their key, and estimates for half (½×) and twice (2×) the \
+               memory. The estimates need an eviction policy and enough lookups.",
     },
     Chart {
         id: "connections",
@@ -100,6 +106,13 @@ const CHARTS: [Chart; 11] = [
         title: "Replication lag",
         lines: &[(Metric::Lag, "Log entries")],
         hint: "How far the slowest standby is behind.",
+    },
+    Chart {
+        id: "async-lag",
+        title: "Asynchronous lag",
+        lines: &[(Metric::AsyncLag, "Peak")],
+        hint: "How long acknowledged writes were not yet on disk; a crash loses such writes. \
+               Zero if all writes are synchronous.",
     },
 ];
 
@@ -135,7 +148,7 @@ async fn metric_history(
     Query(period): Query<Period>,
 ) -> Result<Json<Metrics>, Problem> {
     let range = Range::parse(period.range.as_deref())?;
-    Ok(Json(desk.metrics(&id, range)?))
+    Ok(Json(desk.all_metrics(&id, range)?))
 }
 
 async fn page(
@@ -144,7 +157,7 @@ async fn page(
     extract::Query(period): extract::Query<Period>,
 ) -> Answer {
     let page = Range::parse(period.range.as_deref())
-        .and_then(|range| person.desk.metrics(&id, range))
+        .and_then(|range| person.desk.all_metrics(&id, range))
         .and_then(|metrics| body(&id, &metrics))
         .and_then(|body| tab_page(&person, &id, Tab::Metrics, &body));
     page.map_err(|error| tab_error(&person, &id, Tab::Metrics, &error))
@@ -285,7 +298,7 @@ mod tests {
     fn an_old_value_is_not_shown_as_current() {
         let page = |last| body("s-1", &hour(last)).unwrap().into_string();
         let stale = page(&[Some(2048.0), None, None]);
-        assert_eq!(stale.matches(">no data<").count(), 15);
+        assert_eq!(stale.matches(">no data<").count(), 18);
         assert!(page(&[]).contains("No metrics were recorded in the last hour."));
     }
 }

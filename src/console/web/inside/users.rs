@@ -14,9 +14,10 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use pontoon_common::input;
-use pontoon_control::model::{Overview, Role};
+use pontoon_control::model::Role;
 
-use crate::inside::{Preset, User};
+use crate::durability::DetailedOverview;
+use crate::inside::{Preset, User, UserDurability};
 use crate::web::api::{Bodies, Reads};
 use crate::web::forms::{AtField, Confirmation, FieldError, FormState, unknown_action};
 use crate::web::layout::{Answer, Fields, Once, done, field, link, refused, stamp, table, token};
@@ -40,7 +41,7 @@ pub fn api() -> OpenApiRouter<Arc<Console>> {
     OpenApiRouter::new()
         .routes(routes!(rotate))
         .routes(routes!(users, add_user))
-        .routes(routes!(remove_user))
+        .routes(routes!(change_user, remove_user))
 }
 
 /// Options for a password rotation.
@@ -54,28 +55,47 @@ struct Overlap {
 
 /// Rotates the password in a service's URI and returns the new connection details.
 #[utoipa::path(post, path = "/api/v1/services/{id}/password", security(("token" = [])), params(("id" = String, Path)),
-    request_body = Overlap, responses((status = 200, body = Overview), Reads, Bodies))]
+    request_body = Overlap, responses((status = 200, body = DetailedOverview), Reads, Bodies))]
 async fn rotate(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
     Body(overlap): Body<Overlap>,
-) -> Result<Json<Overview>, Problem> {
+) -> Result<Json<DetailedOverview>, Problem> {
     let overlap = Duration::from_secs(overlap.overlap_s.unwrap_or(DEFAULT_OVERLAP_S));
     desk.rotate(&id, overlap).await?;
     let mut seen = desk.overview(&id)?;
     // The board has it a moment later.
     seen.connection = desk.connection(&id)?;
-    Ok(Json(seen))
+    Ok(Json(desk.with_details(seen)))
+}
+
+/// An ACL user with its durability mode.
+#[derive(Debug, Serialize, ToSchema)]
+struct DetailedUser {
+    #[serde(flatten)]
+    user: User,
+    /// The durability mode of the user's connections.
+    durability: UserDurability,
+}
+
+impl From<User> for DetailedUser {
+    fn from(user: User) -> DetailedUser {
+        DetailedUser {
+            durability: UserDurability::of(&user),
+            user,
+        }
+    }
 }
 
 /// Lists a service's ACL users.
 #[utoipa::path(get, path = "/api/v1/services/{id}/users", security(("token" = [])), params(("id" = String, Path)),
-    responses((status = 200, body = Vec<User>), (status = 422, body = Wrong), Reads))]
+    responses((status = 200, body = Vec<DetailedUser>), (status = 422, body = Wrong), Reads))]
 async fn users(
     TokenUser(desk): TokenUser,
     Path(id): Path<String>,
-) -> Result<Json<Vec<User>>, Problem> {
-    Ok(Json(desk.users(&id).await?))
+) -> Result<Json<Vec<DetailedUser>>, Problem> {
+    let users = desk.users(&id).await?;
+    Ok(Json(users.into_iter().map(DetailedUser::from).collect()))
 }
 
 /// A new ACL user.
@@ -86,6 +106,8 @@ struct NewUser {
     name: String,
     /// The user's permissions.
     preset: Preset,
+    /// The durability mode of the user's connections. Defaults to the service's setting.
+    durability: Option<UserDurability>,
 }
 
 /// A generated password. It is returned only once.
@@ -103,8 +125,32 @@ async fn add_user(
     Path(id): Path<String>,
     Body(new): Body<NewUser>,
 ) -> Result<(StatusCode, Json<UserPassword>), Problem> {
-    let password = desk.add_user(&id, &new.name, new.preset).await?;
+    let durability = new.durability.unwrap_or_default();
+    let password = desk
+        .add_user_with(&id, &new.name, new.preset, durability)
+        .await?;
     Ok((StatusCode::CREATED, Json(UserPassword { password })))
+}
+
+/// A change to an ACL user.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct UserChange {
+    /// The durability mode of the user's connections.
+    durability: UserDurability,
+}
+
+/// Changes an ACL user's durability mode. Its password and permissions stay the same.
+#[utoipa::path(patch, path = "/api/v1/services/{id}/users/{name}", security(("token" = [])),
+    params(("id" = String, Path), ("name" = String, Path)), request_body = UserChange,
+    responses((status = 200, body = DetailedUser), Reads, Bodies))]
+async fn change_user(
+    TokenUser(desk): TokenUser,
+    Path((id, name)): Path<(String, String)>,
+    Body(change): Body<UserChange>,
+) -> Result<Json<DetailedUser>, Problem> {
+    let user = desk.set_user_durability(&id, &name, change.durability);
+    Ok(Json(user.await?.into()))
 }
 
 /// Removes an ACL user and closes its connections.
@@ -164,13 +210,14 @@ async fn render(
     let (may, path) = (person.desk.may(Role::Operator).is_ok(), Tab::Users.path(id));
     let (add, rotate) = (state.of("add"), state.of("rotate"));
     let presets = Preset::ALL.map(|preset| (preset.name(), preset_label(preset)));
+    let modes = UserDurability::ALL.map(|mode| (mode.name(), durability_label(mode)));
     let body = html! {
         @if let Some(once) = &once { (once.card()) }
         (state.alert())
         section.card {
             h2 { "Users" }
             @match &users {
-                Ok(users) => { (user_table(users, &path, may)) }
+                Ok(users) => { (user_table(person, users, &path, may)) }
                 Err(error) => { (unavailable(error)) }
             }
         }
@@ -181,6 +228,9 @@ async fn render(
                     h2 { "New user" }
                     (add.input("user-name", "name", "Name").required())
                     (add.select("preset", "preset", "Permissions", presets))
+                    (add.select("durability", "durability", "Durability", modes)
+                        .hint("Async writes are faster, but a crash can lose the last ones. Use \
+                               sync for locks and queues."))
                     button name="action" value="add" { "Add a user" }
                 }
                 form.card method="post" action=(path) {
@@ -208,16 +258,52 @@ fn preset_label(preset: Preset) -> &'static str {
     }
 }
 
-fn user_table(users: &[User], path: &str, may_remove: bool) -> Markup {
+fn durability_label(durability: UserDurability) -> &'static str {
+    match durability {
+        UserDurability::Default => "Service default",
+        UserDurability::Sync => "Sync",
+        UserDurability::Async => "Async",
+    }
+}
+
+fn durability_form(person: &SessionUser, user: &User, path: &str) -> Markup {
+    let current = UserDurability::of(user);
+    html! {
+        form.actions.start method="post" action=(path) {
+            (token(person))
+            input type="hidden" name="name" value=(user.name);
+            select name="durability" aria-label={ "Durability of " (user.name) } {
+                @for mode in UserDurability::ALL {
+                    option value=(mode.name()) selected[mode == current] {
+                        (durability_label(mode))
+                    }
+                }
+            }
+            button.plain.small name="action" value="set-durability"
+                aria-label={ "Save the durability of " (user.name) } { "Save" }
+        }
+    }
+}
+
+fn user_table(person: &SessionUser, users: &[User], path: &str, may_change: bool) -> Markup {
     let rows = html! {
-        thead { tr { th { "Name" } th { "Permissions" } th { span.hidden { "Actions" } } } }
+        thead {
+            tr {
+                th { "Name" } th { "Permissions" } th { "Durability" }
+                th { span.hidden { "Actions" } }
+            }
+        }
         tbody {
             @for user in users {
                 tr {
                     td.name { (user.name) }
                     td { code { (user.rules) } }
+                    td {
+                        @if may_change { (durability_form(person, user, path)) }
+                        @else { (durability_label(UserDurability::of(user))) }
+                    }
                     td.number {
-                        @if may_remove && user.name != "default" {
+                        @if may_change && user.name != "default" {
                             a.button.plain.small.danger href=(link(path, &[("remove", &user.name)]))
                                 aria-label={ "Remove " (user.name) } { "Remove" }
                         }
@@ -253,13 +339,24 @@ async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Resp
             let presets = Preset::ALL.map(Preset::name);
             let preset = input::choice("preset", field(fields, "preset"), &presets);
             let preset = preset.and_then(|name| name.parse::<Preset>().map_err(|e| e.to_string()));
+            let durability = fields
+                .get("durability")
+                .cloned()
+                .map(UserDurability::try_from);
+            let durability = durability.transpose().at("durability")?.unwrap_or_default();
             let password = desk
-                .add_user(id, name, preset.at("preset")?)
+                .add_user_with(id, name, preset.at("preset")?, durability)
                 .await
                 .at("name")?;
             // Not a redirect, which would have to carry the password.
             let once = Once(format!("Password for {name}."), password);
             return Ok(render(person, id, &FormState::default(), Some(once)).await?);
+        }
+        "set-durability" => {
+            let durability = field(fields, "durability").to_string().try_into();
+            let durability = durability.map_err(Error::Invalid)?;
+            desk.set_user_durability(id, name, durability).await?;
+            format!("The durability of {name} was saved.")
         }
         "remove" => {
             desk.remove_user(id, name).await?;

@@ -15,7 +15,11 @@ use crate::metrics_history::{Metric, Metrics, Range};
 
 /// About the size on a phone, so that labels are not scaled down there.
 const SIZE: (u32, u32) = (330, 170);
-const LINES: [RGBColor; 2] = [RGBColor(0x00, 0x66, 0xCC), RGBColor(0xCC, 0x66, 0x00)];
+const LINES: [RGBColor; 3] = [
+    RGBColor(0x00, 0x66, 0xCC),
+    RGBColor(0xCC, 0x66, 0x00),
+    RGBColor(0x00, 0x99, 0x66),
+];
 const FAILOVER: RGBColor = RGBColor(0xCC, 0x00, 0x00);
 const SWITCHOVER: RGBColor = RGBColor(0x00, 0x66, 0x00);
 const GRID: RGBColor = RGBColor(0xDD, 0xDD, 0xDD);
@@ -33,7 +37,7 @@ pub struct Plot {
     pub right: f64,
 }
 
-/// Draws up to two `lines`, which have the same unit, and the changes of primary.
+/// Draws up to three `lines`, which have the same unit, and the changes of primary.
 pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::Result<Plot> {
     let lines: Vec<Metric> = lines.collect();
     let first = *lines.first().unwrap_or(&Metric::Operations);
@@ -41,7 +45,11 @@ pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::R
         .iter()
         .flat_map(|line| metrics.values(*line))
         .flatten();
-    let least_max = if first == Metric::HitRate { 100.0 } else { 1.0 };
+    let least_max = match first {
+        Metric::HitRate => 100.0,
+        Metric::AsyncLag => 1000.0,
+        _ => 1.0,
+    };
     let max = values.copied().fold(least_max, f64::max);
     let step = units::step(max, first.unit());
     // The tolerance keeps a rounding error in a mean of 100% from adding a step.
@@ -153,7 +161,7 @@ mod tests {
 
     #[test]
     fn the_style_sheet_themes_every_color() {
-        for RGBColor(r, g, b) in [LINES[0], LINES[1], FAILOVER, SWITCHOVER, GRID, AXES] {
+        for RGBColor(r, g, b) in LINES.into_iter().chain([FAILOVER, SWITCHOVER, GRID, AXES]) {
             let color = format!("\"#{r:02X}{g:02X}{b:02X}\"");
             assert!(include_str!("../metrics.css").contains(&color), "{color}");
         }

@@ -101,6 +101,10 @@ fn summary(person: &SessionUser, seen: &Overview) -> Markup {
                     dt { "Data size" } dd { (plans::memory_used(service, primary)) }
                     dt { "Keys" } dd { (count(primary.keys)) }
                 }
+                @if let Some(durability) = console.durability(&service.id) {
+                    dt { "Durability" } dd { (capitalized(&durability.mode_text())) }
+                    @if let Some(lag) = durability.lag_text() { dt { "Async lag" } dd { (lag) } }
+                }
                 @if let Some(plan) = plan {
                     dt { "Failover" } dd { (plans::failover(plan)) }
                     dt { "Backups" } dd { (capitalized(&plan.history)) }

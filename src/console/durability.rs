@@ -1,0 +1,101 @@
+//! Each service's durability mode and lag as last observed, and its losses of asynchronous writes.
+//!
+//! Invariant: the database records the last loss that was reported, so each causes one event. For
+//! a service in Kubernetes, the operator reports them.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use pontoon_admin_client::resp_client::{AdminSession, info};
+use pontoon_control::durability::{AsyncLoss, DurabilityStatus};
+use pontoon_control::model::Overview;
+use pontoon_net::tls::peer::Credentials;
+use pontoon_proto::StatusReply;
+
+use crate::Console;
+use crate::provider::Deployment;
+
+/// How long a primary may take to accept a session, and then to reply. The next sample makes up
+/// for a late reply.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A service with its current status and durability.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DetailedOverview {
+    #[serde(flatten)]
+    pub overview: Overview,
+    /// The durability mode and the lag, sampled every 5 seconds; null without a primary.
+    pub durability: Option<DurabilityStatus>,
+}
+
+/// A cluster's losses up to this one need no further event.
+#[derive(Serialize, Deserialize)]
+struct Reported {
+    cluster: String,
+    loss: AsyncLoss,
+}
+
+impl Console {
+    pub(crate) fn durability(&self, id: &str) -> Option<DurabilityStatus> {
+        self.durabilities.lock().get(id).cloned()
+    }
+
+    pub(crate) fn set_durability(&self, id: &str, status: Option<DurabilityStatus>) {
+        let previous = match &status {
+            Some(status) => self.durabilities.lock().insert(id.into(), status.clone()),
+            None => self.durabilities.lock().remove(id),
+        };
+        if previous != status {
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Reads the status ahead of the next sample, through a session at the primary.
+    pub(crate) async fn refresh_durability(&self, id: &str, session: &mut AdminSession) {
+        let reply = tokio::time::timeout(READ_TIMEOUT, info(session, "persistence")).await;
+        if let Ok(Some(text)) = reply {
+            self.set_durability(id, DurabilityStatus::from_info(&text));
+        }
+    }
+
+    /// The same at a new `primary`, which the status cache does not have yet.
+    pub(crate) async fn refresh_durability_at(&self, id: &str, place: &Deployment, primary: u64) {
+        if let Some(node) = place.nodes.iter().find(|node| node.id == primary)
+            && let Ok(credentials) = Credentials::open(&place.cluster, place.operator.clone())
+            && let Ok(mut session) =
+                AdminSession::open(&credentials, &node.address.peer, primary, READ_TIMEOUT).await
+        {
+            self.refresh_durability(id, &mut session).await;
+        }
+    }
+
+    /// Returns the loss that no event has reported yet. The caller must report it.
+    pub(crate) fn take_loss(
+        &self,
+        id: &str,
+        primary: &StatusReply,
+    ) -> anyhow::Result<Option<AsyncLoss>> {
+        let name = format!("async-loss/{id}");
+        let save = |loss| {
+            let cluster = primary.cluster_id.clone();
+            self.store.set_json(&name, &Reported { cluster, loss })
+        };
+
+        let reported = self.store.json::<Reported>(&name)?;
+        let Some(reported) = reported.filter(|r| r.cluster == primary.cluster_id) else {
+            // This is a cluster's first primary, to which restored data looks like a crash.
+            save(AsyncLoss {
+                term: primary.term,
+                after_ms: primary.wall_ms,
+            })?;
+            return Ok(None);
+        };
+
+        match self.durability(id).and_then(|status| status.loss) {
+            Some(loss) if loss > reported.loss => save(loss).map(|()| Some(loss)),
+            _ => Ok(None),
+        }
+    }
+}

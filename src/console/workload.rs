@@ -1,0 +1,80 @@
+//! Applies the settings of the workload that was chosen when a service was created.
+//!
+//! Invariants:
+//! - A service is `starting` until they are committed, also across restarts of the console.
+//! - They are applied once, like a user's change. They are not written to a `Cache`'s spec, because
+//!   the operator would apply that again after a restore, and undo the user's later changes.
+
+use serde::{Deserialize, Serialize};
+
+use pontoon_control::model::{Health, Overview, Service};
+use pontoon_control::workload::Workload;
+
+use crate::Console;
+
+/// The settings that a new service still needs.
+#[derive(Serialize, Deserialize)]
+struct Pending {
+    settings: Vec<(String, String)>,
+    /// Why the last attempt to apply them failed.
+    error: Option<String>,
+}
+
+fn record_name(id: &str) -> String {
+    format!("initial-settings/{id}")
+}
+
+impl Console {
+    /// Records the workload and then calls `create`, so that the service never exists without it.
+    pub(crate) fn with_workload(
+        &self,
+        id: &str,
+        workload: Workload,
+        create: impl FnOnce() -> anyhow::Result<Service>,
+    ) -> anyhow::Result<Service> {
+        let pending = Pending {
+            settings: workload.settings(),
+            error: None,
+        };
+        if pending.settings.is_empty() {
+            return create();
+        }
+
+        self.store.set_json(&record_name(id), &pending)?;
+        create().inspect_err(|_| self.ended(&record_name(id)))
+    }
+
+    /// Applies the pending settings, if any, of a service that has a primary.
+    pub(crate) async fn apply_workload(&self, id: &str) -> anyhow::Result<()> {
+        let name = record_name(id);
+        let Some(pending) = self.store.json::<Pending>(&name)? else {
+            return Ok(());
+        };
+
+        let result = self.set(id, &pending.settings).await;
+        let error = result.err().map(|error| error.to_string());
+        if error.is_none() {
+            self.store.unset(&name)?;
+            self.board.ring(id);
+        } else if error != pending.error {
+            self.store.set_json(&name, &Pending { error, ..pending })?;
+        }
+        Ok(())
+    }
+
+    /// Shows an available service as starting while its settings are pending.
+    pub(crate) fn show_pending_workload(&self, overview: &mut Overview) {
+        use Health::{Changing, Degraded, Running};
+
+        let name = record_name(&overview.service.id);
+        if matches!(overview.health, Running | Changing | Degraded)
+            && let Ok(Some(pending)) = self.store.json::<Pending>(&name)
+        {
+            overview.health = Health::Starting;
+            overview.doing = match pending.error {
+                Some(error) => format!("cannot apply the initial settings yet: {error}"),
+                None => "applying the initial settings".into(),
+            };
+        }
+    }
+}
