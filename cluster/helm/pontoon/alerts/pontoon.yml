@@ -59,7 +59,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: "The p99 log sync time of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          description: "Every write waits for a sync on a majority of nodes. The disk is slow or shared."
+          description: "Every synchronous write waits for a sync on a majority of nodes. The disk is slow or shared."
       - alert: PontoonConnectionsRejected
         expr: rate(pontoon_connections_rejected_total[1m]) > 0
         labels: { severity: warn }
