@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use pontoon_common::memory;
 use pontoon_common::write_batch::WriteBatch;
+use pontoon_keyspace::hints::{GROUP_LEN, Hints};
 use pontoon_keyspace::mutation::codec::{Error as CodecError, Reader};
 use pontoon_keyspace::mutation::entry::{Entry, Error as EntryError, Header, decode};
 use pontoon_keyspace::mutation::{Mutation, version};
@@ -17,7 +18,7 @@ use pontoon_keyspace::{Diverged, Effects, Garbage, Keys, Undos, evict};
 use super::state::{EngineState, Role};
 
 /// Mutations whose keys are looked for together: a standby spends most of its time waiting for their memory.
-const AT_ONCE: usize = 16;
+const AT_ONCE: usize = GROUP_LEN;
 
 /// What a key or element that is taken away counts for in [`EngineState::is_much`], bytes.
 const GONE_BYTES: u64 = 256;
@@ -128,9 +129,11 @@ impl EngineState {
             self.ks
                 .set_seed(pontoon_keyspace::types::Seed::new(seed[0], seed[1]));
         }
+        let last_commit_ms = self.sequence.time_ms;
         self.sequence.open(epoch, time_ms);
         if mine {
             self.start_leading(epoch);
+            self.detect_async_loss(last_commit_ms);
         }
     }
 
@@ -182,6 +185,7 @@ impl EngineState {
                 .in_flight
                 .front()
                 .map_or(self.turn_next_gen(), |b| b.next_gen_before);
+            self.record_async_lag(&batch);
             self.commit(header.sequence, batch.size.changes, batch.at_us);
             if let Some(sink) = self.sink.as_ref().filter(|_| !batch.events.is_empty()) {
                 sink(batch.events);
@@ -311,6 +315,7 @@ impl EngineState {
 
     fn apply_mutations(&mut self, mutations: &[u8], fx: &mut Effects) -> Result<(), ApplyError> {
         let mut reader = Reader::new(mutations);
+        let mut hints = Hints::default();
         let mut next = SmallVec::<[Mutation<'_>; AT_ONCE]>::new();
         let notes_use = self.settings.eviction.policy.goes_by_use();
         let mut last: Option<(u32, &[u8])> = None;
@@ -322,16 +327,20 @@ impl EngineState {
             let Some(first) = next.first() else {
                 return Ok(());
             };
-            if let Some((db, _)) = first.key() {
-                let keys = next.iter().filter_map(Mutation::key);
-                let hashes = keys.filter(|(other, _)| *other == db);
-                let hashes = hashes.map(|(_, key)| self.ks.seed.hash(key));
-                self.ks
-                    .fetch(db, &hashes.collect::<SmallVec<[u64; AT_ONCE]>>());
-            }
+
+            let first_db = first.key().map_or(0, |(db, _)| db);
+            let keys = next.iter().filter_map(|m| key_in(first_db, m));
+            hints.prefetch(&self.ks, first_db, keys);
+
             for m in &next {
+                if let Some(key) = key_in(first_db, m) {
+                    hints.use_next(&mut self.ks, key);
+                }
                 // Steps that follow on each other are one command's, as a rule: one use of the key.
-                if notes_use && let Some((db, key)) = m.key().filter(|key| last != Some(*key)) {
+                if notes_use
+                    && !matches!(m, Mutation::Del { .. })
+                    && let Some((db, key)) = m.key().filter(|key| last != Some(*key))
+                {
                     self.note_use(db, key);
                     last = Some((db, key));
                 }
@@ -340,12 +349,11 @@ impl EngineState {
         }
     }
 
-    /// Whoever leads next evicts by what it has noted: the primary's writes, since of reads it hears nothing.
+    /// Counts a write as an access, because hints may be lost and an older primary sends none.
     fn note_use(&mut self, db: u32, key: &[u8]) {
         let now_ms = self.sequence.time_ms;
-        self.ks.update_access(db, key, |access| {
-            evict::touch(access, now_ms, &self.settings.eviction, &mut self.rng);
-        });
+        let eviction = &self.settings.eviction;
+        evict::record_replicated_use(&mut self.ks, (db, key), now_ms, eviction, &mut self.rng);
     }
 
     fn apply_mutation(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), ApplyError> {
@@ -369,4 +377,10 @@ impl EngineState {
         }
         Ok(())
     }
+}
+
+/// The key that a mutation changes, if it is in database `db`.
+fn key_in<'a>(db: u32, mutation: &Mutation<'a>) -> Option<&'a [u8]> {
+    let (its_db, key) = mutation.key()?;
+    (its_db == db).then_some(key)
 }

@@ -10,9 +10,9 @@
 //! uncommitted batches.
 //!
 //! Invariants: nothing is executed until the entry that opens the epoch has been applied. A reply
-//! is released only when the batch it waits for is committed. After `end_epoch`, memory equals the
-//! committed state. The engine depends on neither Raft nor the store; it only produces batches and
-//! rows.
+//! is released only when the batch it waits for is committed, unless `durability` lets it leave
+//! early. After `end_epoch`, memory equals the committed state. The engine depends on neither Raft
+//! nor the store; it only produces batches and rows.
 
 pub mod apply;
 pub mod blocked;
@@ -21,6 +21,7 @@ pub mod clock;
 pub mod command;
 mod data_limit;
 pub mod defrag;
+pub mod durability;
 pub mod evictor;
 mod field_expiry;
 mod group_commit;
@@ -101,6 +102,8 @@ pub struct Engine {
     era: AtomicU64,
     committed: AtomicU64,
     leading: AtomicBool,
+    /// The node is shutting down, so every reply waits for its commit.
+    stopping: AtomicBool,
     /// There is no data, or none to be trusted: who needs it waits for the end.
     loading: Pause,
     /// Told of each change of `leading`.
@@ -160,6 +163,7 @@ impl Engine {
             era: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             leading: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
             loading,
             leads: watch::Sender::new(false),
             lease: OnceLock::new(),
@@ -377,6 +381,7 @@ impl Drop for Guard<'_> {
         core.ks.drop_unpacked();
         core.tell_of_users();
         core.take_settings();
+        core.note_first_write();
         core.release_ready(|| self.engine.lease_valid());
         // Committed first where the era stays, era first where it changes: `outcome` never sees a batch of the
         // new era as committed by the old one's count.
@@ -400,7 +405,7 @@ impl Drop for Guard<'_> {
             self.engine.leads.send_replace(leads);
         }
         let propose = core.take_tell_of_wait() || core.wants_proposal();
-        let proposable = propose || core.gathers().is_some();
+        let proposable = propose || core.is_gathering();
         publish(&self.engine.proposable, proposable);
         let wake = std::mem::take(&mut core.wake);
         if core.is_turn_full() {

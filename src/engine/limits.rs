@@ -38,3 +38,9 @@ pub const TRACKING_FORGET_PER_COMMAND_MAX: usize = 1000;
 /// How long a slow script waits for earlier commands to commit. Beyond: it starts, and their
 /// replies wait for the script too.
 pub const SETTLE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+
+/// Bytes of uncommitted batches, with their rows and undo steps. Beyond: asynchronous connections
+/// wait for the commit.
+pub const ASYNC_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of a batch that nobody waits for. Beyond: it is proposed.
+pub const DEFERRED_BYTES_MAX: usize = 512 * 1024;

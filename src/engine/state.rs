@@ -1,10 +1,11 @@
 //! The state under the engine lock: the data, the pending batch, the batches in flight, and the
 //! role.
 
+mod proposal;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
@@ -15,12 +16,13 @@ use rand::rngs::SmallRng;
 use pontoon_common::clock::Clock;
 use pontoon_common::limits::MEMORY_BASE;
 use pontoon_common::memory;
-use pontoon_keyspace::mutation::codec::{PIECE_LEN_MAX, Piece};
-use pontoon_keyspace::mutation::entry::{Header, encode_batch, encode_open};
+use pontoon_keyspace::mutation::codec::PIECE_LEN_MAX;
+use pontoon_keyspace::mutation::entry::encode_open;
 use pontoon_keyspace::system::Table;
-use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence};
+use pontoon_keyspace::{Effects, Freed, Keyspace, Sequence, evict};
 
 use super::clock::{ClockAnchor, ServiceClock};
+use super::durability::AsyncWrites;
 use super::group_commit::GroupCommit;
 use super::pipeline::{BatchSize, Pipeline};
 use super::{EventSink, LatencySink, Outcome, SettingsSink, UsersSink};
@@ -61,6 +63,8 @@ pub(super) struct InFlight {
     pub size: BatchSize,
     /// When it was proposed, by the boot clock, microseconds.
     pub at_us: u64,
+    /// When its first write was executed, by the same clock.
+    pub started_us: u64,
 }
 
 /// What the proposer hands to Raft: the payloads of one batch, in order.
@@ -130,10 +134,11 @@ pub struct EngineState {
     mark_wanted: bool,
     gather: GroupCommit,
     pipeline: Pipeline,
+    pub(super) async_writes: AsyncWrites,
     /// Bytes of mutations that go into one entry, at most.
     piece_len: usize,
     /// The turn waits for more changes, and the proposer was not told yet.
-    tell_of_wait: bool,
+    pub(super) tell_of_wait: bool,
     /// Large values that were removed, and are freed by another thread.
     pub freed: Arc<Freed>,
     /// Keys that had expired already when this node began to lead.
@@ -203,6 +208,7 @@ impl EngineState {
             mark_wanted: false,
             gather: GroupCommit::default(),
             pipeline: Pipeline::default(),
+            async_writes: AsyncWrites::default(),
             piece_len: PIECE_LEN_MAX,
             tell_of_wait: false,
             freed: Arc::default(),
@@ -232,7 +238,7 @@ impl EngineState {
 
     /// Bytes that count against maxmemory. INFO's used_memory adds the state of clients.
     pub fn memory(&self) -> u64 {
-        MEMORY_BASE + self.ks.bytes()
+        MEMORY_BASE + self.ks.bytes() + evict::ghost_bytes(&self.ks)
     }
 
     /// Mutations executed here since the last SAVE or BGSAVE, which note this.
@@ -251,8 +257,9 @@ impl EngineState {
     }
 
     /// Replaces the data, as loaded from the store at a position. The node follows from there.
-    pub fn reset(&mut self, ks: Keyspace, sequence: Sequence, applied: (u64, u64)) {
+    pub fn reset(&mut self, mut ks: Keyspace, sequence: Sequence, applied: (u64, u64)) {
         self.end_epoch();
+        evict::inherit(&mut ks, &self.ks);
         self.ks = ks;
         self.committed_digest = self.ks.digest();
         self.committed_gen = self.ks.next_gen();
@@ -272,6 +279,7 @@ impl EngineState {
         let (databases, seed, limits) = (self.ks.configured(), self.ks.seed, self.ks.limits);
         let old = std::mem::replace(&mut self.ks, Keyspace::new(databases, seed));
         self.ks.limits = limits;
+        evict::inherit(&mut self.ks, &old);
         self.next_era();
         old
     }
@@ -631,79 +639,6 @@ impl EngineState {
         }
     }
 
-    // ---- proposing --------------------------------------------------------------------------------
-
-    /// Changes that are executed and not proposed.
-    pub fn turn_count(&self) -> u64 {
-        self.turn.count
-    }
-
-    /// Bytes of what is executed and not proposed, its rows and before-images included, and of messages that may wait for a
-    /// commit.
-    pub fn turn_len(&self) -> usize {
-        self.turn.bytes() + self.published
-    }
-
-    /// Whether the log must take the turn before more is executed.
-    #[inline]
-    pub fn is_turn_full(&self) -> bool {
-        self.turn_len() > memory::turn_len_max()
-    }
-
-    pub(super) fn wants_proposal(&self) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if !self.torn.is_empty() {
-            return true;
-        }
-        matches!(self.role, Role::Leading { .. })
-            && (self.mark_wanted || !self.turn.is_empty() && self.gather.is_over(self.turn.count))
-            && self.has_room_in_flight()
-    }
-
-    fn has_room_in_flight(&self) -> bool {
-        let in_flight = self.in_flight.iter().map(|batch| batch.size);
-        // This failpoint leaves a gap, which takes two batches.
-        self.pipeline.admits(in_flight, self.turn_size())
-            || self.in_flight.len() == 1
-                && pontoon_common::fault_injection::staged("refused-proposal")
-    }
-
-    fn turn_size(&self) -> BatchSize {
-        BatchSize {
-            changes: self.turn.count,
-            bytes: self.turn.bytes(),
-        }
-    }
-
-    /// Sets the network round trip that a commit takes, which decides how many batches overlap.
-    pub fn set_round_trip(&mut self, round_trip: Duration) {
-        self.pipeline.set_round_trip(round_trip);
-    }
-
-    /// How many bytes of mutations the log has room for in one entry.
-    pub fn set_piece_len(&mut self, len: usize) {
-        self.piece_len = len.min(PIECE_LEN_MAX);
-    }
-
-    /// Whether entries go to other nodes, so that a turn is worth waiting for.
-    pub fn gather(&mut self, on: bool) {
-        self.gather.allow(on);
-    }
-
-    /// How long the turn may wait for more changes than it has; none: it does not.
-    pub fn gathers(&self) -> Option<Duration> {
-        self.gather.wait(self.turn.count)
-    }
-
-    /// The turn has waited long enough.
-    pub fn gather_no_more(&mut self) {
-        self.gather.taken(self.time.boottime_us(), self.turn.count);
-    }
-
-    pub(super) fn take_tell_of_wait(&mut self) -> bool {
-        std::mem::take(&mut self.tell_of_wait)
-    }
-
     /// The payload that opens an epoch, for a node that Raft made leader of a term. Ends the epoch before.
     pub fn open_epoch(&mut self, term: u64) -> Bytes {
         self.end_epoch();
@@ -724,74 +659,6 @@ impl EngineState {
         }
         let seed: [u64; 2] = rand::random();
         encode_open(epoch, time_ms, seed).into()
-    }
-
-    /// A planted bug: a transaction is cut here, and what it did so far is proposed by itself.
-    #[cfg(feature = "planted-bugs")]
-    pub fn tear(&mut self) {
-        let whole = self.torn.is_empty() && !self.turn.is_empty();
-        if pontoon_common::fault_injection::is("torn-transaction") && whole {
-            self.mark_wanted = true;
-            let piece = self.take_proposal();
-            self.torn.extend(piece);
-        }
-    }
-
-    /// Takes what was executed for proposal, if there is something and room.
-    pub fn take_proposal(&mut self) -> Option<Proposal> {
-        #[cfg(feature = "planted-bugs")]
-        if let Some(piece) = self.torn.pop_front() {
-            return Some(piece);
-        }
-        let Role::Leading { epoch } = self.role else {
-            return None;
-        };
-        if !self.wants_proposal() {
-            return None;
-        }
-        self.tick();
-        self.settle_tracking(true);
-        self.mark_wanted = false;
-        let (batch, size) = (self.turn.batch, self.turn_size());
-        let next = self.turn.successor();
-        let turn = std::mem::replace(&mut self.turn, next);
-        self.changes += turn.count;
-        let at_us = self.time.boottime_us();
-        self.gather.taken(at_us, size.changes);
-        let header = Header {
-            epoch,
-            sequence: batch,
-            time_ms: self.now_ms,
-            part: 0,
-            more: false,
-            cut: false,
-            digest: self.ks.digest(),
-        };
-        let encode = |number: usize, more, piece: Piece<'_>| {
-            let header = Header {
-                part: number as u64,
-                more,
-                cut: piece.cut,
-                ..header
-            };
-            encode_batch(&header, piece.bytes).into()
-        };
-        let payloads = turn.mutations.into_pieces(self.piece_len, encode);
-        let next_gen_before = std::mem::replace(&mut self.turn_next_gen, self.ks.next_gen());
-        self.in_flight.push_back(InFlight {
-            batch,
-            effects: turn.effects,
-            events: turn.events,
-            later: Vec::new(),
-            next_gen_before,
-            size,
-            at_us,
-        });
-        Some(Proposal {
-            era: self.era,
-            batch,
-            payloads,
-        })
     }
 
     /// The epoch is over, for whatever reason: shuts the gate, takes back what is not committed, wakes who waits.
@@ -835,6 +702,7 @@ impl EngineState {
         self.turn_next_gen = self.ks.next_gen();
         self.mark_wanted = false;
         self.gather.end();
+        self.async_writes.end_era();
         self.ready.clear();
         self.published = 0;
         self.evicted_to = 0;
@@ -866,10 +734,13 @@ impl EngineState {
         let now_us = self.time.boottime_us();
         let took_us = now_us.saturating_sub(at_us);
         self.commits.saturating_record(took_us.max(1));
+        let clients = self.waiters.get(&batch).map_or(0, Vec::len);
+        // Asynchronous clients do not wait for a commit, so none returns after it.
         self.tell_of_wait |= !self.pipeline.overlaps()
+            && !self.async_writes.has_acknowledged(batch)
             && self
                 .gather
-                .committed(now_us, took_us, count, self.turn.count);
+                .committed(now_us, took_us, count, clients, self.turn.count);
         self.committed = batch;
         self.published = 0;
         self.gate.commit(batch);

@@ -10,7 +10,6 @@ use std::ops::Range;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use super::strings::PIECE_LEN;
-use super::system::Table;
 use super::value::{Coll, Entry, STR_ROW_MAX, Value};
 use super::{Keys, Keyspace, lists, rows, streams};
 use crate::types::Str;
@@ -236,7 +235,7 @@ impl Keyspace {
     /// The digest without the cluster version, for clients: it is 0 for an empty service, and does
     /// not change with an upgrade.
     pub fn digest_without_version(&self) -> u128 {
-        self.digest_with(self.system.digest_without(Table::Vocabulary))
+        self.digest_with(self.system.digest_for_clients())
     }
 
     fn digest_with(&self, system: u128) -> u128 {

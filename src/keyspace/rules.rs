@@ -10,7 +10,7 @@ use pontoon_common::ids::LogId;
 
 use crate::Keys;
 use crate::mutation::Mutation;
-use crate::system::Table;
+use crate::system::{ASYNC_MARKER, Table};
 use crate::{Effects, Keyspace};
 
 const ALLOW_LIST: &[u8] = b"allow-list";
@@ -148,6 +148,8 @@ impl Replacement {
         if rules.settings.get(REPLICAOF) != old.settings.get(REPLICAOF) {
             notes.extend(forget_source(ks, fx)?);
         }
+        // The first primary of a restored service must not report a crash of its predecessor.
+        ks.system_set(Table::Source as u8, ASYNC_MARKER, None, fx);
         rules.write(ks, fx)?;
         // Otherwise no client could reach these keys.
         let last_used = (0..ks.databases()).rfind(|db| ks.db_size(*db).keys > 0);

@@ -29,11 +29,15 @@ pub enum Table {
     Users = 3,
     /// Name -> value of a setting of the service.
     Settings = 4,
-    /// What is known of the Redis that the service follows: `server/follow`.
+    /// State that clients do not set: the position in the Redis that the service follows, an
+    /// import's lease, and [`ASYNC_MARKER`].
     Source = 5,
     /// Which version of the mutations is in force: `mutation::version`.
     Vocabulary = 6,
 }
+
+/// The row of [`Table::Source`] that exists while a primary may reply before the commit.
+pub const ASYNC_MARKER: &[u8] = b"async-writes";
 
 type Name = (u8, Box<[u8]>);
 
@@ -104,10 +108,18 @@ impl System {
         self.digest
     }
 
-    pub(super) fn digest_without(&self, table: Table) -> u128 {
-        self.iter(table).fold(self.digest, |sum, (name, value)| {
-            sum.wrapping_sub(digest_of(table as u8, name, value))
-        })
+    /// The digest without the rows that nodes write on their own.
+    pub(super) fn digest_for_clients(&self) -> u128 {
+        let mut digest = self.digest;
+        for (table, name) in [
+            (Table::Vocabulary, version::NAME),
+            (Table::Source, ASYNC_MARKER),
+        ] {
+            if let Some(value) = self.get(table, name) {
+                digest = digest.wrapping_sub(digest_of(table as u8, name, value));
+            }
+        }
+        digest
     }
 
     /// Empty, with the digest computed from scratch.

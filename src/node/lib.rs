@@ -31,10 +31,12 @@ use pontoon_common::data_dir;
 use pontoon_config as config;
 use pontoon_engine::Engine;
 use pontoon_engine::command::Settings;
+use pontoon_engine::durability::{self, Durability};
 use pontoon_keyspace::types::Seed;
 use pontoon_keyspace::{Keyspace, evict};
 use pontoon_net::tls::proxy::Key;
 use pontoon_net::transport::Stream;
+use pontoon_raft::access_hints::HintService;
 use pontoon_raft::admin;
 use pontoon_raft::force_recover::rules;
 use pontoon_raft::group::{Group, Options};
@@ -83,11 +85,24 @@ pub async fn run_on(
     config: config::Node,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
+    run_with_extras(ground, config, config::Extras::default(), shutdown).await
+}
+
+/// Like [`run_on`], with the whole of a configuration.
+///
+/// # Errors
+/// The same.
+pub async fn run_with_extras(
+    env: &impl Env,
+    config: config::Node,
+    extras: config::Extras,
+    shutdown: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
     let data_dir = config.data_dir.clone();
     data_dir::make_folder(&data_dir)
         .with_context(|| format!("cannot create the data directory {}", data_dir.display()))?;
     corruption::refuse(&data_dir)?;
-    let ended = serve_on(ground, config, shutdown).await;
+    let ended = serve_on(env, config, extras, shutdown).await;
     if let Err(error) = &ended {
         corruption::note(&data_dir, error);
     }
@@ -97,6 +112,7 @@ pub async fn run_on(
 async fn serve_on(
     ground: &impl Env,
     config: config::Node,
+    extras: config::Extras,
     shutdown: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     data_dir::claim(&config.data_dir, &config.cluster_id)?;
@@ -109,6 +125,7 @@ async fn serve_on(
         settings(&config),
         ground.clock(),
     );
+    apply_extras(&engine, &extras);
     // The simulation has no plan, and must have no thread that depends on real time.
     if pontoon_common::memory::is_planned() {
         pontoon_engine::defrag::spawn(Arc::downgrade(&engine))?;
@@ -273,10 +290,11 @@ async fn serve_on(
     let (relays, mut relayed) =
         mpsc::channel::<pontoon_net::transport::Relayed>(crate::limits::RELAYS_QUEUED_MAX);
     let (stop, stopping) = watch::channel(false);
-    let serving = tokio::spawn(listener::serve(
+    let serving = tokio::spawn(listener::serve_with_hints(
         door,
-        service,
+        pontoon_raft::follower_delay::attach(service, &group),
         admin::Service(group.clone()),
+        Some(HintService(engine.clone())),
         relays,
         stopping,
     ));
@@ -391,6 +409,21 @@ fn settings(config: &config::Node) -> Settings {
             ..Default::default()
         },
         ..Settings::default()
+    }
+}
+
+/// Sets the initial values, which the service's replicated settings override.
+fn apply_extras(engine: &Engine, extras: &config::Extras) {
+    let core = &mut *engine.lock();
+    let mode = match extras.durability {
+        config::Durability::Sync => Durability::Sync,
+        config::Durability::Async => Durability::Async,
+    };
+    durability::set_mode(core, mode);
+    durability::set_lag_limit_ms(core, extras.async_lag_ms);
+
+    if let Some(name) = extras.s3fifo_policy {
+        evict::select(&mut core.ks, &mut core.settings.eviction, name);
     }
 }
 
@@ -509,6 +542,7 @@ async fn acknowledge(group: Arc<Group>, server: Arc<Server>) {
     let mut metrics = group.raft.metrics();
     loop {
         server.acks.somebody().await;
+        pontoon_raft::follower_delay::suspend(&group);
         server.serve_acks(&mut *server.engine.locked().await);
         if metrics.changed().await.is_err() {
             return;

@@ -21,6 +21,9 @@ const SWITCHOVER_PAUSE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub async fn drain(shared: &Shared, group: &Arc<Group>) {
+    // The other pods may be terminating too, and then could not commit what this one acknowledged.
+    pontoon_engine::durability::stop_early_replies(&group.engine);
+
     let members = group.members();
     let has_other_data_node = members.iter().any(|m| m.id != group.id && m.has_data);
     if group.is_witness() || !has_other_data_node {

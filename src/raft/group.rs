@@ -260,6 +260,7 @@ impl Group {
         tokio::spawn(group.clone().purge());
         tokio::spawn(group.clone().welcome());
         tokio::spawn(group.clone().keep_vocabulary());
+        tokio::spawn(group.clone().follow_access_hints());
         Ok(group)
     }
 

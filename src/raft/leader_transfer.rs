@@ -10,11 +10,18 @@ use std::time::Duration;
 use openraft::rt::WatchReceiver as _;
 use tokio::time::Instant;
 
+use pontoon_common::fault_injection;
+use pontoon_engine::durability;
+
 use super::group::Group;
+use super::reload::SETTLE_MAX;
 use super::types::NodeId;
 
 /// How long the successor may take to have the whole log. Beyond: this node goes on leading.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+/// How long a stopping standby stays while the primary has asynchronous connections.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Lets sessions go on, however the attempt ends.
 struct Held<'a>(&'a Group);
@@ -63,6 +70,10 @@ impl Group {
             return Err("this node is reloading its data or already switching over".into());
         }
         let _held = Held(self);
+        super::follower_delay::suspend(self);
+        if fault_injection::is("lossy-switchover") {
+            self.engine.end_epoch().await;
+        }
         if !self.settle().await {
             return Err(if self.engine.long.active() {
                 "a script is running; wait for it, or stop it with SCRIPT KILL or FUNCTION KILL"
@@ -113,17 +124,52 @@ impl Group {
         }
     }
 
-    /// Before this node stops: another leads, if this one does and there is another. Bounded in time.
+    /// Prepares this node to stop, within a limited time. Acknowledged writes are committed, and a
+    /// primary switches over if it has a standby.
     pub async fn step_down(self: &Arc<Self>, within: Duration) {
-        if !self.leads() {
-            return;
+        durability::stop_early_replies(&self.engine);
+        let _ = tokio::time::timeout(LINGER_MAX, self.linger()).await;
+
+        if self.leads()
+            && let Some(to) = self.successor()
+        {
+            match self.hand_over(to, within).await {
+                Ok(to) => tracing::info!(to, "switched over before shutdown"),
+                Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
+            }
         }
-        let Some(to) = self.successor() else {
-            return;
+
+        if tokio::time::timeout(SETTLE_MAX, self.commit_acknowledged()).await != Ok(true) {
+            tracing::warn!(
+                "cannot commit before shutdown; the last asynchronous writes may be lost"
+            );
+        }
+    }
+
+    /// Waits while another primary may have acknowledged writes to commit. If the whole service is
+    /// stopping, it needs this standby for them.
+    async fn linger(&self) {
+        while !self.leads() && durability::is_window_open(&*self.engine.locked().await) {
+            tokio::time::sleep(LINGER_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Commits the writes that this node acknowledged early. Returns false if they were undone.
+    async fn commit_acknowledged(&self) -> bool {
+        if !self.engine.leading() {
+            return true;
+        }
+        self.engine.end_script();
+
+        let last = {
+            let mut core = self.engine.locked().await;
+            durability::close_window(&mut core)
+                .or(durability::last_acknowledged(&core))
+                .map(|batch| (core.era(), batch))
         };
-        match self.hand_over(to, within).await {
-            Ok(to) => tracing::info!(to, "switched over before shutdown"),
-            Err(why) => tracing::warn!(to, "switchover before shutdown failed: {why}"),
+        match last {
+            Some((era, batch)) => durability::committed(&self.engine, era, batch).await,
+            None => true,
         }
     }
 }

@@ -11,6 +11,7 @@
 //! - `peer_service` serves other nodes, and `admin` serves operators.
 //! - `event_log` logs elections, role changes and unreachable peers.
 
+pub mod access_hints;
 pub mod admin;
 pub mod background_runtime;
 mod backup_source;

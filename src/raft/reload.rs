@@ -4,10 +4,10 @@
 //! commits what it has executed, then closes its epoch and opens a new one. No acknowledged write
 //! is lost, and only writes that did not commit in time have an unknown outcome.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
+
+use pontoon_engine::durability;
 
 use super::group::Group;
 
@@ -58,29 +58,26 @@ impl Group {
         Ok(())
     }
 
-    /// Waits, up to a bound, until all that was executed is committed. Says whether it is.
+    /// Waits a limited time until everything executed is committed, and returns whether it is.
+    /// Sessions must be paused.
     pub(super) async fn settle(&self) -> bool {
         let settled = async {
             loop {
-                let waker = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
-                {
+                let last = {
                     let mut core = self.engine.locked().await;
-                    match core.unsettled() {
-                        Some(batch) if core.leading_role() => core.wait(batch, &waker),
-                        _ => return,
-                    }
+                    durability::close_window(&mut core);
+                    let batch = core.unsettled().filter(|_| core.leading_role());
+                    batch.map(|batch| (core.era(), batch))
+                };
+
+                let Some((era, batch)) = last else {
+                    return true;
+                };
+                if !durability::committed(&self.engine, era, batch).await {
+                    return false;
                 }
-                let mut waited = false;
-                poll_fn(|_| {
-                    if std::mem::replace(&mut waited, true) {
-                        Poll::Ready(())
-                    } else {
-                        Poll::Pending
-                    }
-                })
-                .await;
             }
         };
-        tokio::time::timeout(SETTLE_MAX, settled).await.is_ok()
+        tokio::time::timeout(SETTLE_MAX, settled).await == Ok(true)
     }
 }

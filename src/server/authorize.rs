@@ -77,12 +77,17 @@ impl Identity {
         self.check_rules(users, spec, args)
     }
 
-    fn check_rules(&mut self, users: &Users, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+    /// The user's current rules; `None` if the user was deleted.
+    pub(crate) fn current(&mut self, users: &Users) -> Option<&User> {
         if self.read_at != users.version() {
             self.rules = users.get(&self.user).cloned();
             self.read_at = users.version();
         }
-        match &self.rules {
+        self.rules.as_deref()
+    }
+
+    fn check_rules(&mut self, users: &Users, spec: &Spec, args: Args<'_>) -> Result<(), Denied> {
+        match self.current(users) {
             None => Err(Denied::COMMAND),
             Some(user) if user.unrestricted() => {
                 self.free_at = self.read_at;

@@ -16,6 +16,7 @@ use pontoon_common::memory::pressure;
 
 use self::footprint::{Footprint, MESSAGE_OVERHEAD};
 use self::names::Names;
+use crate::durability::ClientDurability;
 use crate::limits::{OPERATORS_MAX, SUBSCRIBER_BACKLOG_MAX};
 
 /// One client: what CLIENT LIST says of it, and its inbox.
@@ -42,6 +43,7 @@ pub struct Client {
     pub(crate) announced: Mutex<crate::replicas::Announced>,
     /// It has sent CLIENT CAPA REDIRECT. Nothing takes that back, not even RESET.
     pub(crate) capa_redirect: AtomicBool,
+    pub(crate) durability: ClientDurability,
 }
 
 /// What a connection costs besides its buffers, bytes: its task, session and parser.
@@ -383,6 +385,7 @@ impl Clients {
             footprint: Footprint::default(),
             announced: Mutex::default(),
             capa_redirect: AtomicBool::new(false),
+            durability: ClientDurability::default(),
         });
         all.insert(id, client.clone());
         Some(client)

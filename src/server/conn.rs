@@ -1,7 +1,10 @@
-//! One client connection: reads requests, runs them, and sends each reply after its commit.
+//! One client connection: reads requests, runs them, and sends each reply after its commit,
+//! or earlier if the connection is asynchronous (`early_replies`).
 
 mod buffer_limits;
 mod busy;
+mod early_replies;
+mod execute;
 mod forwarding;
 mod intake;
 mod prefetch;
@@ -19,20 +22,20 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 use pontoon_common::memory::pressure;
-use pontoon_engine::command::blocking::{self, BlockedReply, ReplySlot, UnservedRequest};
+use pontoon_engine::command::blocking::{BlockedReply, ReplySlot, UnservedRequest};
 use pontoon_engine::command::table::CommandId;
 use pontoon_net::transport::Stream;
 use pontoon_resp::{Parser, Proto};
 
-use super::dispatch::{self, Blocked, DispatchResult};
+use super::dispatch;
 use super::pending_replies::PendingReplies;
 use super::scripts::worker;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, forward, staleness};
-use crate::limits::{COMMANDS_PER_TURN_MAX, REPLY_BACKLOG_MAX};
+use crate::limits::REPLY_BACKLOG_MAX;
 pub(crate) use buffer_limits::shrink_if_empty;
+use early_replies::EarlyReplies;
 use intake::{Admission, Backlog, Intake};
-use prefetch::Ahead;
 
 /// Rounds of reading and running before other connections of the thread get their turn.
 const ROUNDS_MAX: usize = 8;
@@ -74,6 +77,7 @@ pub struct Conn<S> {
     input: BytesMut,
     intake: Intake,
     held: PendingReplies,
+    early: EarlyReplies,
     /// The rest of a large pushed message, which is copied to `held` piece by piece.
     pushing: Bytes,
     eof: bool,
@@ -161,6 +165,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             input: BytesMut::new(),
             intake: Intake::default(),
             held: PendingReplies::new(proto),
+            early: EarlyReplies::default(),
             pushing: Bytes::new(),
             eof: false,
             behind: false,
@@ -203,7 +208,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                     }
                 }
                 Event::Needs(need) => {
-                    if !self.reach_primary(need).await {
+                    if !self.commit_early_replies().await || !self.reach_primary(need).await {
                         break;
                     }
                 }
@@ -324,11 +329,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 self.session.client.wake_at_end(cx.waker());
             }
             let engine = &self.server.engine;
-            if !self.held.is_empty() {
+            if !self.held.is_empty() || self.early.is_exposed() {
                 // What became of a reply's batch may not be told while a script has the engine.
                 engine.long.holds(cx.waker());
             }
             self.held.release(|era, batch| engine.outcome(era, batch));
+            if self.saw_undone_writes() {
+                return Poll::Ready(Event::Closed);
+            }
             if self.held.is_cut() {
                 continue;
             }
@@ -449,6 +457,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
                 };
                 // Who waited was served before it was told of the commit of what served it.
                 self.unblock(cx);
+                self.long_done(cx);
                 self.pushing = message;
             }
             // All subscribers share the message; each copies one piece of it at a time.
@@ -631,7 +640,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             ReplyMode::Skip => self.session.reply = ReplyMode::On,
             _ => {}
         }
-        self.held.mark(delivery.era, delivery.wait);
+        // Only a command that waited for a key may reply early, unlike WAIT and MIGRATE.
+        let may_leave_early =
+            self.early.was_async() && pontoon_engine::command::handler(command).is_some();
+        self.held
+            .mark_as(delivery.era, delivery.wait, may_leave_early);
         self.uncounted.push((command, delivery));
         self.tell(cx);
         self.count_blocked(false);
@@ -652,168 +665,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
         for (command, delivery) in std::mem::take(&mut self.uncounted) {
             dispatch::served(&self.server, &core, &self.session, command, &delivery);
         }
+        self.early
+            .release(&self.server, &mut core, &mut self.session, &mut self.held);
         for batch in self.held.waits_for(core.era()) {
             core.wait(batch, cx.waker());
         }
-    }
-
-    /// Runs the requests in the buffer under one hold of the engine's lock. Says whether there was one.
-    fn execute(&mut self, cx: &mut Context<'_>) -> bool {
-        let live = &self.server.live;
-        self.parser.bulk_len_max = live.bulk_len_max.load(Relaxed);
-        self.parser.request_len_max = live.request_len_max.load(Relaxed);
-        self.session.memory.input = self.input.len();
-        self.session.memory.input_free = self.input.capacity() - self.input.len();
-        self.session.memory.output = 0;
-        self.paused = None;
-        let mut ahead = Ahead::default();
-        if self.session.authenticated {
-            ahead.parse(&mut self.parser, &self.input);
-        }
-        let Some(mut core) = self.server.engine.try_lock() else {
-            ahead.leave(&mut self.parser, 0);
-            self.unseen = true;
-            return self.execute_busy(cx);
-        };
-        if self.server.engine.holds_up(cx.waker()) {
-            ahead.leave(&mut self.parser, 0);
-            self.unseen = true;
-            return false;
-        }
-        // By way of the other, so that half a request at the end still ends the connection.
-        self.behind |= std::mem::take(&mut self.unseen);
-        core.tick();
-        // The last command may have run elsewhere, and long ago.
-        (self.session.begins, self.session.ended) = (None, None);
-        let credit = self.intake.credit();
-        let batch_bytes = core.turn_len();
-        let run = self.held.begin_run();
-        let mut long = None;
-        let mut ran = 0;
-        let mut at = 0;
-        while ran < COMMANDS_PER_TURN_MAX
-            && !self.session.closing
-            && self.blocked.is_none()
-            && self.held.len() < self.backlog_max()
-        {
-            let buffer = (&self.input[..], at);
-            let keys = (&core.ks, self.session.db);
-            let authenticated = self.session.authenticated || core.users.open();
-            match ahead.step(&mut self.parser, buffer, authenticated, keys) {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(e) => {
-                    self.held.out.error_bytes(&e.message());
-                    self.held.mark(0, 0);
-                    self.session.closing = true;
-                    ran += 1;
-                    break;
-                }
-            }
-            // Filled in place, because `collect` would copy the whole array.
-            let mut args = smallvec::SmallVec::<[&[u8]; 16]>::new();
-            args.extend(ahead.words(&self.input[at..]));
-            if !args.is_empty() {
-                let (covered, index) = self.asked;
-                self.session.read_index = (at < covered).then_some(index);
-                match dispatch::run(
-                    &self.server,
-                    &mut core,
-                    &mut self.session,
-                    &args,
-                    &mut self.held.out,
-                ) {
-                    DispatchResult::Replied { wait } => {
-                        let era = core.era();
-                        self.held.mark(era, wait);
-                    }
-                    DispatchResult::Blocked(Blocked {
-                        parcel,
-                        command,
-                        timeout_ms,
-                    }) => {
-                        let after = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-                        self.blocked = Some(Waiting {
-                            parcel,
-                            command,
-                            deadline: after.map(|d| Box::pin(tokio::time::sleep(d))),
-                        });
-                    }
-                    DispatchResult::NeedsPrimary => {
-                        self.stuck = Some(Need::Primary);
-                        break;
-                    }
-                    DispatchResult::WantsPrimary => {
-                        self.stuck = Some(Need::PrimaryOrHere);
-                        break;
-                    }
-                    DispatchResult::NeedsReadIndex => {
-                        self.stuck = Some(Need::ReadIndex);
-                        break;
-                    }
-                    DispatchResult::Held { until } => {
-                        self.paused = Some(until);
-                        break;
-                    }
-                    DispatchResult::Long => {
-                        long = Some((blocking::own(&args), ahead.len()));
-                        break;
-                    }
-                }
-            }
-            at += ahead.len();
-            ran += 1;
-            self.session.begins = self.session.ended.take();
-            // What follows may be for the node that relays the session.
-            let reads = self.teller.is_some() && self.session.last_command == "readonly";
-            // Beyond its bound the turn goes to the log before more is done.
-            let full = core.is_turn_full();
-            if reads || full || self.server.engine.pause.active() {
-                break;
-            }
-        }
-        ahead.leave(&mut self.parser, at);
-        // Checked after the reads: under a lease that holds now, what they saw was current when they were asked. Without
-        // one, only a batch that is proposed from now on proves it. One that is in flight already does not: while this
-        // process was stopped, the next leader may have committed it and overwritten what it wrote.
-        if core.leading_role()
-            && self.held.unproven(run, core.batch())
-            && !self.server.engine.lease_valid()
-        {
-            let (era, batch) = (core.era(), core.want_mark());
-            self.held.hold_back(run, era, batch);
-        }
-        for batch in self.held.waits_for(core.era()) {
-            core.wait(batch, cx.waker());
-        }
-        let asleep = self.session.asleep.is_some();
-        // When the last command was done: for what is merely shown the clock is not asked again.
-        let now = self.session.begins.take().unwrap_or_else(Instant::now);
-        let counts = self.server.counters.rated();
-        self.server.stats.sample(now, counts, || core.memory());
-        let changed_bytes = core.turn_len().saturating_sub(batch_bytes);
-        drop((core, credit));
-        pressure::note_growth(at + changed_bytes);
-        self.count_blocked(self.paused.is_some() && !asleep || self.blocked.is_some());
-        self.consume(at);
-        shrink_if_empty(&mut self.input);
-        self.session.memory.input = self.input.len();
-        self.session.memory.input_free = self.input.capacity() - self.input.len();
-        self.session.memory.output = self.held.len();
-        self.session.memory.room = self.held.room();
-        self.session.show_at(now);
-        if ran > 0 && self.stuck.is_none() && self.reads_there() {
-            self.stuck = Some(Need::Relay);
-        }
-        if let Some((args, len)) = long {
-            // Until it has its session back, this connection has one that nothing is done with.
-            let stays = Session::new(self.session.client.clone());
-            let session = std::mem::replace(&mut self.session, stays);
-            let receiver = worker::hand(&self.server, session, args, self.held.out.proto());
-            self.long = Some((receiver, len));
-            self.intake.release();
-            return true;
-        }
-        ran > 0 || self.stuck.is_some()
     }
 }

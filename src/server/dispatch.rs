@@ -2,6 +2,7 @@
 //! that pass.
 
 mod execute;
+mod tally;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub use execute::{execute, served, wall_us};
+pub(crate) use tally::Tally;
 
 use pontoon_common::disk_space::Space;
 use pontoon_common::limits::QUEUED_BYTES_MAX;
@@ -22,7 +24,7 @@ use pontoon_engine::command::blocking::ReplySlot;
 use pontoon_engine::command::table::{self, CommandId, Flags, Spec, Unknown};
 use pontoon_engine::command::tracking::Invalidation;
 use pontoon_engine::command::{self, Args, CommandError};
-use pontoon_engine::{EngineState, Role};
+use pontoon_engine::{EngineState, Role, durability};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_resp::slot;
 use pontoon_resp::{Proto, ReplyBuffer};
@@ -98,6 +100,7 @@ impl Exec<'_> {
         let mut ctx = self.core.ctx(0);
         ctx.apply(mutation)?;
         self.wait = self.wait.max(ctx.wait);
+        durability::require_commit(self.core);
         Ok(())
     }
 
@@ -153,10 +156,10 @@ pub fn run(
             server.counters.errors.fetch_add(more, Relaxed);
         }
         // Confirmations of subscriptions are pushed: they come through whatever CLIENT REPLY says.
-        let pushed = session.last_command.ends_with("subscribe");
+        let pushed = || session.last_command.ends_with("subscribe");
         match session.reply {
             ReplyMode::On => {}
-            ReplyMode::Off | ReplyMode::Skip if pushed && out.error_count() == errors => {
+            ReplyMode::Off | ReplyMode::Skip if pushed() && out.error_count() == errors => {
                 if session.reply == ReplyMode::Skip {
                     session.reply = ReplyMode::On;
                 }
@@ -305,8 +308,13 @@ fn gates(
         }
     }
     let transaction_word = matches!(
-        spec.full_name,
-        "exec" | "discard" | "multi" | "watch" | "quit" | "reset"
+        spec.id,
+        CommandId::Exec
+            | CommandId::Discard
+            | CommandId::Multi
+            | CommandId::Watch
+            | CommandId::Quit
+            | CommandId::Reset
     );
     let flags = flags_of(server, core, session, spec, args);
     if let Some(until) = server.live.asleep() {
@@ -586,11 +594,15 @@ pub fn restricted(
 /// Whether policy refuses a command to everybody.
 pub fn is_restricted(server: &Server, spec: &Spec) -> bool {
     let top = spec.container.map_or(spec, |id| id.spec());
-    let closed = match top.full_name {
-        "script" | "eval" | "eval_ro" | "evalsha" | "evalsha_ro" => {
-            !server.live.scripting.load(Relaxed)
+    let closed = match top.id {
+        CommandId::Script
+        | CommandId::Eval
+        | CommandId::EvalRo
+        | CommandId::Evalsha
+        | CommandId::EvalshaRo => !server.live.scripting.load(Relaxed),
+        CommandId::Function | CommandId::Fcall | CommandId::FcallRo => {
+            !server.live.functions.load(Relaxed)
         }
-        "function" | "fcall" | "fcall_ro" => !server.live.functions.load(Relaxed),
         _ => false,
     };
     if closed {

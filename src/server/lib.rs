@@ -18,6 +18,7 @@ pub mod clients;
 pub mod commands;
 pub mod conn;
 pub mod dispatch;
+mod durability;
 pub mod forward;
 pub mod handoff;
 pub mod invalidation;
@@ -41,6 +42,8 @@ pub mod testing;
 mod tests;
 #[cfg(test)]
 mod tests_acl;
+#[cfg(test)]
+mod tests_durability;
 #[cfg(test)]
 mod tests_long;
 #[cfg(test)]

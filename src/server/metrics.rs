@@ -24,8 +24,10 @@ use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 
 use pontoon_common::telemetry;
-use pontoon_engine::command::table::SPECS;
+use pontoon_engine::command::table::{SPECS, runs_as};
+use pontoon_engine::durability::{self, Durability};
 use pontoon_engine::{EngineState, Guard, Role};
+use pontoon_keyspace::evict::{self, Estimate};
 use pontoon_net::{http, tls};
 
 use super::{RaftStats, Server, dispatch};
@@ -187,8 +189,10 @@ struct DataSet {
     evicted: u64,
     hits: u64,
     misses: u64,
+    estimate: Estimate,
     staleness_ms: u64,
     commits: Buckets,
+    durability: durability::Status,
 }
 
 impl DataSet {
@@ -202,8 +206,10 @@ impl DataSet {
             evicted: core.stats.evicted,
             hits: core.stats.hits,
             misses: core.stats.misses,
+            estimate: evict::estimate(&core.ks),
             staleness_ms: core.staleness_ms(),
             commits: Buckets::of(core.commits(), 1),
+            durability: durability::status(core),
         }
     }
 }
@@ -256,12 +262,79 @@ impl Collector for DataSet {
             "How far a standby's data may be behind the primary's.",
             self.staleness_ms as f64 / 1000.0,
         )?;
+        hit_estimate(&mut out, &self.estimate)?;
+        async_writes(&mut out, &self.durability)?;
         out.histogram(
             "pontoon_commit_seconds",
             "Time from proposing a batch of writes to its commit, on the primary.",
             Some(&self.commits),
         )
     }
+}
+
+fn hit_estimate(out: &mut Families<'_>, estimate: &Estimate) -> fmt::Result {
+    out.counter(
+        "pontoon_hit_estimate_lookups_total",
+        "Lookups that the hit-ratio estimate covers.",
+        estimate.lookups,
+    )?;
+    out.counter(
+        "pontoon_hit_estimate_hits_half_total",
+        "Estimated hits with half of maxmemory.",
+        estimate.hits_half,
+    )?;
+    out.counter(
+        "pontoon_hit_estimate_hits_current_total",
+        "Real hits among the lookups that the estimate covers.",
+        estimate.hits_current,
+    )?;
+    out.counter(
+        "pontoon_hit_estimate_hits_double_total",
+        "Estimated hits with twice maxmemory.",
+        estimate.hits_double,
+    )?;
+
+    let Some([half, double]) = estimate.recent else {
+        return Ok(());
+    };
+    out.gauge(
+        "pontoon_estimated_hit_ratio_half",
+        "Estimated recent hit ratio with half of maxmemory.",
+        half,
+    )?;
+    out.gauge(
+        "pontoon_estimated_hit_ratio_double",
+        "Estimated recent hit ratio with twice maxmemory.",
+        double,
+    )
+}
+
+fn async_writes(out: &mut Families<'_>, status: &durability::Status) -> fmt::Result {
+    out.gauge(
+        "pontoon_durability_async",
+        "1 if connections are asynchronous by default.",
+        u64::from(status.mode == Durability::Async),
+    )?;
+    out.gauge(
+        "pontoon_async_lag_seconds",
+        "Age of the oldest write that is acknowledged and not committed.",
+        status.lag_ms as f64 / 1000.0,
+    )?;
+    out.gauge(
+        "pontoon_async_lag_bytes",
+        "Size of the uncommitted batches, while one of them has an acknowledged write.",
+        status.lag_bytes,
+    )?;
+    out.counter(
+        "pontoon_async_replies_total",
+        "Replies that were sent before their commit.",
+        status.replies,
+    )?;
+    out.counter(
+        "pontoon_async_waits_total",
+        "Replies to asynchronous connections that had to wait for their commit.",
+        status.waits,
+    )
 }
 
 /// The metrics that do not need the engine's lock.
@@ -373,7 +446,7 @@ fn clients(out: &mut Families<'_>, server: &Server) -> fmt::Result {
 fn command_latencies(out: &mut Families<'_>, server: &Server) -> fmt::Result {
     let help = "Execution time on this node by command, excluding commit time.";
     let mut family = out.start("pontoon_command_seconds", help, MetricType::Histogram)?;
-    for (id, spec) in SPECS.iter().enumerate() {
+    for (id, spec) in SPECS.iter().map(runs_as).enumerate() {
         if let Some(nanoseconds) = server.stats.latency_of(id) {
             let labels = [("command", spec.full_name)];
             Buckets::of(&nanoseconds, 1000).encode(family.encode_family(&labels)?)?;

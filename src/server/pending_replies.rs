@@ -3,7 +3,7 @@
 //! Replies are kept in one buffer in request order, and each span is marked with the batch it waits
 //! for. A span is sent when its batch is committed and all earlier spans have been sent. If a
 //! batch's era ends first, its outcome is unknown: nothing more is sent, and the connection is
-//! closed as if the primary had crashed.
+//! closed as if the primary had crashed. An asynchronous connection can release a span early.
 
 use std::collections::VecDeque;
 
@@ -23,6 +23,8 @@ struct Stretch {
     len: usize,
     era: u64,
     batch: u64,
+    /// The replies may leave before the commit, if `release_early` agrees.
+    may_leave_early: bool,
 }
 
 /// The held replies of one connection.
@@ -36,6 +38,8 @@ pub struct PendingReplies {
     /// Replies that may leave.
     pub ready: BytesMut,
     cut: bool,
+    /// The replies that `release_early` has yet to decide on.
+    undecided: u64,
 }
 
 impl PendingReplies {
@@ -47,24 +51,73 @@ impl PendingReplies {
             apart: false,
             ready: BytesMut::new(),
             cut: false,
+            undecided: 0,
         }
     }
 
-    /// What was written to `out` since the last call is one reply that waits for a batch (0: for none).
+    /// Ends a reply in `out`, which waits for the commit of `batch` unless that is 0.
     pub fn mark(&mut self, era: u64, batch: u64) {
+        self.mark_as(era, batch, false);
+    }
+
+    /// Like [`PendingReplies::mark`], for a reply that [`PendingReplies::release_early`] may release.
+    pub(crate) fn mark_as(&mut self, era: u64, batch: u64, may_leave_early: bool) {
         if self.cut {
             return self.drop_all();
         }
         let len = self.out.len() - self.marked;
         self.marked = self.out.len();
+        self.undecided += u64::from(may_leave_early && batch > 0);
+
+        // A reply can join the previous span if that waits at least as long.
+        let can_join = |last: &Stretch| {
+            last.era == era
+                && last.batch >= batch
+                && (batch == 0 || may_leave_early || !last.may_leave_early)
+        };
         match self.stretches.back_mut() {
-            // A later batch includes the earlier one: replies behind it can only leave after it anyway.
-            Some(s) if s.era == era && s.batch >= batch && !self.apart => {
-                s.len += len;
-            }
-            _ => self.stretches.push_back(Stretch { len, era, batch }),
+            Some(last) if !self.apart && can_join(last) => last.len += len,
+            _ => self.stretches.push_back(Stretch {
+                len,
+                era,
+                batch,
+                may_leave_early: may_leave_early && batch > 0,
+            }),
         }
         self.apart = false;
+    }
+
+    /// Decides once on the replies that may leave early. `allow` gets the last batch that they depend
+    /// on, and their number. If it agrees, they stop waiting, and that batch is returned.
+    pub(crate) fn release_early(
+        &mut self,
+        era: u64,
+        allow: impl FnOnce(u64, u64) -> bool,
+    ) -> Option<u64> {
+        if self.undecided == 0 {
+            return None;
+        }
+
+        let is_candidate = |span: &Stretch| span.may_leave_early && span.era == era;
+        let candidates = self.stretches.iter().filter(|span| is_candidate(span));
+        let last = candidates.map(|span| span.batch).max();
+        let released = last.filter(|batch| allow(*batch, self.undecided));
+
+        if released.is_some() {
+            for span in self.stretches.iter_mut().filter(|span| is_candidate(span)) {
+                span.batch = 0;
+            }
+        }
+        self.keep_waiting();
+        released
+    }
+
+    /// Makes the undecided replies wait for their commit.
+    pub(crate) fn keep_waiting(&mut self) {
+        self.undecided = 0;
+        for span in &mut self.stretches {
+            span.may_leave_early = false;
+        }
     }
 
     /// Begins a run of replies that [`PendingReplies::unproven`] and [`PendingReplies::hold_back`] are asked about; answers its start.

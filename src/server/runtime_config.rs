@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use pontoon_common::limits::{BULK_LEN_MAX, REQUEST_LEN_MAX};
-use pontoon_engine::command::table::{SPECS, Spec};
+use pontoon_engine::command::table::{SPECS, Spec, runs_as};
 use pontoon_net::allowlist::Allow;
 
 use super::Options;
@@ -40,7 +40,7 @@ impl Restricted {
     /// From now on those of these names, and no others.
     pub fn set(&self, names: BTreeSet<String>) {
         let top = |spec: &Spec| spec.container.map(|id| id.spec().full_name);
-        for (spec, flag) in SPECS.iter().zip(&self.ids) {
+        for (spec, flag) in SPECS.iter().map(runs_as).zip(&self.ids) {
             // COMMANDLOG shows the slow log too, so a list that closes SLOWLOG closes it as well.
             let is_named = |name: &str| {
                 names.contains(name) || names.contains(&name.replace("commandlog", "slowlog"))

@@ -12,6 +12,7 @@ use pontoon_engine::command::tracking::Options;
 
 use super::authorize::Identity;
 use super::clients::Client;
+use super::durability::Choice;
 use super::pubsub::{Kind, PubSub};
 
 /// CLIENT REPLY.
@@ -278,6 +279,7 @@ impl Session {
         self.reply = ReplyMode::On;
         self.monitor = false;
         self.client.proto.store(2, Ordering::Relaxed);
+        self.client.durability.choose(Choice::Default);
         let mut about = self.client.about.lock();
         about.name.clear();
         about.no_evict = false;

@@ -45,7 +45,7 @@ impl Dial for Played {
 pub(super) struct World {
     pub(super) server: Arc<Server>,
     engine: Arc<Engine>,
-    lease: Arc<AtomicBool>,
+    pub(super) lease: Arc<AtomicBool>,
     /// Connections that a test keeps open.
     pub(super) callers: Mutex<Vec<BufReader<DuplexStream>>>,
     asked: Mutex<mpsc::UnboundedReceiver<Answer>>,

@@ -19,7 +19,7 @@ use super::tests::{World, line, run, send};
 use super::*;
 
 /// The way to a primary in this process.
-struct Way(Arc<Server>);
+pub(super) struct Way(pub Arc<Server>);
 
 impl Dial for Way {
     fn dial(&self, _: u64) -> Pin<Box<dyn Future<Output = std::io::Result<Stream>> + Send + '_>> {

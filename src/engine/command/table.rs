@@ -8,11 +8,13 @@
 mod arguments;
 mod data;
 mod docs;
+mod extensions;
 mod keys;
 mod lookup;
 
 pub use arguments::Argument;
 pub use data::CommandId;
+pub use extensions::{CLIENT_DURABILITY, runs_as};
 pub use keys::{Channels, Key, Keys, channels, keys, routed_keys};
 pub use lookup::{Unknown, by_full_name, by_name, handlers, resolve, wrong_arity};
 
@@ -78,22 +80,37 @@ impl Spec {
 
     /// Its subcommands, in the order of their names; empty where it is no container.
     pub fn subcommands(&self) -> &'static [Spec] {
+        if self.is_extension() {
+            return &[];
+        }
         let start = self.id as usize + 1;
         &SPECS[start..start + usize::from(SUBCOMMAND_COUNTS[self.id as usize])]
     }
 
+    /// Its name, summary and syntax.
+    fn docs(&self) -> (&'static str, &'static str, &'static str) {
+        if self.is_extension() {
+            extensions::DOCS
+        } else {
+            docs::DOCS[self.id as usize]
+        }
+    }
+
     /// What it is for.
     pub fn summary(&self) -> &'static str {
-        docs::DOCS[self.id as usize].1
+        self.docs().1
     }
 
     /// The arguments behind its name.
     pub fn arguments(&self) -> Vec<Argument> {
-        arguments::parse(docs::DOCS[self.id as usize].2).expect("a syntax that a test has read")
+        arguments::parse(self.docs().2).expect("a syntax that a test has read")
     }
 
     /// The first cluster version whose nodes all know this command's name.
     pub fn cluster_version(&self) -> u32 {
+        if self.is_extension() {
+            return pontoon_keyspace::mutation::version::ASYNC_WRITES;
+        }
         if self.since > "7.2.0" { 2 } else { 1 }
     }
 

@@ -11,6 +11,7 @@ use pontoon_engine::command::help;
 use pontoon_engine::command::table::{self, Categories, SPECS};
 use pontoon_engine::command::{Args, CommandError, args, quoted};
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::version::ASYNC_WRITES;
 use pontoon_keyspace::system::Table;
 use pontoon_resp::ReplyBuffer;
 
@@ -161,6 +162,9 @@ fn setuser(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     for selector in &user.selectors {
         let version = selector.cluster_version();
         x.core.ctx(0).require_cluster_version(version)?;
+    }
+    if acl::durability_of(&user).is_some() {
+        x.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
     }
     let table = Table::Users;
     if x.core

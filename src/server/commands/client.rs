@@ -8,12 +8,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use pontoon_engine::command::args::{self, is};
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
+use pontoon_engine::durability::require_commit;
+use pontoon_keyspace::mutation::version;
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::number;
 
 use super::client_filter::{Filter, Purpose};
 use crate::clients::{About, Client};
 use crate::dispatch::{Exec, Handler};
+use crate::durability::Choice;
 use crate::limits::CLIENT_NAME_LEN_MAX;
 use crate::session::ReplyMode;
 
@@ -25,6 +28,7 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     ("client|setname", setname),
     ("client|setinfo", setinfo),
     ("client|capa", capa),
+    ("client|durability", durability),
     ("client|reply", reply),
     ("client|kill", kill),
     ("client|no-evict", no_evict),
@@ -89,13 +93,18 @@ pub fn line(client: &Client) -> String {
     } else {
         ""
     };
+    let durability = match client.durability.choice() {
+        Choice::Default => "",
+        Choice::Sync => " durability=sync",
+        Choice::Async => " durability=async",
+    };
     let age_ms = client.since.elapsed().as_millis() as u64;
     let (unread, unread_bytes) = client.unread();
     let total = client.memory();
     format!(
         "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} \
          multi={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={unread} omem={unread_bytes} tot-mem={total} \
-         events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{capa}\n",
+         events=r cmd={} user={} redir={} resp={} lib-name={} lib-ver={}{capa}{durability}\n",
         client.id,
         client.addr,
         client.laddr,
@@ -327,6 +336,44 @@ fn unblock(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
     Ok(())
 }
 
+/// CLIENT DURABILITY [SYNC | ASYNC | DEFAULT]
+fn durability(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
+    let choice = match args[2..] {
+        [] => {
+            out.bulk(if x.session.is_async(x.core) {
+                b"async"
+            } else {
+                b"sync"
+            });
+            return Ok(());
+        }
+        [word] if is(word, "sync") => Choice::Sync,
+        [word] if is(word, "async") => Choice::Async,
+        [word] if is(word, "default") => Choice::Default,
+        _ => {
+            return Err(CommandError::new(
+                "ERR syntax error; use CLIENT DURABILITY SYNC, ASYNC or DEFAULT",
+            ));
+        }
+    };
+    if choice == Choice::Async && x.leading() {
+        x.core
+            .ctx(0)
+            .require_cluster_version(version::ASYNC_WRITES)?;
+    }
+
+    let was_async = x.session.is_async(x.core);
+    x.session.client.durability.choose(choice);
+
+    // Earlier writes become durable. A transaction that was partly synchronous stays so.
+    if !was_async || !x.session.is_async(x.core) {
+        x.wait = x.wait.max(x.core.gate.all());
+        require_commit(x.core);
+    }
+    out.ok();
+    Ok(())
+}
+
 fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     help::reply(
         out,
@@ -339,6 +386,10 @@ fn help(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Comm
             (
                 "CAPA <option> [options...]",
                 "Declare this client's capabilities. REDIRECT is recorded but changes nothing.",
+            ),
+            (
+                "DURABILITY [SYNC|ASYNC|DEFAULT]",
+                "Choose or show whether this connection's replies wait for the commit.",
             ),
             (
                 "GETREDIR",

@@ -8,9 +8,7 @@
 //! it has not changed since it was sent. The number of tasks is limited, and each is bounded by the
 //! timeout.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,7 +24,7 @@ use pontoon_engine::command::generic::view;
 use pontoon_engine::command::hash::LiveHash;
 use pontoon_engine::command::settings::notify;
 use pontoon_engine::command::{Args, CommandError, Cursor};
-use pontoon_engine::{Engine, Outcome};
+use pontoon_engine::{Engine, durability};
 use pontoon_keyspace::mutation::Mutation;
 use pontoon_keyspace::rdb::{Dialect, ValueRef, payload};
 use pontoon_keyspace::types::{Hash, Limits};
@@ -297,7 +295,7 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
 impl Job {
     /// Carries it out; the era and batch that the reply OK waits for.
     async fn run(self) -> Result<(u64, u64), CommandError> {
-        if !self.committed().await {
+        if !durability::committed(&self.engine, self.era, self.batch).await {
             return Err(CommandError::UNKNOWN_OUTCOME);
         }
         let mut replies = Replies::default();
@@ -308,26 +306,6 @@ impl Job {
         }
         let deleted = self.delete(&taken).await;
         result.and(deleted)
-    }
-
-    async fn committed(&self) -> bool {
-        poll_fn(|cx| {
-            if self.engine.outcome(self.era, self.batch) == Outcome::Pending {
-                // While a long script has the engine nobody waits for it on this thread.
-                let Some(mut core) = self.engine.try_lock() else {
-                    if !self.engine.long.holds(cx.waker()) {
-                        cx.waker().wake_by_ref();
-                    }
-                    return Poll::Pending;
-                };
-                core.wait(self.batch, cx.waker());
-            }
-            match self.engine.outcome(self.era, self.batch) {
-                Outcome::Pending => Poll::Pending,
-                outcome => Poll::Ready(outcome == Outcome::Committed),
-            }
-        })
-        .await
     }
 
     /// Sends all requests and reads all replies. Fails only if the connection does.

@@ -4,6 +4,7 @@
 use pontoon_engine::command::blocking::timeout_ms;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, args};
+use pontoon_engine::durability;
 use pontoon_resp::ReplyBuffer;
 
 use super::cluster::split;
@@ -51,9 +52,10 @@ pub const COMMANDS: &[(&str, Handler)] = &[
     }),
 ];
 
-/// Every write is on disk before its reply: what is not yet, this reply waits for.
+/// Waits until every earlier write is on disk.
 fn save(x: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     x.wait = x.wait.max(x.core.unsettled().unwrap_or(0));
+    durability::require_commit(x.core);
     x.core.saved();
     out.ok();
     Ok(())
@@ -190,6 +192,7 @@ fn acknowledged(
     timeout_ms: u64,
     aof: bool,
 ) {
+    durability::require_commit(x.core);
     let (era, applied, batch) = (x.core.era(), x.core.applied.0, x.core.gate.all());
     let (target, known) = match batch {
         0 => (Target::Index(applied), x.server.standbys_with(applied)),
@@ -234,7 +237,7 @@ fn waitaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
 }
 
 fn lastsave(_: &mut Exec<'_>, _: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    // Every write is saved before its reply.
+    // Writes are saved continuously.
     out.int((wall_us() / 1_000_000) as i64);
     Ok(())
 }

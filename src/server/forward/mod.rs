@@ -33,6 +33,7 @@ use super::conn::Conn;
 use super::pubsub::Kind;
 use super::session::{Multi, ReplyMode};
 use super::{Server, Session, invalidation};
+use crate::durability::Choice;
 use crate::limits::{RELAY_TRY_MAX, RELAY_WAIT_SECONDS_MAX};
 
 pub use frames::{Framed, StateSender};
@@ -177,18 +178,27 @@ pub struct Preamble {
 struct Capabilities {
     /// CLIENT CAPA REDIRECT.
     capa_redirect: bool,
+    /// CLIENT DURABILITY.
+    durability: Option<Choice>,
+    /// The client may have seen uncommitted writes, so it must be closed if the primary is lost.
+    exposed: bool,
 }
 
 impl Capabilities {
     fn of(client: &Client) -> Capabilities {
         Capabilities {
             capa_redirect: client.capa_redirect.load(Relaxed),
+            durability: Some(client.durability.choice()),
+            exposed: client.durability.is_exposed(),
         }
     }
 
     /// Adds these to a client's. An older node sends none, which must not clear them.
     fn grant(self, client: &Client) {
         client.capa_redirect.fetch_or(self.capa_redirect, Relaxed);
+        if let Some(choice) = self.durability {
+            client.durability.choose(choice);
+        }
     }
 
     /// The first message of a forwarded session.

@@ -3,7 +3,8 @@
 //!
 //! Invariants: a request that one primary may have run is sent to another only if it is a read
 //! (`retry`) or the first primary returned it unserved. Otherwise the connection closes when its
-//! primary is lost, as a direct one would. This node never invents a reply.
+//! primary is lost, as a direct one would. So does a connection that may have seen uncommitted
+//! writes. This node never invents a reply.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -157,6 +158,7 @@ impl Pipe {
         }
         let blocked = match (handed_back, self.blocked_read) {
             (Some(request), _) => request,
+            _ if self.note.capabilities.exposed => return After::Over,
             _ if !retry::is_repeatable(&tail, self.note.session.multi) => return After::Over,
             (None, Some(read)) => read.request(Instant::now()).into(),
             // A blocking pop may have been served just before the primary was lost.
@@ -343,7 +345,9 @@ async fn overtaken(server: &Server, node: u64, way: &Mutex<Pipe>) {
         let since = *since.get_or_insert_with(Instant::now);
         let heard_at = way.lock().heard_at;
         let is_silent = heard_at.is_some_and(|at| at.max(since).elapsed() >= GRACE);
-        if is_silent || way.lock().settled() {
+        // After a switchover, the former primary reports that its early replies were committed.
+        let is_exposed = way.lock().note.capabilities.exposed;
+        if is_silent || !is_exposed && way.lock().settled() {
             return;
         }
         tokio::time::sleep(GRACE / 10).await;

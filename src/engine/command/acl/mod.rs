@@ -15,7 +15,7 @@ mod users;
 
 pub use check::{Denied, Why};
 pub use selector::Selector;
-pub use user::{Operator, User};
+pub use user::{Operator, User, durability_of};
 pub use users::Users;
 
 use super::{CommandError, quoted};

@@ -90,7 +90,8 @@ impl Selector {
                 let bits = Categories::by_name(category).ok_or(RuleError::UnknownCommand)?;
                 let allow = *sign == b'+';
                 self.note(&op[1..], allow);
-                for spec in SPECS.iter().filter(|s| s.categories.contains(bits)) {
+                let specs = SPECS.iter().chain([&table::CLIENT_DURABILITY]);
+                for spec in specs.filter(|s| s.categories.contains(bits)) {
                     self.change(spec, allow);
                 }
             }

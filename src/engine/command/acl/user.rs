@@ -6,6 +6,7 @@ use subtle::ConstantTimeEq;
 
 use super::selector::Selector;
 use super::{RuleError, is, merged};
+use crate::durability::Durability;
 use crate::limits::USER_RULES_LEN_MAX;
 
 /// The password of `default` as the node's configuration has it: a hash, or none where every password is right.
@@ -43,6 +44,12 @@ pub struct User {
     pub selectors: Vec<Selector>,
     /// Nothing is denied.
     unrestricted: bool,
+    durability: Option<Durability>,
+}
+
+/// The mode of a user's connections, if the user overrides the service's.
+pub fn durability_of(user: &User) -> Option<Durability> {
+    user.durability
 }
 
 impl User {
@@ -57,6 +64,7 @@ impl User {
             operator: None,
             selectors: vec![Selector::new(all_channels)],
             unrestricted: false,
+            durability: None,
         }
     }
 
@@ -125,6 +133,9 @@ impl User {
             _ if is(op, "off") => self.enabled = false,
             _ if is(op, "skip-sanitize-payload") => self.skip_sanitize = true,
             _ if is(op, "sanitize-payload") => self.skip_sanitize = false,
+            _ if is(op, "durability=sync") => self.durability = Some(Durability::Sync),
+            _ if is(op, "durability=async") => self.durability = Some(Durability::Async),
+            _ if is(op, "durability=default") => self.durability = None,
             _ if is(op, "nopass") => {
                 self.forget_passwords();
                 self.no_password = true;
@@ -200,6 +211,10 @@ impl User {
         } else {
             "sanitize-payload"
         });
+        flags.extend(self.durability.map(|mode| match mode {
+            Durability::Sync => "durability=sync",
+            Durability::Async => "durability=async",
+        }));
         flags
     }
 

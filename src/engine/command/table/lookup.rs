@@ -4,7 +4,7 @@
 //! index is built when compiled, and no name probes more than a few slots of it.
 
 use super::data::TABLE;
-use super::{COUNT, SPECS, Spec};
+use super::{CLIENT_DURABILITY, COUNT, SPECS, Spec};
 
 /// A power of two, several times the number of names, so that probes stay short.
 const SLOTS: usize = 2048;
@@ -89,9 +89,11 @@ pub fn handlers<H: Copy>(families: &[&[(&str, H)]]) -> Vec<Option<H>> {
 }
 
 fn subcommand(container: &'static Spec, name: &[u8]) -> Option<&'static Spec> {
+    let extension = Some(&CLIENT_DURABILITY).filter(|spec| spec.container == Some(container.id));
     container
         .subcommands()
         .iter()
+        .chain(extension)
         .find(|spec| spec.name().as_bytes().eq_ignore_ascii_case(name))
 }
 

@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use pontoon_common::limits::REQUEST_LEN_MAX;
 use pontoon_common::telemetry;
 use pontoon_engine::EngineState;
-use pontoon_keyspace::evict::Policy;
+use pontoon_engine::durability::{self, Durability};
+use pontoon_keyspace::evict;
 use pontoon_keyspace::types::Limits;
 use pontoon_net::allowlist::Allow;
 
@@ -87,8 +88,8 @@ pub static ROWS: &[Row] = &[
     ),
     row(
         "maxmemory-policy",
-        |x| x.core.settings.eviction.policy.name().into(),
-        |x, v| x.core.settings.eviction.policy = Policy::parse(v).unwrap_or_default(),
+        |x| evict::policy_name(&x.core.ks, &x.core.settings.eviction).into(),
+        |x, v| evict::select(&mut x.core.ks, &mut x.core.settings.eviction, v),
     ),
     row(
         "maxmemory-samples",
@@ -359,9 +360,22 @@ pub static ROWS: &[Row] = &[
             x.server.follow.set(v);
         },
     ),
-    // Every write is synced to the log before its reply: what appendonly with fsync always means.
+    row(
+        "durability",
+        |x| durability::mode(x.core).name().into(),
+        |x, v| durability::set_mode(x.core, Durability::parse(v).unwrap_or_default()),
+    ),
+    row(
+        "async-lag-ms",
+        |x| durability::status(x.core).lag_limit_ms.to_string(),
+        |x, v| durability::set_lag_limit_ms(x.core, n(v)),
+    ),
+    // Tools read these to learn whether a reply follows the sync, so they show Redis's nearest mode.
     fixed("appendonly", |_| "yes".into()),
-    fixed("appendfsync", |_| "always".into()),
+    fixed("appendfsync", |x| match durability::mode(x.core) {
+        Durability::Sync => "always".into(),
+        Durability::Async => "everysec".into(),
+    }),
 ];
 
 /// The row of a parameter, by its first name.

@@ -16,12 +16,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use pontoon_common::limits::FILES_RESERVED;
 use pontoon_common::rlimit::open_files_limit;
-use pontoon_engine::EngineState;
 use pontoon_engine::command::help;
 use pontoon_engine::command::{Args, CommandError, quoted};
-use pontoon_keyspace::Keys;
+use pontoon_engine::{EngineState, evictor};
 use pontoon_keyspace::mutation::Mutation;
+use pontoon_keyspace::mutation::version::{ASYNC_WRITES, S3FIFO};
 use pontoon_keyspace::system::Table;
+use pontoon_keyspace::{Keys, evict};
 use pontoon_resp::ReplyBuffer;
 use pontoon_resp::{glob, number};
 
@@ -208,6 +209,12 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
         if parameter.name == "databases" {
             nothing_beyond(x, &value).map_err(|why| refused(name, &why))?;
         }
+        if parameter.name == "durability" && value == "async" && x.leading() {
+            x.core.ctx(0).require_cluster_version(ASYNC_WRITES)?;
+        }
+        if parameter.name == "maxmemory-policy" && evict::is_s3fifo(&value) && x.leading() {
+            x.core.ctx(0).require_cluster_version(S3FIFO)?;
+        }
         parsed.push((parameter, value));
     }
     // What is loading has no settings yet that these could be compared with.
@@ -222,6 +229,7 @@ fn set(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), Co
         })?;
     }
     x.core.take_settings();
+    evictor::maintain(x.core);
     // What does not fit any more goes at once, but not from within a transaction: that finds its keys as it left them.
     if !x.session.in_exec {
         x.core.make_room();

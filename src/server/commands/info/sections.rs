@@ -6,7 +6,7 @@ use std::time::Instant;
 use hdrhistogram::Histogram;
 
 use pontoon_engine::Role;
-use pontoon_engine::command::table::SPECS;
+use pontoon_engine::command::table::{SPECS, runs_as};
 use pontoon_keyspace::Keys;
 use pontoon_keyspace::evict;
 
@@ -165,6 +165,25 @@ pub fn persistence(x: &Exec<'_>, text: &mut String) {
             "aof_delayed_fsync",
         ],
     );
+    durability(x, text);
+}
+
+fn durability(x: &Exec<'_>, text: &mut String) {
+    let status = pontoon_engine::durability::status(x.core);
+    let clients = x.server.clients.list();
+    let async_clients = clients.iter().filter(|client| client.is_async(x.core));
+
+    field(text, "durability", status.mode.name());
+    field(text, "async_clients", async_clients.count());
+    field(text, "async_lag_limit_ms", status.lag_limit_ms);
+    field(text, "async_lag_ms", status.lag_ms);
+    field(text, "async_lag_peak_ms", status.lag_peak_ms);
+    field(text, "async_lag_bytes", status.lag_bytes);
+    field(text, "async_replies", status.replies);
+    field(text, "async_waits", status.waits);
+    field(text, "async_closed_clients", status.closed_clients);
+    field(text, "async_loss_term", status.loss_term);
+    field(text, "async_loss_after_ms", status.loss_after_ms);
 }
 
 /// Keys of a database that are looked at for those that are late to expire.
@@ -181,6 +200,19 @@ fn stale(x: &Exec<'_>) -> f64 {
         }
     }
     100.0 * f64::from(late) / f64::from(all.max(1))
+}
+
+fn hit_estimate(x: &Exec<'_>, text: &mut String) {
+    let estimate = evict::estimate(&x.core.ks);
+    field(text, "hit_estimate_lookups", estimate.lookups);
+    field(text, "hit_estimate_hits_half", estimate.hits_half);
+    field(text, "hit_estimate_hits_current", estimate.hits_current);
+    field(text, "hit_estimate_hits_double", estimate.hits_double);
+
+    if let Some([half, double]) = estimate.recent {
+        field(text, "estimated_hit_ratio_half", format!("{half:.4}"));
+        field(text, "estimated_hit_ratio_double", format!("{double:.4}"));
+    }
 }
 
 pub fn stats(x: &Exec<'_>, text: &mut String) {
@@ -224,6 +256,7 @@ pub fn stats(x: &Exec<'_>, text: &mut String) {
     );
     field(text, "keyspace_hits", x.core.stats.hits);
     field(text, "keyspace_misses", x.core.stats.misses);
+    hit_estimate(x, text);
     let hub = &x.server.hub;
     field(text, "pubsub_channels", hub.channels(None, false).len());
     field(text, "pubsub_patterns", hub.patterns());
@@ -397,7 +430,7 @@ pub fn cpu(_: &Exec<'_>, text: &mut String) {
 }
 
 pub fn commandstats(x: &Exec<'_>, text: &mut String) {
-    for spec in &SPECS {
+    for spec in SPECS.iter().map(runs_as) {
         let [calls, usec, failed, rejected] = x.server.counters.calls.of(spec.id).each_ref().map(n);
         if calls == 0 && failed == 0 && rejected == 0 {
             continue;
@@ -425,7 +458,7 @@ pub fn latencystats(x: &Exec<'_>, text: &mut String) {
         return;
     }
     let percentiles = config::shown(x, "latency-tracking-info-percentiles");
-    for spec in &SPECS {
+    for spec in SPECS.iter().map(runs_as) {
         let Some(h) = x.server.stats.latency(spec.id) else {
             continue;
         };

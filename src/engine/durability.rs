@@ -1,0 +1,339 @@
+//! Asynchronous durability: decides when a reply may leave before its batch is committed.
+//!
+//! Execution, the log and undo are the same for both modes. Only the time of the reply differs.
+//!
+//! Invariants:
+//! - A reply leaves early only under the lease, and while the uncommitted batches are within the
+//!   limits of age and size. Batches commit in order, so a loss is a suffix within those limits.
+//! - No reply leaves early while a change of users or settings is uncommitted.
+//! - Early replies lie between the commit of the marker row and its deletion. A primary that does
+//!   not find the row therefore knows that its predecessor lost no acknowledged write.
+
+mod status;
+
+use std::future::poll_fn;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
+
+use pontoon_common::fault_injection;
+use pontoon_keyspace::mutation::{Mutation, version};
+use pontoon_keyspace::system::{ASYNC_MARKER, Table};
+
+use self::status::Statistics;
+pub use self::status::{Status, count_closed_client, status};
+use crate::command::batch::{Event, Savepoint};
+use crate::command::tracking::Invalidation;
+use crate::limits::ASYNC_BYTES_MAX;
+use crate::{Engine, EngineState, Outcome};
+
+/// The default of `async-lag-ms`.
+const DEFAULT_LAG_LIMIT_MS: u64 = 100;
+/// How long a batch that nobody waits for may grow, in microseconds.
+const DEFERRAL_MAX_US: u64 = 10_000;
+
+/// When a connection gets its replies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Durability {
+    /// After the commit.
+    #[default]
+    Sync,
+    /// After execution, while the log keeps up.
+    Async,
+}
+
+impl Durability {
+    pub fn name(self) -> &'static str {
+        match self {
+            Durability::Sync => "sync",
+            Durability::Async => "async",
+        }
+    }
+
+    /// Parses a name in any letter case.
+    pub fn parse(text: &str) -> Option<Durability> {
+        [Durability::Sync, Durability::Async]
+            .into_iter()
+            .find(|mode| mode.name().eq_ignore_ascii_case(text))
+    }
+}
+
+/// The engine's state for asynchronous writes.
+pub(crate) struct AsyncWrites {
+    /// The mode of connections that have not chosen one.
+    mode: Durability,
+    lag_limit_ms: u64,
+    era: EraState,
+    statistics: Statistics,
+}
+
+/// The part of the state that each era starts without.
+#[derive(Default)]
+struct EraState {
+    /// The batch that wrote the marker row, while the row exists.
+    marker: Option<u64>,
+    /// The last batch with an early reply.
+    acknowledged: u64,
+    /// When the pending batch's first write was executed, in microseconds of the boot clock.
+    started_us: Option<u64>,
+    /// The pending batch must not be deferred any longer.
+    is_due: bool,
+    /// The running request must wait for its commit in either mode.
+    is_barrier: bool,
+}
+
+impl Default for AsyncWrites {
+    fn default() -> Self {
+        AsyncWrites {
+            mode: Durability::Sync,
+            lag_limit_ms: DEFAULT_LAG_LIMIT_MS,
+            era: EraState::default(),
+            statistics: Statistics::default(),
+        }
+    }
+}
+
+impl AsyncWrites {
+    pub fn end_era(&mut self) {
+        self.era = EraState::default();
+    }
+
+    /// Whether an early reply depends on this batch.
+    pub fn has_acknowledged(&self, batch: u64) -> bool {
+        self.era.acknowledged >= batch
+    }
+
+    pub fn may_defer(&self, pending_batch: u64) -> bool {
+        self.era.started_us.is_some() && self.has_acknowledged(pending_batch) && !self.era.is_due
+    }
+
+    /// How much longer the pending batch may grow. Most of the lag limit is left for its commit.
+    pub fn deferral_left(&self, now_us: u64) -> Duration {
+        let deferral_us = DEFERRAL_MAX_US.min(self.lag_limit_ms * 1000 / 4);
+        let due_us = self.era.started_us.unwrap_or(now_us) + deferral_us;
+        Duration::from_micros(due_us.saturating_sub(now_us))
+    }
+
+    pub fn end_deferral(&mut self) {
+        self.era.is_due = true;
+    }
+
+    /// Notes that the pending batch was proposed, and returns the time of its first write.
+    pub fn proposed(&mut self) -> Option<u64> {
+        self.era.is_due = false;
+        self.era.started_us.take()
+    }
+}
+
+impl EngineState {
+    /// Starts the pending batch's clock once it has a write.
+    pub(crate) fn note_first_write(&mut self) {
+        if self.async_writes.era.started_us.is_none() && !self.turn.is_empty() {
+            self.async_writes.era.started_us = Some(self.boottime_us());
+        }
+    }
+
+    /// The age of the oldest uncommitted batch, in microseconds.
+    fn uncommitted_age_us(&self) -> u64 {
+        let in_flight = self.in_flight.front().map(|batch| batch.started_us);
+        let oldest = in_flight.or(self.async_writes.era.started_us);
+        oldest.map_or(0, |started_us| {
+            self.boottime_us().saturating_sub(started_us)
+        })
+    }
+
+    fn uncommitted_bytes(&self) -> usize {
+        let in_flight: usize = self.in_flight.iter().map(|batch| batch.size.bytes).sum();
+        in_flight + self.turn.bytes()
+    }
+
+    fn is_within_async_limits(&self) -> bool {
+        self.uncommitted_age_us() < self.async_writes.lag_limit_ms * 1000
+            && self.uncommitted_bytes() <= ASYNC_BYTES_MAX
+    }
+
+    /// At the start of an epoch, records whether the previous one may have lost writes.
+    pub(crate) fn detect_async_loss(&mut self, last_commit_ms: u64) {
+        if close_window(self).is_none() {
+            return;
+        }
+
+        let term = self.applied.1;
+        self.async_writes
+            .statistics
+            .record_loss(term, last_commit_ms);
+        tracing::warn!(
+            term,
+            after_unix_ms = last_commit_ms,
+            "the previous primary did not hand over; its last asynchronous writes may be lost"
+        );
+    }
+}
+
+/// The service's setting.
+pub fn mode(core: &EngineState) -> Durability {
+    core.async_writes.mode
+}
+
+pub fn set_mode(core: &mut EngineState, mode: Durability) {
+    core.async_writes.mode = mode;
+}
+
+pub fn set_lag_limit_ms(core: &mut EngineState, limit_ms: u64) {
+    core.async_writes.lag_limit_ms = limit_ms;
+}
+
+/// Whether every member of the cluster supports asynchronous writes.
+pub fn is_supported(core: &EngineState) -> bool {
+    core.ks.system.vocabulary() >= version::ASYNC_WRITES
+}
+
+/// Whether the data has the marker row, so that the primary may hold acknowledged writes that are
+/// not committed.
+pub fn is_window_open(core: &EngineState) -> bool {
+    core.ks.system.get(Table::Source, ASYNC_MARKER).is_some()
+}
+
+/// Writes the marker row, unless it exists or this node may not reply early. Returns the batch that
+/// writes it. Must be called between requests, where no rollback can remove the row.
+pub fn open_window(engine: &Engine, core: &mut EngineState) -> Option<u64> {
+    if core.async_writes.era.marker.is_some() || !is_supported(core) || !is_steady(engine, core) {
+        return None;
+    }
+
+    let put = Mutation::SystemPut {
+        table: Table::Source as u8,
+        name: ASYNC_MARKER,
+        value: b"1",
+    };
+    core.ctx(0).apply(put).ok()?;
+    core.async_writes.era.marker = Some(core.batch());
+    Some(core.batch())
+}
+
+/// Deletes the marker row, if this node is the primary and has it. Once the returned batch is
+/// committed, so is every acknowledged write.
+pub fn close_window(core: &mut EngineState) -> Option<u64> {
+    if !core.leading_role() || !is_window_open(core) {
+        return None;
+    }
+
+    core.async_writes.era.marker = None;
+    let delete = Mutation::SystemDel {
+        table: Table::Source as u8,
+        name: ASYNC_MARKER,
+    };
+    // Only a full batch refuses this. The row then stays, which reports a loss that did not occur.
+    let _ = core.ctx(0).apply(delete);
+    Some(core.want_mark())
+}
+
+/// The last batch of this era with an early reply.
+pub fn last_acknowledged(core: &EngineState) -> Option<u64> {
+    Some(core.async_writes.era.acknowledged).filter(|batch| *batch > 0)
+}
+
+/// Makes every later reply of this node wait for its commit, because the node is shutting down.
+pub fn stop_early_replies(engine: &Engine) {
+    engine.stopping.store(true, Ordering::SeqCst);
+}
+
+/// Whether this node is the primary, and is neither switching over nor shutting down.
+fn is_steady(engine: &Engine, core: &EngineState) -> bool {
+    core.leading_role()
+        && !engine.pause.active()
+        && !engine.stopping.load(Ordering::SeqCst)
+        && engine.lease_valid()
+}
+
+/// Decides whether `replies` of an asynchronous connection, which depend on batches up to `batch`,
+/// may leave now. If so, the caller must close the connection should that batch be undone.
+pub fn acknowledge(engine: &Engine, core: &mut EngineState, batch: u64, replies: u64) -> bool {
+    core.note_first_write();
+    let marker = core.async_writes.era.marker;
+    let is_allowed = marker.is_some_and(|marker| marker <= core.committed)
+        && core.gate.system() == 0
+        && (core.is_within_async_limits() || fault_injection::is("async-unbounded"))
+        && is_steady(engine, core);
+    if !is_allowed {
+        core.async_writes.statistics.waits += replies;
+        return false;
+    }
+
+    core.async_writes.statistics.replies += replies;
+    if !core.async_writes.has_acknowledged(batch) {
+        core.async_writes.era.acknowledged = batch;
+        // The proposer must start its timer for a deferred batch.
+        core.tell_of_wait = true;
+    }
+    if fault_injection::is("async-leak") {
+        core.gate.commit(batch);
+    }
+    true
+}
+
+/// Makes the running request, and the transaction or script around it, wait for its commit on an
+/// asynchronous connection too.
+pub fn require_commit(core: &mut EngineState) {
+    core.async_writes.era.is_barrier = true;
+    core.async_writes.end_deferral();
+}
+
+/// Whether [`require_commit`] was called since the last call.
+#[inline]
+pub fn take_barrier(core: &mut EngineState) -> bool {
+    std::mem::take(&mut core.async_writes.era.is_barrier)
+}
+
+/// Takes the invalidations since `start` that are for asynchronous clients. If they waited for the
+/// commit, a client could find the old value in its cache after its own write was acknowledged.
+pub fn take_invalidations(
+    core: &mut EngineState,
+    start: &Savepoint,
+    is_async: impl Fn(&EngineState, u64) -> bool,
+) -> Vec<Invalidation> {
+    let mut taken = Vec::new();
+    if core.tracking.clients() == 0 || core.turn.is_empty() {
+        return taken;
+    }
+
+    core.settle_tracking(true);
+    let first = start.events.min(core.turn.events.len());
+    for mut event in core.turn.events.split_off(first) {
+        if let Event::Invalidate(Invalidation { keys, to }) = &mut event {
+            let early: Vec<_> = to.extract_if(.., |(id, _)| is_async(core, *id)).collect();
+            if !early.is_empty() {
+                taken.push(Invalidation {
+                    keys: keys.clone(),
+                    to: early,
+                });
+            }
+            if to.is_empty() {
+                continue;
+            }
+        }
+        core.turn.events.push(event);
+    }
+    taken
+}
+
+/// Waits until a batch is committed or its era ends. Returns whether it was committed.
+pub async fn committed(engine: &Engine, era: u64, batch: u64) -> bool {
+    poll_fn(|cx| {
+        let Some(mut core) = engine.try_lock() else {
+            if !engine.long.holds(cx.waker()) {
+                cx.waker().wake_by_ref();
+            }
+            return Poll::Pending;
+        };
+
+        match core.outcome(era, batch) {
+            Outcome::Pending => {
+                core.wait(batch, cx.waker());
+                Poll::Pending
+            }
+            outcome => Poll::Ready(outcome == Outcome::Committed),
+        }
+    })
+    .await
+}

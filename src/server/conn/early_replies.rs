@@ -1,0 +1,135 @@
+//! Sends an asynchronous connection's replies before their commit.
+//!
+//! Invariant: a connection that was shown a batch which is then undone runs no further request, and
+//! is closed. It moves to another node only when everything that it was shown is committed.
+
+use pontoon_engine::command::batch::Savepoint;
+use pontoon_engine::durability::{self, Durability};
+use pontoon_engine::{EngineState, Outcome};
+
+use super::Conn;
+use crate::pending_replies::PendingReplies;
+use crate::{Server, Session};
+
+#[derive(Default)]
+pub(super) struct EarlyReplies {
+    /// The era and the last batch that an early reply depended on. It outlives that batch's commit,
+    /// so that a forwarding node need not be notified of every batch.
+    shown: Option<(u64, u64)>,
+    was_async: bool,
+}
+
+impl EarlyReplies {
+    /// Whether the client may have seen uncommitted writes.
+    pub fn is_exposed(&self) -> bool {
+        self.shown.is_some()
+    }
+
+    /// Whether the connection was asynchronous when it last held the engine's lock.
+    pub fn was_async(&self) -> bool {
+        self.was_async
+    }
+
+    /// Releases the replies that may leave early, if the engine allows it. Otherwise they wait for
+    /// their commit. Returns whether any was released.
+    pub fn release(
+        &mut self,
+        server: &Server,
+        core: &mut EngineState,
+        session: &mut Session,
+        held: &mut PendingReplies,
+    ) -> bool {
+        self.was_async = session.is_async(core);
+        let era = core.era();
+        let released = held.release_early(era, |batch, replies| {
+            self.was_async && durability::acknowledge(&server.engine, core, batch, replies)
+        });
+        let Some(batch) = released else {
+            return false;
+        };
+
+        self.shown = self.shown.max(Some((era, batch)));
+        session.client.durability.set_exposed(true);
+        true
+    }
+
+    /// Makes later replies wait until everything that the client has done is committed.
+    pub fn hold_later_replies(&self, held: &mut PendingReplies) {
+        held.keep_waiting();
+        if let Some((era, batch)) = self.shown {
+            held.mark(era, batch);
+        }
+    }
+
+    /// Disconnects the client if a batch that it was shown has been undone. Returns whether it did.
+    pub fn close_if_undone(&mut self, core: &mut EngineState, session: &Session) -> bool {
+        let Some((era, batch)) = self.shown else {
+            return false;
+        };
+
+        match core.outcome(era, batch) {
+            Outcome::Unknown => {
+                durability::count_closed_client(core);
+                session.client.kill();
+                return true;
+            }
+            Outcome::Committed if era != core.era() || !self.was_async => {
+                self.shown = None;
+                session.client.durability.set_exposed(false);
+            }
+            Outcome::Committed | Outcome::Pending => {}
+        }
+        false
+    }
+}
+
+/// Prepares the service for early replies when the first connection may want them. Returns the
+/// batch to wait for, after which the connection's next write can be acknowledged at once.
+pub(super) fn open_window(
+    server: &Server,
+    core: &mut EngineState,
+    session: &mut Session,
+) -> Option<u64> {
+    if durability::mode(core) == Durability::Sync && !session.is_async(core) {
+        return None;
+    }
+    durability::open_window(&server.engine, core)
+}
+
+/// Notifies asynchronous clients at once of the tracked keys that have changed since `start`.
+pub(super) fn invalidate_caches(server: &Server, core: &mut EngineState, start: &Savepoint) {
+    let is_async = |core: &EngineState, id| {
+        server
+            .clients
+            .get(id)
+            .is_some_and(|client| client.is_async(core))
+    };
+    for invalidation in durability::take_invalidations(core, start, is_async) {
+        server.invalidate(&invalidation);
+    }
+}
+
+impl<S> Conn<S> {
+    /// Whether the connection must close. Takes the engine's lock only after an era has ended.
+    pub(super) fn saw_undone_writes(&mut self) -> bool {
+        let engine = &self.server.engine;
+        if self.early.shown.is_none_or(|(era, _)| era == engine.era()) {
+            return false;
+        }
+        engine
+            .try_lock()
+            .is_some_and(|mut core| self.early.close_if_undone(&mut core, &self.session))
+    }
+
+    /// Waits for the commit of what the client was shown, before its session leaves this node.
+    /// Returns false if that was undone instead.
+    pub(super) async fn commit_early_replies(&mut self) -> bool {
+        let Some((era, batch)) = self.early.shown.take() else {
+            return true;
+        };
+
+        let is_committed = durability::committed(&self.server.engine, era, batch).await;
+        self.session.client.durability.set_exposed(!is_committed);
+        is_committed
+    }
+}

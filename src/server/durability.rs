@@ -1,0 +1,82 @@
+//! Which durability a connection has: its own choice, or else its user's, or else the service's.
+//!
+//! Invariant: admin sessions inherit no mode, and Redis replicas are always synchronous.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
+
+use serde::{Deserialize, Serialize};
+
+use pontoon_engine::EngineState;
+use pontoon_engine::command::acl::{User, durability_of};
+use pontoon_engine::durability::{self, Durability};
+
+use crate::Session;
+use crate::clients::Client;
+
+/// The argument of CLIENT DURABILITY.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Choice {
+    Default = 0,
+    Sync = 1,
+    Async = 2,
+}
+
+/// The state that follows a forwarded session from node to node.
+#[derive(Default)]
+pub(crate) struct ClientDurability {
+    choice: AtomicU8,
+    exposed: AtomicBool,
+}
+
+impl ClientDurability {
+    pub fn choice(&self) -> Choice {
+        match self.choice.load(Relaxed) {
+            1 => Choice::Sync,
+            2 => Choice::Async,
+            _ => Choice::Default,
+        }
+    }
+
+    pub fn choose(&self, choice: Choice) {
+        self.choice.store(choice as u8, Relaxed);
+    }
+
+    /// Whether the client may have seen writes that would be lost with this primary.
+    pub fn is_exposed(&self) -> bool {
+        self.exposed.load(Relaxed)
+    }
+
+    pub fn set_exposed(&self, exposed: bool) {
+        self.exposed.store(exposed, Relaxed);
+    }
+}
+
+impl Client {
+    pub(crate) fn is_async(&self, core: &EngineState) -> bool {
+        let about = self.about.lock();
+        let user = core.users.get(&about.user).map(AsRef::as_ref);
+        !about.replica && !about.relayed && self.is_async_as(user, core)
+    }
+
+    fn is_async_as(&self, user: Option<&User>, core: &EngineState) -> bool {
+        let mode = match self.durability.choice() {
+            Choice::Sync => Durability::Sync,
+            Choice::Async => Durability::Async,
+            Choice::Default if self.operator => Durability::Sync,
+            Choice::Default => user
+                .and_then(durability_of)
+                .unwrap_or(durability::mode(core)),
+        };
+        mode == Durability::Async && durability::is_supported(core)
+    }
+}
+
+impl Session {
+    /// Like [`Client::is_async`], without a lock or a lookup of the user.
+    pub(crate) fn is_async(&mut self, core: &EngineState) -> bool {
+        let user = self.identity.current(&core.users);
+        !self.replica && !self.copy_alone && self.client.is_async_as(user, core)
+    }
+}
