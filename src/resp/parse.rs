@@ -209,7 +209,7 @@ impl Parser {
             return self.inline(buffer);
         }
 
-        // Tried only once for each request, so that one that arrives in pieces is not parsed anew.
+        // Tried only once per request, so that a request that arrives in pieces is not reparsed.
         if authenticated && self.searched == 0 {
             if let Some(consumed) = self.whole_array(buffer) {
                 self.done = true;
