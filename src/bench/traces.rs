@@ -57,8 +57,8 @@ const NODE_SETTINGS: [(&str, &str); 4] = [
 #[command(after_help = "\
 Examples:
   pontoon bench traces web07.trace.xz orm-busy.trace.xz
-  pontoon bench traces keys.txt --requests 100000 --repetitions 1
-  pontoon bench traces keys.txt.gz --policy allkeys-lfu --capacity 5000 --output json")]
+  pontoon bench traces keys.txt --requests 100000 --output json
+  pontoon bench traces keys.txt.gz --policy allkeys-lfu --capacity 5000")]
 pub struct Args {
     /// Traces, optionally compressed with gzip, or with xz if that program is installed
     #[arg(value_name = "FILE", required = true)]

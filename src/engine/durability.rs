@@ -114,10 +114,6 @@ impl AsyncWrites {
         Duration::from_micros(due_us.saturating_sub(now_us))
     }
 
-    pub fn end_deferral(&mut self) {
-        self.era.is_due = true;
-    }
-
     /// Notes that the pending batch was proposed, and returns the time of its first write.
     pub fn proposed(&mut self) -> Option<u64> {
         self.era.is_due = false;
@@ -131,6 +127,11 @@ impl EngineState {
         if self.async_writes.era.started_us.is_none() && !self.turn.is_empty() {
             self.async_writes.era.started_us = Some(self.boottime_us());
         }
+    }
+
+    /// Stops deferring the pending batch. An empty one may still be deferred once it has writes.
+    pub(crate) fn end_deferral(&mut self) {
+        self.async_writes.era.is_due = !self.turn.is_empty();
     }
 
     /// The age of the oldest uncommitted batch, in microseconds.
@@ -276,7 +277,7 @@ pub fn acknowledge(engine: &Engine, core: &mut EngineState, batch: u64, replies:
 /// asynchronous connection too.
 pub fn require_commit(core: &mut EngineState) {
     core.async_writes.era.is_barrier = true;
-    core.async_writes.end_deferral();
+    core.end_deferral();
 }
 
 /// Whether [`require_commit`] was called since the last call.

@@ -378,7 +378,8 @@ fn a_cluster_with_older_nodes_stays_synchronous() {
         "acl setuser alice durability=sync",
         "acl setuser alice -client|durability",
     ] {
-        assert!(shell.run(request).contains("version 3"), "{request}");
+        let reply = shell.run(request);
+        assert!(reply.contains("needs a newer cluster version"), "{request}");
     }
     assert_eq!(shell.run("client durability sync"), "OK");
 }

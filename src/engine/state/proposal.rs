@@ -93,7 +93,7 @@ impl EngineState {
 
     /// The turn has waited long enough.
     pub fn gather_no_more(&mut self) {
-        self.async_writes.end_deferral();
+        self.end_deferral();
         self.gather.taken(self.time.boottime_us(), self.turn.count);
     }
 

@@ -40,6 +40,10 @@ spec:
       name: Cluster
       priority: 1
       type: string
+    - jsonPath: .status.durability.mode
+      name: Durability
+      priority: 1
+      type: string
     - jsonPath: .status.message
       name: Message
       priority: 1
@@ -1051,12 +1055,29 @@ spec:
               settings:
                 description: Settings that take effect without a restart. Omitted settings are left alone.
                 properties:
+                  asyncLagMs:
+                    description: >-
+                      Asynchronous replies wait while a write has been uncommitted for this many
+                      milliseconds. The default is 100.
+                    format: int64
+                    maximum: 10000
+                    minimum: 1
+                    type: integer
                   databases:
                     description: The number of databases. The default is 16.
                     format: int64
                     maximum: 16384
                     minimum: 1
                     type: integer
+                  durability:
+                    description: >-
+                      sync (the default) acknowledges a write once a majority of the nodes has it on
+                      disk. async does not wait for that, so a crash can lose the last writes.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be one of sync, async
+                      rule: self.lowerAscii() in ["sync","async"]
                   functions:
                     description: Allows Redis functions. The default is false.
                     type: boolean
@@ -1077,17 +1098,17 @@ spec:
                     type: boolean
                   maxmemoryPolicy:
                     description: >-
-                      Which keys are evicted when memory is full, such as allkeys-lru. The default is
-                      noeviction.
+                      Which keys are evicted when memory is full, such as allkeys-s3fifo or
+                      allkeys-lru. The default is noeviction.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
                     - message: >-
-                        must be one of noeviction, allkeys-lru, allkeys-lfu, allkeys-random,
-                        volatile-lru, volatile-lfu, volatile-random, volatile-ttl
+                        must be one of noeviction, allkeys-lru, allkeys-lfu, allkeys-s3fifo,
+                        allkeys-random, volatile-lru, volatile-lfu, volatile-s3fifo, volatile-random, volatile-ttl
                       rule: >-
                         self.lowerAscii() in
-                        ["noeviction","allkeys-lru","allkeys-lfu","allkeys-random","volatile-lru","volatile-lfu","volatile-random","volatile-ttl"]
+                        ["noeviction","allkeys-lru","allkeys-lfu","allkeys-s3fifo","allkeys-random","volatile-lru","volatile-lfu","volatile-s3fifo","volatile-random","volatile-ttl"]
                   notifyKeyspaceEvents:
                     description: The keyspace notifications to publish, as letters from Ag$lshzxeKEtmdn.
                     maxLength: 32
@@ -1295,6 +1316,25 @@ spec:
               downSince:
                 description: During an outage, when the cache was last seen to serve.
                 type: string
+              durability:
+                description: The durability mode and the lag, as a primary last reported them.
+                properties:
+                  lagLimitMs:
+                    description: The lag at which asynchronous replies wait.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  lagMs:
+                    description: >-
+                      The longest that an acknowledged write was recently uncommitted, rounded up to
+                      10 ms. A change of this alone is written at most every 30 seconds.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  mode:
+                    description: sync or async. Users and connections can override it.
+                    type: string
+                type: object
               externalAddress:
                 description: The address of the Service's load balancer, if it has one.
                 type: string
