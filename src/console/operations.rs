@@ -485,6 +485,7 @@ impl Operations {
                 )));
             }
         }
+        self.console.check_not_pending(id, wanted)?;
         self.console.set(id, wanted).await?;
         for (name, value) in wanted {
             let text = format!("{name} set to {value:?}");

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use pontoon_control::model::{Health, Overview, Service};
 use pontoon_control::workload::Workload;
 
-use crate::Console;
+use crate::{Console, Error};
 
 /// The settings that a new service still needs.
 #[derive(Serialize, Deserialize)]
@@ -60,6 +60,26 @@ impl Console {
             self.store.set_json(&name, &Pending { error, ..pending })?;
         }
         Ok(())
+    }
+
+    /// Refuses a change that the pending settings would overwrite.
+    pub(crate) fn check_not_pending(
+        &self,
+        id: &str,
+        wanted: &[(String, String)],
+    ) -> Result<(), Error> {
+        let Some(pending) = self.store.json::<Pending>(&record_name(id))? else {
+            return Ok(());
+        };
+
+        let is_pending = |name: &&String| pending.settings.iter().any(|(own, _)| own == *name);
+        match wanted.iter().map(|(name, _)| name).find(is_pending) {
+            Some(name) => Err(Error::Conflict(format!(
+                "the initial value of {name} is not in force yet; try again when the service is \
+                 running"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Shows an available service as starting while its settings are pending.

@@ -76,7 +76,12 @@ impl DurabilityStatus {
     /// The lag and its limit in words, if asynchronous writes are in use.
     pub fn lag_text(&self) -> Option<String> {
         let is_used = self.is_async() || self.async_clients > 0 || self.lag_ms > 0;
-        is_used.then(|| format!("{} ms (limit {} ms)", self.lag_ms, self.lag_limit_ms))
+        is_used.then(|| {
+            format!(
+                "up to {} ms (replies wait at {} ms)",
+                self.lag_ms, self.lag_limit_ms
+            )
+        })
     }
 }
 
@@ -125,7 +130,7 @@ mod tests {
                     async_loss_after_ms:1000\r\n";
         let status = DurabilityStatus::from_info(info).unwrap();
 
-        let expected = "sync, with 2 async connections; lag 12 ms (limit 100 ms)";
+        let expected = "sync, with 2 async connections; lag up to 12 ms (replies wait at 100 ms)";
         assert_eq!(status.to_string(), expected);
         let loss = status.loss.unwrap().to_string();
         assert!(loss.contains("between 1970-01-01T00:00:01Z and"), "{loss}");

@@ -55,7 +55,7 @@ def test_a_cache_has_its_mode_from_the_start_and_reports_a_crash(new_console):
 
     me = Session(console)
     cli(console, "settings", "pages", "--set", "async_lag_ms=2s")
-    wait_for("the overview", lambda: "(limit 2000 ms)" in me.get(path).text)
+    wait_for("the overview", lambda: "wait at 2000 ms" in me.get(path).text)
     assert "Durability  async; lag " in cli(console, "show", "pages")
     assert me.post("/new", name="x", plan="hobbyist", workload="fast").status == 422
 
@@ -74,6 +74,18 @@ def test_a_cache_has_its_mode_from_the_start_and_reports_a_crash(new_console):
     loss = wait_for("the event", lambda: losses(console, service_id))[0]
     assert "may have been lost" in loss["text"]
     assert wait_for("the restart", lambda: mode(service)) == "async"
+
+
+def test_the_first_change_of_a_new_cache_is_not_overwritten(new_console):
+    console = new_console()
+    flags = ["--name=pages", "--plan=hobbyist", "--workload=cache", "--output=json"]
+    service_id = json.loads(cli(console, "create", *flags))["id"]
+
+    path = f"/services/{service_id}/settings"
+    change = {"settings": {"durability": "sync"}}
+    wait_for("the change", lambda: console.api("PATCH", path, change)[0] == 200, 180)
+    console.wait_running(service_id)
+    assert (CACHE | change["settings"]).items() <= settings(console, service_id).items()
 
 
 @pytest.mark.long

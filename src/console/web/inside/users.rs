@@ -230,7 +230,7 @@ async fn render(
                     (add.select("preset", "preset", "Permissions", presets))
                     (add.select("durability", "durability", "Durability", modes)
                         .hint("Async writes are faster, but a crash can lose the last ones. Use \
-                               sync for locks and queues."))
+                               sync for locks and queues. Eviction applies to both modes."))
                     button name="action" value="add" { "Add a user" }
                 }
                 form.card method="post" action=(path) {
