@@ -310,6 +310,9 @@ async fn serve_on(
     tokio::spawn(acknowledge(group.clone(), server.clone()));
     tokio::spawn(forward::wake_on_change(Arc::downgrade(&server)));
     tokio::spawn(server::client_eviction::watch(Arc::downgrade(&server)));
+    tokio::spawn(server::durability::close_unused_window(Arc::downgrade(
+        &server,
+    )));
     tokio::spawn(replicas::ping(Arc::downgrade(&server)));
     tokio::spawn(server::replicaof::run(
         Arc::downgrade(&server),

@@ -2,8 +2,10 @@
 //!
 //! Invariant: admin sessions inherit no mode, and Redis replicas are always synchronous.
 
+use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +13,11 @@ use pontoon_engine::EngineState;
 use pontoon_engine::command::acl::{User, durability_of};
 use pontoon_engine::durability::{self, Durability};
 
-use crate::Session;
 use crate::clients::Client;
+use crate::{Server, Session};
+
+/// How often a primary checks whether it still has asynchronous connections.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The argument of CLIENT DURABILITY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,4 +84,34 @@ impl Session {
         let user = self.identity.current(&core.users);
         !self.replica && !self.copy_alone && self.client.is_async_as(user, core)
     }
+}
+
+/// Deletes the marker row whenever asynchronous writes have fallen out of use, so that a later
+/// failover does not report a possible loss.
+pub async fn close_unused_window(server: Weak<Server>) {
+    let mut early_replies = 0;
+    loop {
+        tokio::time::sleep(REVIEW_INTERVAL).await;
+        let Some(server) = server.upgrade() else {
+            return;
+        };
+
+        let core = &mut *server.engine.locked().await;
+        early_replies = review_window(&server, core, early_replies);
+    }
+}
+
+/// Takes and returns the count of early replies. Short connections show only in that count.
+pub(crate) fn review_window(server: &Server, core: &mut EngineState, replies_before: u64) -> u64 {
+    let status = durability::status(core);
+    let is_unused = core.leading_role()
+        && durability::is_window_open(core)
+        && status.mode == Durability::Sync
+        && status.replies == replies_before
+        && !server.clients.list().iter().any(|c| c.is_async(core));
+
+    if is_unused {
+        durability::close_window(core);
+    }
+    status.replies
 }

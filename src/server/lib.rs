@@ -18,7 +18,7 @@ pub mod clients;
 pub mod commands;
 pub mod conn;
 pub mod dispatch;
-mod durability;
+pub mod durability;
 pub mod forward;
 pub mod handoff;
 pub mod invalidation;

@@ -10,6 +10,7 @@ use pontoon_engine::durability::{self, Status};
 use pontoon_engine::limits::ASYNC_BYTES_MAX;
 use pontoon_keyspace::mutation::version;
 
+use crate::durability::review_window;
 use crate::forward;
 use crate::testing::Shell;
 use crate::tests::{World, line, run, send};
@@ -124,6 +125,10 @@ fn only_asynchronous_connections_see_uncommitted_writes() {
         assert_eq!(primary.waits(&mut synchronous, "EXISTS k").await, ":1");
         assert_eq!(primary.status().lag_bytes, 0);
         assert_eq!(primary.status().replies, 2);
+
+        ask(&mut writer, "SET n 1").await;
+        let description = primary.waits(&mut synchronous, "DEBUG OBJECT n").await;
+        assert!(description.contains("encoding:int"), "{description}");
     });
 }
 
@@ -319,6 +324,46 @@ fn a_standby_closes_an_exposed_session_whose_primary_is_replaced() {
         standby.lead(2, 1);
         standby.hears_of(2);
         assert_eq!(line(&mut client).await, CLOSED);
+    });
+}
+
+#[test]
+fn a_forwarded_session_that_is_synchronous_again_outlives_its_primary() {
+    run(async {
+        let primary = Primary::new();
+        let standby = World::beside(Arc::new(Way(primary.0.server.clone())));
+        let mut client = primary.make_async(standby.client()).await;
+        ask(&mut client, "SET k v").await;
+        primary.waits(&mut client, "CLIENT DURABILITY SYNC").await;
+        settle().await;
+
+        standby.lead(2, 1);
+        standby.hears_of(2);
+        assert_eq!(ask(&mut client, "PING").await, "+PONG");
+    });
+}
+
+#[test]
+fn no_loss_is_reported_after_the_last_asynchronous_connection() {
+    run(async {
+        let primary = Primary::new();
+        let server = &primary.0.server;
+        let is_open_after_review = |replies| {
+            let core = &mut *server.engine.lock();
+            review_window(server, core, replies);
+            durability::is_window_open(core)
+        };
+
+        let mut client = primary.async_client().await;
+        assert!(is_open_after_review(0), "an idle connection may write");
+        ask(&mut client, "SET k v").await;
+        primary.waits(&mut client, "CLIENT DURABILITY SYNC").await;
+        assert!(is_open_after_review(0), "a reply has just left early");
+        assert!(!is_open_after_review(1));
+
+        assert!(primary.commit());
+        primary.reopen();
+        assert_eq!(primary.status().loss_term, 0);
     });
 }
 

@@ -64,9 +64,25 @@ pub fn falls_asleep(
     }
 }
 
+/// The subcommands that describe keys, and so wait for the commit of earlier writes.
+const SHOW_DATA: [&str; 8] = [
+    "digest",
+    "digest-value",
+    "htstats",
+    "htstats-key",
+    "listpack",
+    "object",
+    "quicklist",
+    "sdslen",
+];
+
 fn debug(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     let sub = args[1].to_ascii_lowercase();
     let sub = String::from_utf8_lossy(&sub);
+    if SHOW_DATA.contains(&&*sub) {
+        x.wait = x.wait.max(x.core.gate.all());
+    }
+
     match (&*sub, args.len()) {
         ("help", 2) => help(out),
         ("sleep", 3) => {

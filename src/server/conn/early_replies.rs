@@ -110,10 +110,12 @@ pub(super) fn invalidate_caches(server: &Server, core: &mut EngineState, start: 
 }
 
 impl<S> Conn<S> {
-    /// Whether the connection must close. Takes the engine's lock only after an era has ended.
+    /// Whether the connection must close. Takes the engine's lock only after an era has ended, or
+    /// once the connection is synchronous again, to clear its exposure.
     pub(super) fn saw_undone_writes(&mut self) -> bool {
         let engine = &self.server.engine;
-        if self.early.shown.is_none_or(|(era, _)| era == engine.era()) {
+        let is_unchanged = |(era, _)| era == engine.era() && self.early.was_async;
+        if self.early.shown.is_none_or(is_unchanged) {
             return false;
         }
         engine

@@ -121,7 +121,7 @@ pub(super) fn help(
             ("ENCODING <key>", "Show how the value is encoded in memory."),
             (
                 "FREQ <key>",
-                "Show the key's logarithmic access counter (LFU and S3-FIFO policies only).",
+                "Show the key's access counter (LFU and S3-FIFO policies only).",
             ),
             (
                 "IDLETIME <key>",
