@@ -310,7 +310,14 @@ impl MixedClient {
 
     async fn barrier(&mut self, written: u64) -> io::Result<()> {
         let line = self.barriers[self.random(self.barriers.len())];
-        self.call(line).await?;
+        let request = command(line);
+        let reply = timeout(REQUEST_TIMEOUT, self.client.exchange(&request)).await??;
+
+        // As in Redis, a primary that is demoted ends a blocked WAIT, which then confirms nothing.
+        if matches!(&reply, Value::Error(text) if text.starts_with("UNBLOCKED")) {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        self.client.check_reply(&request, reply)?;
 
         self.client.seen.lock().heard.push((written, line));
         self.client.seen.lock().ledger.barriers += 1;

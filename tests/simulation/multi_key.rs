@@ -173,6 +173,11 @@ impl Client {
     /// Asks, and fails on an error: an expected one where the service has no answer now.
     pub async fn told(&mut self, words: &[u8]) -> io::Result<Value> {
         let reply = self.exchange(words).await?;
+        self.check_reply(words, reply)
+    }
+
+    /// Turns an error reply into an error, and records it as a violation unless it is expected.
+    pub fn check_reply(&self, words: &[u8], reply: Value) -> io::Result<Value> {
         if let Value::Error(text) = &reply {
             const EXPECTED: [&str; 5] = [
                 "UNKNOWNOUTCOME",
@@ -184,7 +189,7 @@ impl Client {
             let text = text.to_string();
             let kind = text.split(' ').next().unwrap_or_default();
             if !EXPECTED.contains(&kind) && !needs_newer_version(&text) {
-                let what = format!("together: {}: {text}", String::from_utf8_lossy(words));
+                let what = format!("together: {:?}: {text}", String::from_utf8_lossy(words));
                 self.seen.lock().wrong.push(what);
             }
             return Err(io::Error::other(text));

@@ -143,7 +143,7 @@ def test_the_modes_survive_a_plan_change_a_fork_and_a_restore(new_console):
     write_asynchronously(console.service(service_id))
     path = f"/services/{service_id}"
     fork = console.api("POST", f"{path}/fork", {"name": "fork", "plan": "hobbyist"})[1]
-    assert console.api("POST", f"{path}/restore", {})[0] == 202
+    cli(console, "restore", "pages", "--yes", "--wait")
 
     for restored in (service_id, fork["service"]["id"]):
         console.wait_running(restored)
