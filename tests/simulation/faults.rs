@@ -372,7 +372,8 @@ impl Faults {
         }
     }
 
-    /// Cuts off the leader that is to be, once it has an entry that no other node has: that one is lost with it.
+    /// Cuts off the armed leader once it has an entry that no other node has, and an acknowledged
+    /// write that it has not proposed. Both are lost with it.
     fn cut_off(&mut self, world: &mut World) {
         let Some((wanted, until)) = self.armed else {
             return;
@@ -390,7 +391,11 @@ impl Faults {
             .map(|id| id.index)
             .max();
         let alone = inside.group.log.last().map(|id| id.index) > others;
-        if !alone && until > Instant::now() {
+        let is_exposed = {
+            let ledger = &world.clients.seen.lock().ledger;
+            ledger.has_unproposed_reply(&inside.server.engine.lock())
+        };
+        if !(alone && is_exposed) && until > Instant::now() {
             return;
         }
         self.armed = None;

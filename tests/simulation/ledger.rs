@@ -13,6 +13,9 @@ use pontoon_keyspace::Keys;
 use crate::invariants::marks;
 use crate::model::Operation;
 
+/// A pending batch has fewer of these clients' writes than this.
+const RECENT_WRITES: usize = 32;
+
 /// Appends one mark to each of its keys, atomically.
 pub struct Write {
     pub keys: Vec<String>,
@@ -127,6 +130,17 @@ impl Ledger {
             write.execution = executed.then_some(execution);
             !executed
         });
+    }
+
+    /// Whether a client has the reply to a write in this primary's pending batch.
+    pub fn has_unproposed_reply(&self, engine: &EngineState) -> bool {
+        let pending = leading_epoch(engine).map(|epoch| (epoch, engine.batch()));
+        let recent = self.writes.values().rev().take(RECENT_WRITES);
+
+        recent
+            .filter(|write| write.acknowledged)
+            .filter_map(|write| write.execution)
+            .any(|execution| Some((execution.epoch, execution.batch)) == pending)
     }
 
     pub fn execution(&self, mark: u64) -> Option<Execution> {
