@@ -66,6 +66,8 @@ pub struct Faults {
     first: Vec<u32>,
     /// How many of them were repeated.
     repeated: u32,
+    /// A leader was cut off with an acknowledged write that it had not proposed.
+    has_cut_exposed: bool,
     /// A node may have become the only voter, and stay it.
     alone: bool,
     /// Transfers and changes of members that came about.
@@ -88,6 +90,7 @@ impl Faults {
             rng,
             first,
             repeated: 0,
+            has_cut_exposed: false,
             alone: false,
             next: Instant::now() + Duration::from_millis(1500),
             changed: None,
@@ -137,7 +140,7 @@ impl Faults {
         }
         if self.first.is_empty()
             && self.repeated < REPEATED_MAX
-            && let Some(what) = lacking(world)
+            && let Some(what) = lacking(world).or((!self.has_cut_exposed).then_some(DEPOSE))
         {
             self.repeated += 1;
             self.first.push(what);
@@ -399,6 +402,7 @@ impl Faults {
             return;
         }
         self.armed = None;
+        self.has_cut_exposed |= is_exposed;
         world.coverage.partitions += 1;
         let id = world.nodes[at].id;
         world
