@@ -41,6 +41,14 @@ impl Primary {
         self.make_async(self.0.client()).await
     }
 
+    /// A standby, and a client of it that has had an early reply.
+    async fn forwarded_writer(&self) -> (World, Client) {
+        let standby = World::beside(Arc::new(Way(self.0.server.clone())));
+        let mut client = self.make_async(standby.client()).await;
+        assert_eq!(ask(&mut client, "SET k v").await, "+OK");
+        (standby, client)
+    }
+
     async fn make_async(&self, mut client: Client) -> Client {
         send(&mut client, "CLIENT DURABILITY ASYNC\r\n").await;
         settle().await;
@@ -317,9 +325,7 @@ fn a_clean_handover_closes_nothing_and_reports_no_loss() {
 fn a_standby_closes_an_exposed_session_whose_primary_is_replaced() {
     run(async {
         let primary = Primary::new();
-        let standby = World::beside(Arc::new(Way(primary.0.server.clone())));
-        let mut client = primary.make_async(standby.client()).await;
-        assert_eq!(ask(&mut client, "SET k v").await, "+OK");
+        let (standby, mut client) = primary.forwarded_writer().await;
 
         standby.lead(2, 1);
         standby.hears_of(2);
@@ -331,9 +337,7 @@ fn a_standby_closes_an_exposed_session_whose_primary_is_replaced() {
 fn a_forwarded_session_that_is_synchronous_again_outlives_its_primary() {
     run(async {
         let primary = Primary::new();
-        let standby = World::beside(Arc::new(Way(primary.0.server.clone())));
-        let mut client = primary.make_async(standby.client()).await;
-        ask(&mut client, "SET k v").await;
+        let (standby, mut client) = primary.forwarded_writer().await;
         primary.waits(&mut client, "CLIENT DURABILITY SYNC").await;
         settle().await;
 
