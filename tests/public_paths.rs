@@ -59,7 +59,7 @@ fn exports(module: &str, source: &str) -> Vec<String> {
 fn only_released_names_are_exported() {
     let mut exported = BTreeSet::new();
     exported.extend(exports("pontoon", include_str!("../src/lib.rs")));
-    exported.extend(exports("pontoon::cli", include_str!("../src/cli/mod.rs")));
+    exported.extend(exports("pontoon::cli", include_str!("../src/cli.rs")));
     for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src/compat")).unwrap() {
         let file = entry.unwrap().path();
         let module = format!("pontoon::{}", file.file_stem().unwrap().display());
