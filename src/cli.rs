@@ -144,7 +144,8 @@ mod tests {
 
     /// The commands of a help's examples, as one pastes them: each that begins with this program, whole.
     fn examples(help: &str) -> Vec<String> {
-        let (mut all, mut begun) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut begun = String::new();
         for line in help.lines() {
             let is_command = !begun.is_empty() || line.starts_with("  pontoon ");
             // What follows some spaces says what it is for.
@@ -165,7 +166,8 @@ mod tests {
 
     /// The words of a line, as a shell has them.
     fn words(line: &str) -> Vec<String> {
-        let (mut words, mut quoted) = (vec![String::new()], false);
+        let mut words = vec![String::new()];
+        let mut quoted = false;
         for c in line.chars() {
             match c {
                 '\'' => quoted = !quoted,
@@ -219,7 +221,8 @@ mod tests {
                 let Some(said) = line.strip_prefix("pontoon ") else {
                     continue;
                 };
-                let (mut command, mut words) = (&root, said.split_whitespace().peekable());
+                let mut command = &root;
+                let mut words = said.split_whitespace().peekable();
                 while command.has_subcommands()
                     && let Some(word) = words.next_if(|w| !w.starts_with('-'))
                 {

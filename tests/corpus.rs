@@ -118,7 +118,8 @@ fn changed_seeds_do_no_harm() {
         .and_then(|s| s.parse().ok());
     let each = Duration::from_secs_f64(seconds.unwrap_or(3.5) / targets::ALL.len() as f64);
     for (target, function) in targets::ALL {
-        let (seeds, end) = (seeds(target), Instant::now() + each);
+        let seeds = seeds(target);
+        let end = Instant::now() + each;
         let mut dice = StdRng::seed_from_u64(7);
         let mut runs = 0_u64;
         while Instant::now() < end {

@@ -144,7 +144,8 @@ fn planted_style_faults_are_found() {
 fn dependencies(package: &str) -> BTreeSet<String> {
     let lock = fs::read_to_string(top().join("Cargo.lock")).unwrap();
     let lock: toml::Table = lock.parse().unwrap();
-    let (mut found, mut pending) = (BTreeSet::new(), vec![package.to_string()]);
+    let mut found = BTreeSet::new();
+    let mut pending = vec![package.to_string()];
     while let Some(name) = pending.pop() {
         let packages = lock["package"].as_array().unwrap().iter();
         let versions = packages.filter(|p| p["name"].as_str() == Some(&name));

@@ -256,7 +256,8 @@ async fn what_nodes_say_is_known_at_once() {
     two.says.send(says(2, "primary", 2)).unwrap();
     until(&mut view, "node 2 serves", |v| primary(v) == Some(2)).await;
     // Its end is known although it says nothing, and it is found again where it was.
-    let (peer, was) = (two.peer.clone(), address(&two));
+    let peer = two.peer.clone();
+    let was = address(&two);
     drop(two);
     until(&mut view, "node 2 is gone", |v| !v.nodes[&2].connected).await;
     let _two = cluster.node(2, &peer, says(2, "primary", 3)).await;

@@ -112,7 +112,8 @@ impl Sealing {
         let draft = vault.draft(&name, len_max).map_err(failed)?;
         let to = draft.writer().map_err(failed)?;
         let (out, pieces) = sync_channel(QUEUE);
-        let (key, sealed_as) = (vault.key.clone(), name.clone());
+        let key = vault.key.clone();
+        let sealed_as = name.clone();
         let sealing = move || {
             let mut counted = Counted {
                 out: to,
@@ -246,8 +247,10 @@ async fn copy_files(
     chunks: &mut Streaming<SnapshotChunk>,
     sealing: &mut Sealing,
 ) -> Result<(), Error> {
-    let (mut left, mut hash) = (0, Xxh3Default::new());
-    let (mut files, mut bytes) = (0, 0);
+    let mut left = 0;
+    let mut hash = Xxh3Default::new();
+    let mut files = 0;
+    let mut bytes = 0;
     loop {
         match next_chunk(chunks).await? {
             Some(Chunk::File(file)) if left == 0 => {
@@ -298,7 +301,8 @@ fn ends(chain: &[Manifest]) -> Option<(LogPosition, LogPosition)> {
 async fn tell(vault: &Repository, mut client: Client) {
     let told = async {
         if let Some((log, newest)) = ends(&vault.chain(0).await?) {
-            let (log, newest) = (log.index, newest.index);
+            let log = log.index;
+            let newest = newest.index;
             let to = ArchivedTo { log, newest };
             client.archived(to).await.map_err(node)?;
         }
@@ -345,7 +349,9 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
     }
     let mut purged = Error::Reach("there is no node to archive the log from".into());
     for from in BTreeSet::from([log, newest]) {
-        let (mut failed, mut lags, mut gone) = (None, None, false);
+        let mut failed = None;
+        let mut lags = None;
+        let mut gone = false;
         for (at, client) in nodes.iter().enumerate() {
             let mut client = client.clone().max_decoding_message_size(MESSAGE_LEN);
             // A standby may lag, on a full disk say: another has more. What one that failed has may be needed still.
@@ -361,7 +367,8 @@ pub async fn archive(vault: &Repository, nodes: &[Client]) -> Result<Option<Mani
                 Ok(None) => (failed, lags) = (None, Some(client)),
                 Ok(made) => {
                     if from > log {
-                        let (log, from) = (log.index, from.index);
+                        let log = log.index;
+                        let from = from.index;
                         tracing::warn!(
                             "the archive has a gap in the log between index {log} and index \
                              {from}: {purged}"
@@ -403,7 +410,9 @@ async fn part_from(
     let answer = receive(client.entries(request)).await;
     let mut parts = answer.map_err(entries_refused)?.into_inner();
     let mut sealing: Option<Sealing> = None;
-    let (mut first, mut end, mut time) = (None, last, 0);
+    let mut first = None;
+    let mut end = last;
+    let mut time = 0;
     while let Some(entries) = receive(parts.message()).await.map_err(node)? {
         let mut piece = Vec::new();
         for e in entries.entries {

@@ -93,7 +93,8 @@ fn redact(text: &str) -> String {
     let code = code.and_then(|(_, rest)| rest.split('<').next());
     let is_code = |c: &&str| c.len() <= CODE_LEN_MAX && c.bytes().all(|b| b.is_ascii_alphabetic());
     let code = code.filter(is_code).map(|code| format!(" ({code})"));
-    let (status, code) = (status.unwrap_or("an error"), code.unwrap_or_default());
+    let status = status.unwrap_or("an error");
+    let code = code.unwrap_or_default();
     format!("{request}the store returned {status}{code}")
 }
 

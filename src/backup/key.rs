@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn only_the_right_master_key_and_service_open() {
-        let (master, other) = (MasterKey([1; 32]), MasterKey([2; 32]));
+        let master = MasterKey([1; 32]);
+        let other = MasterKey([2; 32]);
         let key = DataKey::fresh();
         let wrapped = master.wrap(&key, "a").unwrap();
         assert_eq!(master.unwrap(&wrapped, "a").unwrap().0, key.0);

@@ -233,8 +233,10 @@ impl Coverage {
 
 impl std::fmt::Display for Coverage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (from, to) = (stamp(self.from_ms), stamp(self.to_ms));
-        let (first, last) = (self.from_index, self.to_index);
+        let from = stamp(self.from_ms);
+        let to = stamp(self.to_ms);
+        let first = self.from_index;
+        let last = self.to_index;
         write!(
             f,
             "log index {first} ({from}) up to log index {last} ({to})"
@@ -320,7 +322,8 @@ mod tests {
         let mut stored = BTreeMap::new();
         let mut previous = String::new();
         for (number, part) in (1..).zip(parts) {
-            let (cluster, timeline) = ("c".into(), 1);
+            let cluster = "c".into();
+            let timeline = 1;
             let manifest = Manifest {
                 number,
                 cluster,

@@ -109,7 +109,8 @@ pub fn open(
     }
     let stream = stream(key, salt);
     let mut zstd = zstd::stream::write::Decoder::new(out).map_err(failed)?;
-    let (mut chunk, mut next) = (vec![0; CHUNK_LEN + TAG_LEN], vec![0; CHUNK_LEN + TAG_LEN]);
+    let mut chunk = vec![0; CHUNK_LEN + TAG_LEN];
+    let mut next = vec![0; CHUNK_LEN + TAG_LEN];
     let mut len = read_full(&mut sealed, &mut chunk).map_err(failed)?;
     for count in 0.. {
         let following = read_full(&mut sealed, &mut next).map_err(failed)?;

@@ -283,8 +283,10 @@ impl Repository {
 
     /// How far a restore from it has come, for people; empty where there is none.
     pub fn progress(&self) -> String {
-        let (read, needed) = (self.read.load(Relaxed), self.needed.load(Relaxed));
-        let (read, all) = (read.min(needed) >> 20, needed >> 20);
+        let read = self.read.load(Relaxed);
+        let needed = self.needed.load(Relaxed);
+        let read = read.min(needed) >> 20;
+        let all = needed >> 20;
         match needed {
             0 => String::new(),
             _ => format!("{read} of {all} MiB read"),

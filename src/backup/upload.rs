@@ -105,7 +105,8 @@ impl State {
         let mut multipart = match self.multipart.take() {
             Some(multipart) => multipart,
             None => {
-                let (store, location) = (self.store.clone(), self.location.clone());
+                let store = self.store.clone();
+                let location = self.location.clone();
                 let start = async move { store.put_multipart(&location).await };
                 self.wait(self.runtime.spawn(start))?
             }
@@ -122,8 +123,10 @@ impl State {
             self.send_chunk()?;
             self.wait_for_chunk()?;
         }
-        let (store, location) = (self.store.clone(), self.location.clone());
-        let (multipart, whole) = (self.multipart.take(), std::mem::take(&mut self.chunk));
+        let store = self.store.clone();
+        let location = self.location.clone();
+        let multipart = self.multipart.take();
+        let whole = std::mem::take(&mut self.chunk);
         let complete = async move {
             let Some(mut multipart) = multipart else {
                 return store.put(&location, whole.into()).await;
@@ -193,11 +196,13 @@ mod tests {
     #[tokio::test]
     async fn an_object_appears_whole_and_only_when_finished() {
         for len in [0, 1, CHUNK_LEN, CHUNK_LEN + 1, 2 * CHUNK_LEN] {
-            let (store, location) = (Arc::new(InMemory::new()), Path::from("object"));
+            let store = Arc::new(InMemory::new());
+            let location = Path::from("object");
             let upload = Upload::new(store.clone(), location.clone(), 0);
             let mut content = b"0123456".repeat(len / 7 + 1);
             content.truncate(len);
-            let (mut writer, bytes) = (upload.clone(), content.clone());
+            let mut writer = upload.clone();
+            let bytes = content.clone();
             let written = tokio::task::spawn_blocking(move || writer.write_all(&bytes));
             written.await.unwrap().unwrap();
             assert!(store.head(&location).await.is_err());

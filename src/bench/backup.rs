@@ -42,7 +42,8 @@ const SLOWER_MAX: f64 = 1.5;
 /// Carries it out.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let half = HalfLoad::measure(args.plan, &args.half).await?;
-    let (leader, keys) = (half.leader, args.half.data.keys);
+    let leader = half.leader;
+    let keys = args.half.data.keys;
     let at = |name: &str| half.scratch.path.join(name);
     let path = |name: &str| at(name).display().to_string();
     let key = at("master.key");
@@ -55,7 +56,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         "--output=json".to_string(),
     ];
     let of = [format!("--dir={}", half.dir.display())];
-    let (mut pairs, mut count) = (Vec::new(), 0_u32);
+    let mut pairs = Vec::new();
+    let mut count = 0_u32;
     for _ in 0..args.half.pairs {
         let taken = async {
             let until = Instant::now() + Duration::from_secs(args.half.before);

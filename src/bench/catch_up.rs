@@ -93,7 +93,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     .await?;
     let seconds = rounded(restarted.elapsed().as_secs_f64());
     load.finish();
-    let (load, elections) = (load.done().await?, status(leader).await?.term - term);
+    let load = load.done().await?;
+    let elections = status(leader).await?.term - term;
     print(
         args.output,
         || {

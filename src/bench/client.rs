@@ -152,7 +152,9 @@ impl Client {
     pub async fn ask_many(&mut self, requests: &[u8], count: u64) -> anyhow::Result<()> {
         self.stream.write_all(requests).await?;
         self.stream.flush().await?;
-        let (mut counter, mut came, mut piece) = (Counter::default(), 0, vec![0; 16 * 1024]);
+        let mut counter = Counter::default();
+        let mut came = 0;
+        let mut piece = vec![0; 16 * 1024];
         while came < count {
             let n = tokio::time::timeout(REQUEST_TIMEOUT, self.stream.read(&mut piece))
                 .await

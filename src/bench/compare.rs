@@ -150,7 +150,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         seconds.div_ceil(60)
     );
 
-    let (mut peers, mut versions) = (Vec::new(), Vec::new());
+    let mut peers = Vec::new();
+    let mut versions = Vec::new();
     for (program, name) in programs.into_iter().zip(PEER_NAMES) {
         let mut peer = Redis::start(program, &scratch.folder(name)?, None).await?;
         if args.peer == Peer::RedisReplicas {
@@ -170,9 +171,12 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let leader = sides.pontoon.leader()?.1;
     fill::fill(&leader, "pontoon", args.data).await?;
 
-    let (version, valkey_version) = (&versions[0], versions.get(1));
+    let version = &versions[0];
+    let valkey_version = versions.get(1);
     let valkey = valkey_version.map_or(String::new(), |v| format!(" and valkey-server {v}"));
-    let (mut text, mut rows, mut sound) = (Vec::new(), Vec::new(), true);
+    let mut text = Vec::new();
+    let mut rows = Vec::new();
+    let mut sound = true;
     for mix in &args.mix {
         for pipeline in &args.pipeline {
             let shape = Shape {
@@ -325,7 +329,8 @@ async fn row(
             |of: fn(&Run) -> f64| Spread::of_ratios(runs.iter().map(of).zip(redis.iter().map(of)));
         let median =
             |of: fn(&Run) -> f64| Spread::of(runs.iter().map(of)).map_or(0.0, |s| s.median);
-        let (ratios, tail) = (ratio(|r| r.rate), ratio(|r| r.p99));
+        let ratios = ratio(|r| r.rate);
+        let tail = ratio(|r| r.p99);
         let syncs = Spread::of(
             runs.iter()
                 .filter_map(|r| Some(per_thousand(*r.kernel_syncs.as_ref().ok()?, r.replies))),
@@ -346,7 +351,8 @@ async fn row(
             figures.map(|of| Spread::of_ratios(runs.iter().map(of).zip(better.iter().map(of))));
         let mut target = Value::Null;
         if matches!(side, Side::Pontoon(_)) {
-            let (name, [rate, p99, p999]) = (side_name(*side), to_better.map(shown));
+            let name = side_name(*side);
+            let [rate, p99, p999] = to_better.map(shown);
             verdicts +=
                 &format!("\n  {name} / {better_name}: rate {rate}, p99 {p99}, p99.9 {p999}");
             if let Some((goal, ratio)) = goal(args, shape).zip(to_better[0]) {

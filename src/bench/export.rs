@@ -43,7 +43,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let half = HalfLoad::measure(args.plan, &args.half).await?;
     let (_, primary) = half.pontoon.leader()?;
-    let (mut pairs, mut seconds, mut copied) = (Vec::new(), Vec::new(), 0);
+    let mut pairs = Vec::new();
+    let mut seconds = Vec::new();
+    let mut copied = 0;
     let keys = count(&primary).await?;
     for number in 0..args.half.pairs {
         let dir = half.scratch.path.join(format!("replica-{number}"));
@@ -105,13 +107,12 @@ async fn sync(half: &HalfLoad, primary: &Target, replica: &Target) -> anyhow::Re
         ("masterauth", primary.password.as_str()),
         ("tls-ca-cert-file", ca.as_str()),
     ] {
-        let (name, value) = (name.as_bytes(), value.as_bytes());
+        let name = name.as_bytes();
+        let value = value.as_bytes();
         client.ask(&[b"CONFIG", b"SET", name, value]).await?;
     }
-    let (host, port) = (
-        primary.addr.ip().to_string(),
-        primary.addr.port().to_string(),
-    );
+    let host = primary.addr.ip().to_string();
+    let port = primary.addr.port().to_string();
     let began = Instant::now();
     client
         .ask(&[b"REPLICAOF", host.as_bytes(), port.as_bytes()])

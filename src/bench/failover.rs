@@ -90,7 +90,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         .map(|w| tokio::spawn(write(target.clone(), w, told.clone())))
         .collect();
 
-    let (mut gaps, mut others) = (Vec::new(), 0);
+    let mut gaps = Vec::new();
+    let mut others = 0;
     for n in 1..=args.count {
         pontoon.whole().await?;
         let enough = told.acknowledged.load(Ordering::Relaxed) + BETWEEN;
@@ -185,7 +186,9 @@ fn key(writer: usize) -> String {
 /// Counts upwards in its key; the last count that was acknowledged.
 async fn write(target: Target, writer: u32, told: Arc<Told>) -> u64 {
     let key = key(writer as usize);
-    let (mut client, mut count, mut last) = (None, 0u64, 0);
+    let mut client = None;
+    let mut count = 0u64;
+    let mut last = 0;
     while !told.over.load(Ordering::Relaxed) {
         let mut connected = match client.take() {
             Some(client) => client,
@@ -236,7 +239,8 @@ mod tests {
 
     #[test]
     fn only_a_write_sent_after_the_kill_ends_the_gap() {
-        let (told, before) = (Told::default(), Instant::now());
+        let told = Told::default();
+        let before = Instant::now();
         told.note(before);
         assert_eq!(told.next(), None);
         let kill = Instant::now().max(before + Duration::from_nanos(1));

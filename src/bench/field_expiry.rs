@@ -124,7 +124,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         progress!("{side}: expiring the fields");
         // Enough to set every expiry time and then measure the baseline.
         let lead = 2 * (load_times[n] + BASELINE);
-        let (start, start_ms) = (Instant::now() + lead, Clock::system().wall_ms());
+        let start = Instant::now() + lead;
+        let start_ms = Clock::system().wall_ms();
         schedule(args, target, start_ms + lead.as_millis() as u64).await?;
         ensure!(
             Instant::now() + BASELINE < start,
@@ -181,7 +182,8 @@ async fn load(args: &Args, target: &Target) -> anyhow::Result<()> {
     }
     let at = DISTANT_MS.to_string();
     let hsetex = |n| {
-        let (hash, value) = (args.hash_of(n), value_of(n, args.value_size as usize));
+        let hash = args.hash_of(n);
+        let value = value_of(n, args.value_size as usize);
         request(&[
             b"HSETEX",
             &hash,
@@ -201,7 +203,8 @@ async fn schedule(args: &Args, target: &Target, start_ms: u64) -> anyhow::Result
     let hpexpireat = |n: u64| {
         // The factor is prime, so the times of one hash's fields are far apart.
         let delay_ms = (n * 7919).checked_rem(args.spread * 1000).unwrap_or(0);
-        let (hash, at) = (args.hash_of(n), (start_ms + delay_ms).to_string());
+        let hash = args.hash_of(n);
+        let at = (start_ms + delay_ms).to_string();
         request(&[
             b"HPEXPIREAT",
             &hash,
@@ -216,7 +219,8 @@ async fn schedule(args: &Args, target: &Target, start_ms: u64) -> anyhow::Result
 
 /// Returns when the server has deleted `fields` expired fields.
 async fn all_expired(target: &Target, fields: u64) -> anyhow::Result<()> {
-    let (mut client, started) = (Client::connect(target).await?, Instant::now());
+    let mut client = Client::connect(target).await?;
+    let started = Instant::now();
     // Redis has another name for the counter.
     let counter = match client.info("expired_fields").await? {
         Some(_) => "expired_fields",
@@ -242,10 +246,8 @@ async fn waits(
     end: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Waits> {
     let done = Cell::new(false);
-    let (reader, writer) = (
-        Client::connect(target).await?,
-        Client::connect(target).await?,
-    );
+    let reader = Client::connect(target).await?;
+    let writer = Client::connect(target).await?;
     let (get_ms, set_ms, ()) = tokio::try_join!(
         longest_wait(reader, &[b"GET", b"read"], &done),
         longest_wait(writer, &[b"SET", b"written", b"1"], &done),

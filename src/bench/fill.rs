@@ -47,7 +47,8 @@ const FIELDS: usize = 5;
 
 impl Kind {
     fn request(self, number: u64, size: usize) -> Vec<u8> {
-        let (key, value) = (key(number), value_of(number, size));
+        let key = key(number);
+        let value = value_of(number, size);
         match self {
             Kind::Strings => request(&[b"SET", &key, &value]),
             Kind::Hash => request(&[b"HSET", b"hash", &key, &value]),

@@ -39,8 +39,10 @@ const NEW: u64 = 4;
 /// Carries it out.
 pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let half = HalfLoad::measure(Plan::Premium, &args.half).await?;
-    let (leader, keys) = (half.leader, args.half.data.keys);
-    let (pontoon, dir) = (&half.pontoon, &half.dir);
+    let leader = half.leader;
+    let keys = args.half.data.keys;
+    let pontoon = &half.pontoon;
+    let dir = &half.dir;
     let cluster = pontoon.service()?.cluster_id;
 
     // The log begins behind what a new node needs. By a connection that is there: to begin a process again and again
@@ -55,7 +57,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         Ok((purged > 0).then_some(purged))
     });
     let (_, purged) = half.during("until the log was purged", purge).await?;
-    let (mut pairs, mut same) = (Vec::new(), true);
+    let mut pairs = Vec::new();
+    let mut same = true;
     for id in NEW..NEW + args.half.pairs {
         let joins = async {
             let mut node = Node::begin(dir, &cluster, id).await?;
@@ -63,7 +66,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
             added.map_err(refused)?;
             // Refused until it has caught up.
             let promoted = until("the new node's promotion", OPERATION_TIMEOUT, || {
-                let (runs, mut asked) = (node.process.check(), operator.clone());
+                let runs = node.process.check();
+                let mut asked = operator.clone();
                 let lag_max = LAG_MAX;
                 async move {
                     runs?;
@@ -101,7 +105,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         drop(node.process);
         std::fs::remove_dir_all(&node.data)?;
     }
-    let (slower, leads) = (impact::slower(&pairs)?, pontoon.leader()?.0);
+    let slower = impact::slower(&pairs)?;
+    let leads = pontoon.leader()?.0;
     print(
         args.half.output,
         || {

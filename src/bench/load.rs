@@ -209,7 +209,8 @@ async fn drive(
         client.ask(&[b"SUBSCRIBE", CHANNEL]).await?;
         let (tcp, tls) = client.into_parts();
         listening.spawn_local(async move {
-            let (mut pipe, mut counter) = (Pipe::new(tcp, tls), Counter::default());
+            let mut pipe = Pipe::new(tcp, tls);
+            let mut counter = Counter::default();
             while pipe.receive(&mut counter).await.is_ok() {}
         });
     }
@@ -249,7 +250,8 @@ async fn drive(
         };
         tasks.spawn_local(session.run());
     }
-    let (ended, finish) = (tally.clone(), finish.clone());
+    let ended = tally.clone();
+    let finish = finish.clone();
     let cpu = tokio::task::spawn_local(async move {
         tokio::time::sleep_until(from.into()).await;
         let before = (thread_cpu(), stolen_seconds());
@@ -308,7 +310,8 @@ struct Session {
 
 impl Session {
     async fn run(mut self) -> anyhow::Result<()> {
-        let (mut batch, mut counter) = (Vec::new(), Counter::default());
+        let mut batch = Vec::new();
+        let mut counter = Counter::default();
         loop {
             batch.clear();
             for _ in 0..self.pipeline {

@@ -123,10 +123,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     ];
     let mut docs = Vec::new();
     for side in &sides {
-        let (settled, peak) = (
-            ratio(side.settled, reference.0),
-            ratio(side.peak, reference.1),
-        );
+        let settled = ratio(side.settled, reference.0);
+        let peak = ratio(side.peak, reference.1);
         let private = ratio(side.private, sides[0].private);
         let per_key = side.settled.saturating_sub(side.empty) / args.data.keys;
         cells.push(vec![

@@ -86,7 +86,8 @@ async fn serve(
     let reply = Rc::new(reply);
     loop {
         let (tcp, _) = listener.accept().await?;
-        let (acceptor, reply) = (acceptor.clone(), reply.clone());
+        let acceptor = acceptor.clone();
+        let reply = reply.clone();
         tokio::task::spawn_local(async move {
             // A client that leaves is no event here.
             let _ = answer(tcp, acceptor, &reply).await;
@@ -97,7 +98,9 @@ async fn serve(
 async fn answer(tcp: TcpStream, acceptor: TlsAcceptor, reply: &[u8]) -> anyhow::Result<()> {
     tcp.set_nodelay(true)?;
     let (tcp, tls) = acceptor.accept(tcp).await?.into_inner();
-    let (mut pipe, mut counter, mut out) = (Pipe::new(tcp, tls), Counter::default(), Vec::new());
+    let mut pipe = Pipe::new(tcp, tls);
+    let mut counter = Counter::default();
+    let mut out = Vec::new();
     loop {
         let came = pipe.receive(&mut counter).await?;
         if came > 0 {

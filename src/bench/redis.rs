@@ -200,7 +200,8 @@ fn begin(program: &Path, dir: &Path) -> anyhow::Result<Process> {
 
 /// The configuration. What is not in it is as Redis has it: io-threads and the rewriting of the log among them.
 fn settings(dir: &Path, tls_dir: &Path, port: u16, password: &str, primary: Option<u16>) -> String {
-    let (dir, tls) = (dir.display(), tls_dir.display());
+    let dir = dir.display();
+    let tls = tls_dir.display();
     let mut text = format!(
         "bind 127.0.0.1\nport 0\ntls-port {port}\ndaemonize no\ndir \"{dir}\"\n\
          tls-cert-file \"{tls}/server.pem\"\ntls-key-file \"{tls}/server.key\"\n\

@@ -70,7 +70,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     fill::fill(&target, "pontoon", args.data).await?;
     let version = redis.version().await?;
 
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for run in 0..args.runs {
         let wanted = Wanted::draw(args.data, args.gets, u64::from(run));
         redis.settled().await?;
@@ -129,7 +130,8 @@ pub struct Wanted {
 impl Wanted {
     pub fn draw(data: fill::Wanted, gets: u32, seed: u64) -> Wanted {
         let mut random = Random::new(seed);
-        let (mut requests, mut values) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut values = Vec::new();
         for _ in 0..gets {
             let number = random.below(data.keys);
             requests.extend_from_slice(&request(&[b"GET", &key(number)]));

@@ -76,7 +76,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let pontoon = Pontoon::start(&dir, Plan::Hobbyist, &args.pontoon).await?;
     let targets = [pontoon.gateway()?, redis.target().clone()];
     let header = ["", "pontoon us", "redis us", "ratio"];
-    let (mut cells, mut rows) = (vec![header.map(String::from).to_vec()], Vec::new());
+    let mut cells = vec![header.map(String::from).to_vec()];
+    let mut rows = Vec::new();
     for (name, body) in LOOPS {
         let script = format!(
             "{SETUP} for i = 1, {} do {body} end return n",
@@ -100,13 +101,16 @@ pub async fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         let spread = |of: fn(&(f64, f64)) -> f64| {
             Spread::of(times.iter().map(of)).context("nothing was measured")
         };
-        let (ours, theirs, ratio) = (spread(|t| t.0)?, spread(|t| t.1)?, spread(|t| t.0 / t.1)?);
+        let ours = spread(|t| t.0)?;
+        let theirs = spread(|t| t.1)?;
+        let ratio = spread(|t| t.0 / t.1)?;
         cells.push(vec![name.into(), ours.text(), theirs.text(), ratio.text()]);
         rows.push(json!({
             "loop": name, "pontoon_us": ours.json(), "redis_us": theirs.json(), "ratio": ratio.json(),
         }));
     }
-    let (version, iterations) = (redis.version().await?, args.iterations);
+    let version = redis.version().await?;
+    let iterations = args.iterations;
     let title = format!("Time per iteration, {iterations} in each EVAL, against Redis {version}");
     print(
         args.output,
@@ -121,7 +125,8 @@ async fn measure(args: &Args, target: &Target, script: &str) -> anyhow::Result<(
     let mut client = Client::connect(target).await?;
     let eval = [b"EVAL", script.as_bytes(), b"1", b"key"];
     let result = client.ask(&eval).await?;
-    let (started, mut iterations) = (Instant::now(), 0.0);
+    let started = Instant::now();
+    let mut iterations = 0.0;
     while started.elapsed() < Duration::from_secs(args.duration) {
         client.ask(&eval).await?;
         iterations += f64::from(args.iterations);

@@ -49,7 +49,8 @@ impl Counting {
 
 /// The sum of the counts in what `perf stat -x,` prints.
 fn total(text: &str) -> anyhow::Result<u64> {
-    let (mut sum, mut found) = (0, false);
+    let mut sum = 0;
+    let mut found = false;
     for line in text.lines().filter(|l| l.contains("sys_enter_f")) {
         let count = line.split(',').next().unwrap_or("");
         match count.parse::<u64>() {

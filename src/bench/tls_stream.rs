@@ -87,7 +87,8 @@ where
                 "the server closed the connection",
             ));
         }
-        let (mut from, mut whole) = (0, 0);
+        let mut from = 0;
+        let mut whole = 0;
         while from < n {
             let mut came = &self.cipher[from..n];
             from += self.tls.read_tls(&mut came)?;

@@ -385,7 +385,8 @@ mod tests {
 
     /// `n` requests of a mix, as lists of words.
     fn requests(mix: Workload, n: usize) -> Vec<Vec<Vec<u8>>> {
-        let (requests, mut random) = (Requests::new(mix, 100, 50), Random::new(7));
+        let requests = Requests::new(mix, 100, 50);
+        let mut random = Random::new(7);
         let mut bytes = Vec::new();
         (0..n).for_each(|_| requests.write(&mut bytes, &mut random));
         assert_eq!(Counter::default().feed(&bytes).unwrap(), n as u64);

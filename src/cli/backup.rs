@@ -275,7 +275,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
             new_master_key,
         } => {
             place.ensure_there()?;
-            let (old, new) = (place.master()?, master_of(&new_master_key)?);
+            let old = place.master()?;
+            let new = master_of(&new_master_key)?;
             let mut count = 0;
             let mut all = Repository::services(&place.store).await?;
             all.push(backup::CONSOLE.into());
@@ -334,7 +335,8 @@ async fn act(action: Action) -> anyhow::Result<()> {
             eprintln!("backup: reading the full backup to verify it");
             let (base, keys) =
                 pontoon_node::verify::verify(&vault, of.seen, number, &scratch).await?;
-            let (number, index) = (base.number, base.part.last.index);
+            let number = base.number;
+            let index = base.part.last.index;
             print(
                 place.output,
                 || {
@@ -458,7 +460,8 @@ impl ArchiveArgs {
                     Kind::Base => "full",
                     Kind::Log => "log",
                 };
-                let (first, last) = (m.part.first.index, m.part.last.index);
+                let first = m.part.first.index;
+                let last = m.part.last.index;
                 rows.push(vec![
                     m.number.to_string(),
                     kind.into(),

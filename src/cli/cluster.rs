@@ -352,7 +352,8 @@ impl Start {
         // Only now: a log file inside the directory would create it world-readable.
         let log_file = self.log_file.as_deref();
         telemetry::start(self.log_format.into(), "info", log_file).map_err(|e| anyhow!(e))?;
-        let (dir, output) = (cluster.dir.clone(), self.output);
+        let dir = cluster.dir.clone();
+        let output = self.output;
         let announce = move |primary: u64, file: &StatusFile| {
             let text = format!(
                 "The cluster in {} is running; node {primary} is the primary. Ctrl-C stops it.\n{}",
@@ -396,7 +397,9 @@ impl Manage {
             }
             Manage::AddNode { target, witness } => {
                 let node = with_notice(target.cluster()?.add_node(witness)).await?;
-                let (id, client, peer) = (node.id, &node.client_addr, &node.peer_addr);
+                let id = node.id;
+                let client = &node.client_addr;
+                let peer = &node.peer_addr;
                 let mut text = format!("node {id} added: clients {client}, peers {peer}");
                 if node.announced != *client {
                     text += &format!(", advertised as {} (--announced)", node.announced);

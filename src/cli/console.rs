@@ -288,7 +288,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if let Err(error) = check::advisable(&args) {
         tracing::warn!("{error:#}");
     }
-    let (catalog, engines) = (args.catalog_file(), args.engines_file()?);
+    let catalog = args.catalog_file();
+    let engines = args.engines_file()?;
     let webhooks = args.webhook_options();
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");

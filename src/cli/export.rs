@@ -472,7 +472,8 @@ mod tests {
             raised.store(true, Relaxed);
             client
         });
-        let (uri, tick) = (Uri::parse(&uri).unwrap(), Duration::from_millis(10));
+        let uri = Uri::parse(&uri).unwrap();
+        let tick = Duration::from_millis(10);
         let connect = || Conn::open_until(&uri, None, tick, told.clone());
         let file = dir.path().join("dump.rdb");
         let done = export(&file, connect().unwrap(), &connect, None, &told);

@@ -31,7 +31,8 @@ impl std::error::Error for Coded {}
 
 /// An error with a code.
 pub fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
-    let (code, message) = (code.into(), message.into());
+    let code = code.into();
+    let message = message.into();
     Coded { code, message }.into()
 }
 

@@ -95,7 +95,8 @@ fn parse_nodes(text: &str) -> Result<Nodes, String> {
         };
         let id = id.parse::<u64>().ok().filter(|id| *id > 0)?;
         let is_valid = config::is_host_port(client) && config::is_host_port(peer);
-        let (client, peer) = (client.to_string(), peer.to_string());
+        let client = client.to_string();
+        let peer = peer.to_string();
         is_valid.then_some((id, Address { client, peer }))
     };
     let spaced = text.replace('=', " = ");
@@ -142,7 +143,8 @@ impl Args {
             let Some((cert, key)) = files else { continue };
             let flag = format!("--{prefix}cert");
             check::certificate(cert).context(flag.clone())?;
-            let (cert, key) = (cert.clone(), key.clone());
+            let cert = cert.clone();
+            let key = key.clone();
             let pair = Pair { cert, key };
             check::pair(&pair).context(format!("--{prefix}key"))?;
             check::peer_issuer(&pair.cert, &self.ca).context(flag.clone())?;

@@ -29,7 +29,8 @@ pub fn trimmed(text: &str) -> Result<String, std::convert::Infallible> {
 /// itself again. If that fails, it continues with the variables as they are.
 fn restart_with_trimmed_variables() {
     let trimmed = |(name, value): (OsString, OsString)| {
-        let (key, text) = (name.to_str()?, value.to_str()?);
+        let key = name.to_str()?;
+        let text = value.to_str()?;
         let is_ours = key.starts_with("PONTOON_") && !key.ends_with("PASSWORD");
         let trimmed = is_ours.then(|| input::trim_path(text))?;
         (trimmed != text).then(|| (key.to_string(), trimmed.to_string()))

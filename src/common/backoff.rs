@@ -13,7 +13,8 @@ mod tests {
 
     #[test]
     fn the_delay_doubles_up_to_its_limit() {
-        let (first, max) = (Duration::from_secs(1), Duration::from_secs(10));
+        let first = Duration::from_secs(1);
+        let max = Duration::from_secs(10);
         let delays = [0, 1, 3, 4, u32::MAX].map(|n| doubling(first, max, n).as_secs());
         assert_eq!(delays, [1, 2, 8, 10, 10]);
     }

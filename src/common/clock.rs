@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn the_system_clock_moves_forward() {
         let clock = Clock::system();
-        let (boot, wall) = (clock.boottime_ms(), clock.wall_ms());
+        let boot = clock.boottime_ms();
+        let wall = clock.wall_ms();
         std::thread::sleep(std::time::Duration::from_millis(3));
         assert!(clock.boottime_ms() > boot);
         assert!(wall > 1_600_000_000_000, "the machine's clock is set");

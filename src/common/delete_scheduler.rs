@@ -100,7 +100,8 @@ mod tests {
     #[test]
     fn what_has_a_name_is_left_as_it_is() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         fs::write(&a, vec![1; 2 * STEP as usize]).unwrap();
         fs::hard_link(&a, &b).unwrap();
         let file = hold(&a).unwrap();

@@ -12,7 +12,8 @@ const CACHE_LINE: usize = 64;
 /// Prefetches every cache line of `value`. The caller limits its size.
 #[inline]
 pub fn prefetch<T: ?Sized>(value: &T) {
-    let (start, len) = (std::ptr::from_ref(value).cast::<u8>(), size_of_val(value));
+    let start = std::ptr::from_ref(value).cast::<u8>();
+    let len = size_of_val(value);
     let mut offset = 0;
     while offset < len {
         line(start.wrapping_add(offset));

@@ -87,10 +87,8 @@ pub fn troubles(said: &StatusReply, heard_ms: i64, lag: u64) -> BTreeMap<Kind, S
     // A node before these fields says nothing of its clock.
     let offset = said.wall_ms.cast_signed() - heard_ms;
     if said.wall_ms != 0 && offset.abs() > CLOCK_MAX_MS {
-        let (seconds, where_) = (
-            offset.abs() / 1000,
-            if offset > 0 { "ahead of" } else { "behind" },
-        );
+        let seconds = offset.abs() / 1000;
+        let where_ = if offset > 0 { "ahead of" } else { "behind" };
         found.insert(
             Kind::Clock,
             format!("clock is {seconds} s {where_} the console's"),
@@ -270,7 +268,8 @@ mod tests {
         assert!(archive(Some(10 * minute), 0, 25 * minute).is_empty());
         let late = archive(Some(10 * minute), 0, 26 * minute);
         assert!(late[&Kind::Archive].contains("16 minutes"), "{late:?}");
-        let (mut record, begin) = (Record::default(), Instant::now());
+        let mut record = Record::default();
+        let begin = Instant::now();
         let now = BTreeMap::from([(SERVICE, late)]);
         assert!(record.update(begin, &now).is_empty());
         let told = record.update(begin + SERVICE_ALERT_DELAY, &now);
@@ -311,7 +310,8 @@ mod tests {
         let shared = ["nodes 1 and 2 share the host a".to_string()];
         let wrong = BTreeMap::from([(kind, text.clone()), hosts(&shared).unwrap()]);
         let now = BTreeMap::from([(SERVICE, wrong)]);
-        let (mut record, begin) = (Record::default(), Instant::now());
+        let mut record = Record::default();
+        let begin = Instant::now();
         assert!(record.update(begin, &now).is_empty());
         let told = record.update(begin + SERVICE_ALERT_DELAY, &now);
         assert_eq!(told, [text, shared[0].clone()]);

@@ -269,7 +269,8 @@ pub async fn check(
     // Read again, because the password may have changed during the wait.
     let found = console.store.member(member)?;
     let stored = found.as_ref().map_or(&guard.nobody, |(_, hash)| hash);
-    let (stored, password) = (stored.clone(), password.to_string());
+    let stored = stored.clone();
+    let password = password.to_string();
     let verify = tokio::task::spawn_blocking(move || {
         let hash = PasswordHash::new(&stored).map_err(|e| anyhow!("corrupt password hash: {e}"))?;
         let right = password.chars().count() <= PASSWORD_MAX
@@ -293,7 +294,8 @@ pub async fn check(
 /// # Errors
 /// When the store fails.
 pub fn begin(store: &Store, who: &Principal) -> anyhow::Result<String> {
-    let (cookie, now) = (secret::make(), now_ms());
+    let cookie = secret::make();
+    let now = now_ms();
     let until = now + i64::try_from(SESSION_LIFETIME.as_millis())?;
     store.add_session(&hashed(&cookie), &secret::make(), &who.name, now, until)?;
     Ok(cookie)

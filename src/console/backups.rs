@@ -430,7 +430,8 @@ impl Console {
         if kept.is_some_and(|at| now - at < DATABASE_EVERY_MS) {
             return Ok(());
         }
-        let (url, key) = (&self.archives.url, &self.archives.key);
+        let url = &self.archives.url;
+        let key = &self.archives.key;
         let vault = Repository::open(url, key, backup::CONSOLE, true).await;
         let vault = vault.map_err(failed)?;
         std::fs::create_dir_all(&self.archives.scratch).map_err(anyhow::Error::from)?;
@@ -517,7 +518,8 @@ impl Console {
         }
         for newest in &made {
             let part = &newest.part;
-            let (first, last) = (part.first.index, part.last.index);
+            let first = part.first.index;
+            let last = part.last.index;
             // Before a base is to be proven: that is the newest of the last timeline that is noted.
             self.store.archived(id, &place.cluster, newest.number)?;
             let (kind, text) = match part.kind {
@@ -560,7 +562,8 @@ impl Console {
     }
 
     async fn vault(&self, id: &str, cluster: &str, make: bool) -> Result<Repository, Error> {
-        let (url, key) = (self.store_of(id)?, &self.archives.key);
+        let url = self.store_of(id)?;
+        let key = &self.archives.key;
         let vault = Repository::open(&url, key, cluster, make).await;
         let vault = vault.map_err(failed)?.of_console(self.archives.run);
         Ok(vault.knowing(self.read.of(cluster)))
@@ -750,7 +753,8 @@ pub async fn adopt(console: Arc<Console>, found: DiscoveredService) {
         };
         match looked.await {
             Ok(newest) => {
-                let (store, id) = (&console.store, &found.id);
+                let store = &console.store;
+                let id = &found.id;
                 let noted = region.map_or(Ok(()), |(cloud, at)| store.set_region(id, cloud, at));
                 let noted = noted.and_then(|()| store.archived(id, &found.cluster, newest));
                 if let Err(error) = noted {

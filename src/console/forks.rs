@@ -385,7 +385,8 @@ impl Console {
         memory_mib: u32,
     ) -> anyhow::Result<Service> {
         let create = (&asked.new, memory_mib, asked.release.as_str());
-        let (store, org) = (&self.store, &asked.org);
+        let store = &self.store;
+        let org = &asked.org;
         store.create(id, org, create, now_ms(), |_| Ok(port))
     }
 
@@ -484,7 +485,8 @@ pub(super) mod tests {
 
     /// A console in an empty folder.
     pub fn console(dir: &Path) -> Arc<Console> {
-        let (key, scratch) = (dir.join("master.key"), dir.join("scratch"));
+        let key = dir.join("master.key");
+        let scratch = dir.join("scratch");
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         std::fs::create_dir(&scratch).unwrap();
         let archive = dir.join("archive").display().to_string();
@@ -507,7 +509,8 @@ pub(super) mod tests {
             region: "us-east-1".into(),
             plan: "hobbyist".into(),
         };
-        let (store, made) = (&console.store, (&create, 64, "console"));
+        let store = &console.store;
+        let made = (&create, 64, "console");
         store.create("s-1", "o-1", made, 7, |_| Ok(7100)).unwrap();
         console
     }

@@ -356,7 +356,8 @@ fn begin(
 
 /// What an import says next: a line, or a part of one that is longer than there may be. A source can have it say anything.
 async fn next_said(from: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<Option<String>> {
-    let (mut line, mut part) = (Vec::new(), from.take(IMPORT_LINE_LEN_MAX));
+    let mut line = Vec::new();
+    let mut part = from.take(IMPORT_LINE_LEN_MAX);
     part.read_until(b'\n', &mut line).await?;
     let text = String::from_utf8_lossy(&line);
     Ok((!line.is_empty()).then(|| text.trim_end().to_string()))
@@ -431,7 +432,8 @@ mod tests {
     async fn no_more_is_taken_at_once_of_what_an_import_says_than_may_be() {
         let most = usize::try_from(IMPORT_LINE_LEN_MAX).unwrap();
         let said = format!("first\n{}\n", "x".repeat(most + 1));
-        let (mut said, mut lengths) = (said.as_bytes(), Vec::new());
+        let mut said = said.as_bytes();
+        let mut lengths = Vec::new();
         while let Some(line) = next_said(&mut said).await.unwrap() {
             lengths.push(line.len());
         }

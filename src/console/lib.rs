@@ -220,7 +220,8 @@ impl Console {
                 && let Some(plan) = console.catalog.plan(&service.plan)
             {
                 service.memory_mib = plan.memory_mib;
-                let (id, memory) = (&service.id, plan.memory_mib);
+                let id = &service.id;
+                let memory = plan.memory_mib;
                 console.store.set_plan(id, &service.plan, memory)?;
             }
             reconciler::keep(console.clone(), service);
@@ -358,7 +359,8 @@ impl Console {
                 is_restoring,
             }) => {
                 // What is wanted anew the keeper has not looked at yet.
-                let (before, now) = (&seen.service, &service);
+                let before = &seen.service;
+                let now = &service;
                 let anew = before.plan != now.plan
                     || before.memory_mib != now.memory_mib
                     || before.restore != now.restore

@@ -297,7 +297,8 @@ fn latency(before: &[(u64, u64)], now: &[(u64, u64)], share: f64) -> f64 {
     let new = |(us, calls): &(u64, u64)| (*us, calls.saturating_sub(earlier(*us)));
     let all = now.last().map_or(0, |last| new(last).1);
     let wanted = all as f64 * share;
-    let (mut from, mut below) = (0, 0);
+    let mut from = 0;
+    let mut below = 0;
     for (us, calls) in now.iter().map(new) {
         if calls > below && calls as f64 >= wanted {
             // A power that adds no call is not told: these took more than half of this one all the same.

@@ -132,9 +132,10 @@ impl Operations {
         console.has_room()?;
         let port = |taken: &[u16]| console.free_port(taken, |_, _| {});
         let memory = plan.memory_mib;
-        let (store, org) = (&console.store, &self.who.org);
-        let (in_kubernetes, containers) =
-            (runtime == Runtime::Kubernetes, runtime != Runtime::Local);
+        let store = &console.store;
+        let org = &self.who.org;
+        let in_kubernetes = runtime == Runtime::Kubernetes;
+        let containers = runtime != Runtime::Local;
         let mut releases = console.catalog.releases.iter();
         let release = releases.find(|r| r.is_for(containers));
         let release = release.map_or(catalog::OWN, |r| &r.id);
@@ -153,7 +154,8 @@ impl Operations {
             Workload::Database => "",
             Workload::Cache => " as a cache",
         };
-        let (cloud, region) = (&service.cloud, &service.region);
+        let cloud = &service.cloud;
+        let region = &service.region;
         let text = format!(
             "service {} created{purpose} with plan {} in {cloud}, {region}",
             service.name, service.plan
@@ -249,7 +251,8 @@ impl Operations {
     /// # Errors
     /// When the name is not valid.
     pub fn rename(&self, id: &str, name: &str) -> Result<(), Error> {
-        let (service, name) = (self.changing(id)?, checked_name(name)?);
+        let service = self.changing(id)?;
+        let name = checked_name(name)?;
         if service.name != name {
             self.console.store.rename(id, &name)?;
             let text = format!("service {} renamed to {name}", service.name);
@@ -792,7 +795,8 @@ mod tests {
             };
             Operations::new(console.clone(), who)
         };
-        let (own, strange) = (desk("o-1"), desk("o-2"));
+        let own = desk("o-1");
+        let strange = desk("o-2");
         let turns = u32::try_from(LOOKS_MAX).unwrap();
         let others = console.looks.acquire_many(turns).await.unwrap();
         assert!(own.value("s-1", 0, "k").now_or_never().is_none());

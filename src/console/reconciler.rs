@@ -193,7 +193,8 @@ impl Console {
     pub(crate) fn publish(&self, mut status: CachedStatus) {
         self.show_pending_workload(&mut status.overview);
 
-        let (id, health) = (&status.overview.service.id, status.overview.health);
+        let id = &status.overview.service.id;
+        let health = status.overview.health;
         let previous = self
             .board
             .overviews
@@ -202,7 +203,8 @@ impl Console {
         if let Some(from) = previous.as_ref().map(|p| p.overview.health)
             && from != health
         {
-            let (from, to) = (from.name(), health.name());
+            let from = from.name();
+            let to = health.name();
             tracing::info!(service = id, from, to, "service health changed");
         }
         if previous != Some(status) {
@@ -478,7 +480,8 @@ impl Reconciler {
 
     /// How its nodes are begun.
     fn birth(&self, place: Option<&Deployment>) -> NodeTemplate {
-        let (catalog, service) = (&self.console.catalog, &self.service);
+        let catalog = &self.console.catalog;
+        let service = &self.service;
         let plan = catalog.plan(&service.plan);
         NodeTemplate {
             program: self.program(place),
@@ -513,7 +516,8 @@ impl Reconciler {
         view: &Topology,
         place: Option<&Deployment>,
     ) -> anyhow::Result<()> {
-        let (console, id) = (self.console.clone(), self.service.id.clone());
+        let console = self.console.clone();
+        let id = self.service.id.clone();
         let provider = &console.provider;
         match action {
             Action::Start => {
@@ -568,7 +572,8 @@ impl Reconciler {
                 console.set_durability(&id, None);
                 (self.watch, self.primary, self.admitted) = (None, None, None);
                 // It takes a while, in which it does not serve.
-                let (now, none) = (provider.place(&id)?, Topology::default());
+                let now = provider.place(&id)?;
+                let none = Topology::default();
                 let seen = observe(
                     &self.service,
                     &self.program(now.as_ref()),
@@ -592,7 +597,8 @@ impl Reconciler {
             }
             Action::SetPlan => {
                 provider.set_plan(&self.service, &self.birth(place)).await?;
-                let (plan, memory) = (&self.service.plan, self.service.memory_mib);
+                let plan = &self.service.plan;
+                let memory = self.service.memory_mib;
                 let release = &self.service.release;
                 let text = format!(
                     "nodes now start with plan {plan}, {memory} MiB of memory and release \
@@ -623,7 +629,8 @@ impl Reconciler {
                     return Ok(());
                 }
                 provider.restart_node(&id, node).await?;
-                let (memory, release) = (self.service.memory_mib, &self.service.release);
+                let memory = self.service.memory_mib;
+                let release = &self.service.release;
                 self.note(
                     "plan",
                     format!(

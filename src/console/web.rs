@@ -64,7 +64,8 @@ pub async fn serve(
     tls: Arc<rustls::ServerConfig>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    let (app, acceptor) = (router(console), TlsAcceptor::from(tls));
+    let app = router(console);
+    let acceptor = TlsAcceptor::from(tls);
     // They bound the handshakes, too: where those had turns, who begins none would hold up who does.
     let places = Arc::new(Places::default());
     // Once it is dropped, connections end with what is being answered.
@@ -91,7 +92,9 @@ pub async fn serve(
         };
         // Those that vanished without a word would have their places for ever.
         let _ = socket::tune(&tcp, TCP_KEEPALIVE_S);
-        let (app, acceptor, mut stopped) = (app.clone(), acceptor.clone(), stopped.clone());
+        let app = app.clone();
+        let acceptor = acceptor.clone();
+        let mut stopped = stopped.clone();
         all.spawn(async move {
             let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await;
             if let Ok(Ok(tls)) = shaken {
@@ -271,7 +274,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_was_begun_has_its_place_though_nobody_waits_for_it() {
-        let (begun, go_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let begun = Arc::new(Notify::new());
+        let go_on = Arc::new(Notify::new());
         let signals = (begun.clone(), go_on.clone());
         let change = move || async move {
             signals.0.notify_one();
@@ -279,7 +283,8 @@ mod tests {
         };
         let app: Router = Router::new().route("/", post(change));
         let app = app.layer(from_fn(finished));
-        let (places, ip) = (Arc::new(Places::default()), IpAddr::from([10, 0, 0, 1]));
+        let places = Arc::new(Places::default());
+        let ip = IpAddr::from([10, 0, 0, 1]);
         let peer = Peer::new(ip, places.take(ip).unwrap());
         let request = axum::http::Request::post("/").extension(ConnectInfo(peer));
         let request = request.body(Body::empty()).unwrap();

@@ -279,7 +279,8 @@ fn leaderless(seen: &ServiceStatus) -> Option<Action> {
         let nodes = seen.nodes.iter().filter(move |n| n.lost == lost);
         nodes.map(|n| n.id.to_string()).collect::<Vec<_>>()
     };
-    let (gone, left) = (ids(true), ids(false));
+    let gone = ids(true);
+    let left = ids(false);
     let damaged = seen.nodes.iter().any(|n| n.damaged);
     // What is left holds nothing that the archive has not.
     let is_archived = |n: &NodeStatus| n.last.is_some() && n.last <= seen.archived_to;
@@ -370,7 +371,8 @@ fn shape(wish: &ServiceSpec, primary: u64, seen: &ServiceStatus) -> Option<Actio
         let nodes = seen.nodes.iter();
         nodes.filter(move |n| n.voter && !n.lost && n.witness == witness)
     };
-    let (data, witnesses) = (voters(false).count(), voters(true).count());
+    let data = voters(false).count();
+    let witnesses = voters(true).count();
     let outdated = voters(false).any(|n| n.outdated);
     let fresh = voters(false).filter(|n| !n.outdated).count();
     // A node cannot begin anew without a gap where fewer than three vote: another one takes its place.

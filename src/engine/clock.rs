@@ -82,7 +82,8 @@ impl ClockAnchor {
 
     /// That of a node that was told the time, as if it had seen a leader at work until now.
     pub fn told(time_ms: u64, boot_us: u64) -> ClockAnchor {
-        let (time_us, boot_us) = (time_ms.saturating_mul(1000), boot_us.max(SEEN_FOR_US));
+        let time_us = time_ms.saturating_mul(1000);
+        let boot_us = boot_us.max(SEEN_FOR_US);
         ClockAnchor {
             since: (time_us.saturating_sub(SEEN_FOR_US), boot_us - SEEN_FOR_US),
             last: (time_us, boot_us),

@@ -64,7 +64,8 @@ impl EngineState {
     /// Evicts some keys for a request that needs `bytes` more than the node has free, as Redis does
     /// for its query buffers, but not below half of maxmemory. Returns whether it is making room.
     pub fn evict_ahead(&mut self, bytes: usize) -> bool {
-        let (max, before) = (self.settings.maxmemory, self.memory());
+        let max = self.settings.maxmemory;
+        let before = self.memory();
         let target = max - (bytes as u64).min(max / 2);
         self.tick();
         if !self.leading_role() || !self.may_evict() || before <= target {

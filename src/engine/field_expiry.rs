@@ -21,7 +21,8 @@ impl Engine {
     pub async fn expire_fields(&self, has_space: impl Fn() -> bool) {
         const SLICE: u64 = EXPIRE_FIELDS_PER_SLICE_MAX as u64;
         // Client changes that expiry has not matched yet, and the count after the last slice.
-        let (mut credit, mut executed) = (0, u64::MAX);
+        let mut credit = 0;
+        let mut executed = u64::MAX;
         while self.leading() && has_space() {
             let (era, batch) = {
                 let mut core = self.locked().await;

@@ -276,7 +276,9 @@ impl EngineState {
     pub fn begin_loading(&mut self) -> Keyspace {
         self.end_epoch();
         self.role = Role::Loading;
-        let (databases, seed, limits) = (self.ks.configured(), self.ks.seed, self.ks.limits);
+        let databases = self.ks.configured();
+        let seed = self.ks.seed;
+        let limits = self.ks.limits;
         let old = std::mem::replace(&mut self.ks, Keyspace::new(databases, seed));
         self.ks.limits = limits;
         evict::inherit(&mut self.ks, &old);
@@ -398,7 +400,8 @@ impl EngineState {
                 self.time.wall_ms()
             }
             Role::Leading { .. } => {
-                let (wall_us, boot_us) = (self.time.wall_us(), self.time.boottime_us());
+                let wall_us = self.time.wall_us();
+                let boot_us = self.time.boottime_us();
                 self.clock.now_ms(wall_us, boot_us).max(self.now_ms)
             }
             _ => self.sequence.time_ms,
@@ -650,7 +653,8 @@ impl EngineState {
         // Unique: a term has one leader, and it counts its attempts.
         let epoch = (term << 16) | (self.opened & 0xffff);
         self.role = Role::Opening { epoch };
-        let (wall_us, boot_us) = (self.time.wall_us(), self.time.boottime_us());
+        let wall_us = self.time.wall_us();
+        let boot_us = self.time.boottime_us();
         let last_ms = self.sequence.time_ms;
         let time_ms = self.course.lock().resume_ms(last_ms, wall_us, boot_us);
         self.clock = ServiceClock::start(time_ms, boot_us);
@@ -719,7 +723,8 @@ impl EngineState {
         self.role = Role::Leading { epoch };
         self.next_era();
         // On from where it was when the epoch was to open, unless what was committed since then is later.
-        let (wall_us, boot_us) = (self.time.wall_us(), self.time.boottime_us());
+        let wall_us = self.time.wall_us();
+        let boot_us = self.time.boottime_us();
         let time_ms = self.clock.now_ms(wall_us, boot_us);
         let time_ms = time_ms.max(self.sequence.time_ms);
         self.clock = ServiceClock::start(time_ms, boot_us);

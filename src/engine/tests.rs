@@ -92,7 +92,8 @@ fn what_did_not_commit_is_taken_back() {
     let first = propose(&engine);
     apply(&engine, 2, &first.payloads[0]);
     let digest = engine.lock().ks.digest();
-    let (era, lost) = (engine.era(), set(&engine, b"k", b"new"));
+    let era = engine.era();
+    let lost = set(&engine, b"k", b"new");
     let _ = propose(&engine);
     set(&engine, b"other", b"x");
     engine.lock().end_epoch();
@@ -354,7 +355,8 @@ fn a_small_entry_that_is_much_work_is_known() {
         apply(&follower, index, payload);
         is_much
     };
-    let (db, key) = (0, &b"k"[..]);
+    let db = 0;
+    let key = &b"k"[..];
     let range = |offset| Mutation::StrRange {
         db,
         key,
@@ -404,7 +406,9 @@ fn a_mutation_newer_than_the_version_in_force_is_refused_before_it_is_proposed()
     enforce(&engine, b"0 0.0.1");
     let mut core = engine.lock();
     core.settings.known = vec![(1, 1), (2, 0), (3, 1)];
-    let (mark, key, value) = (core.mark(), &b"k"[..], &b"v"[..]);
+    let mark = core.mark();
+    let key = &b"k"[..];
+    let value = &b"v"[..];
     let set = Mutation::StrSet {
         db: 0,
         key,

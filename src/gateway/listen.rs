@@ -115,7 +115,8 @@ impl Gateway {
                 io::Error::new(error.kind(), format!("cannot listen on {addr}: {error}"))
             })
         };
-        let (listener, replica) = (listen(options.listen)?, replica.map(listen).transpose()?);
+        let listener = listen(options.listen)?;
+        let replica = replica.map(listen).transpose()?;
         let addr = listener.local_addr()?;
         let replica_addr = replica.as_ref().map(|l| l.local_addr()).transpose()?;
         let threads = match options.threads {
@@ -317,7 +318,8 @@ async fn serve(
         Route::Through(mut upstream) => {
             tune(&upstream, limits::PEER_SILENCE_SECONDS)?;
             if let Some(key) = &state.options.proxy_key {
-                let (from, to) = (client.peer_addr()?, upstream.peer_addr()?);
+                let from = client.peer_addr()?;
+                let to = upstream.peer_addr()?;
                 // A primary whose clock is wrong would refuse all clients.
                 let theirs_ms = state.view.borrow().wall_ms(node, Instant::now());
                 let header = match theirs_ms {

@@ -94,11 +94,13 @@ async fn answer(tcp: TcpStream, tls: TlsAcceptor, progress: Arc<Path>) {
     let Ok(Ok(mut stream)) = tokio::time::timeout(patience, tls.accept(tcp)).await else {
         return;
     };
-    let (mut parser, mut input) = (Parser::new(), BytesMut::new());
+    let mut parser = Parser::new();
+    let mut input = BytesMut::new();
     loop {
         let asked = match parser.next(&input, false) {
             Ok(Some(request)) => {
-                let (consumed, empty) = (request.consumed, request.args.is_empty());
+                let consumed = request.consumed;
+                let empty = request.args.is_empty();
                 input.advance(consumed);
                 Ok(!empty)
             }

@@ -40,7 +40,8 @@ where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut up, mut down) = (Direction::default(), Direction::default());
+    let mut up = Direction::default();
+    let mut down = Direction::default();
     poll_fn(|cx| {
         CHUNK.with_borrow_mut(|chunk| {
             // What `b` said last arrives first: where it has closed, the other direction fails.

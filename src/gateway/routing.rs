@@ -59,7 +59,8 @@ fn unreplicated(view: &Topology, id: u64) -> Option<u64> {
         return Some(0);
     };
     let status = |id: u64| view.nodes.get(&id)?.status.as_ref();
-    let (own, theirs) = (status(id)?, status(primary)?);
+    let own = status(id)?;
+    let theirs = status(primary)?;
     let member = theirs.members.iter().find(|member| member.id == id)?;
     (member.reachable && own.leader == primary)
         .then_some(theirs.committed.saturating_sub(member.matched))
@@ -149,7 +150,9 @@ mod tests {
 
     #[test]
     fn a_node_is_given_up_once_it_stays_cut_off() {
-        let (mut view, mut cut_off, start) = (cluster(), CutOff::default(), Instant::now());
+        let mut view = cluster();
+        let mut cut_off = CutOff::default();
+        let start = Instant::now();
         let mut after =
             |view: &Topology, n| cut_off.update(view, 1..=3, start + CUT_OFF_TIMEOUT * n);
         status(&mut view, 1).members[1].reachable = false;

@@ -115,7 +115,8 @@ async fn echo(stream: &mut TcpStream, text: &[u8]) -> std::io::Result<()> {
 
 #[tokio::test]
 async fn new_connections_follow_the_primary_and_old_ones_stay_with_a_node_that_answers() {
-    let (a, b) = (upstream(b'a').await, upstream(b'b').await);
+    let a = upstream(b'a').await;
+    let b = upstream(b'b').await;
     let first = view([(1, node(&a, "primary", 1)), (2, node(&b, "standby", 1))]);
     let (gateway, sender) = start(first, Options::default());
     let (mut old, name) = connect(&gateway).await;
@@ -136,7 +137,8 @@ async fn new_connections_follow_the_primary_and_old_ones_stay_with_a_node_that_a
 
 #[tokio::test]
 async fn connections_to_a_primary_that_does_not_know_that_it_is_deposed_are_cut() {
-    let (a, b) = (upstream(b'a').await, upstream(b'b').await);
+    let a = upstream(b'a').await;
+    let b = upstream(b'b').await;
     let first = view([(1, node(&a, "primary", 1)), (2, node(&b, "standby", 1))]);
     let (gateway, sender) = start(first, Options::default());
     let (mut old, _) = connect(&gateway).await;
@@ -462,7 +464,8 @@ async fn a_node_of_this_machine_has_the_connection_itself_and_it_outlives_the_ga
 #[tokio::test]
 async fn connections_that_were_handed_over_end_with_their_node() {
     let cluster = format!("lost-{}", std::process::id());
-    let (hangs, dies) = (taker(&cluster, 1), taker(&cluster, 2));
+    let hangs = taker(&cluster, 1);
+    let dies = taker(&cluster, 2);
     let nowhere = "127.0.0.1:1";
     let of = |first, second| {
         view([

@@ -293,7 +293,8 @@ impl Keyspace {
                 .map(|k| (k.expire_at(), Small::new(k.name())))
                 .collect();
             for (at, key) in keys {
-                let (key, at) = (key.as_bytes(), at.saturating_add(by_ms));
+                let key = key.as_bytes();
+                let at = at.saturating_add(by_ms);
                 self.apply(&Mutation::Expire { db, key, at }, fx)?;
             }
             self.shift_field_expiry(db, by_ms, mine, fx)?;

@@ -85,10 +85,8 @@ pub(crate) fn string_range(string: &Str, range: Range<usize>) -> u64 {
 
 /// Sum of the digests of a long string's chunks from the one that holds `from` to the one that holds `to`.
 pub fn chunks(bytes: &[u8], from: usize, to: usize) -> u64 {
-    let (first, end) = (
-        from / STR_ROW_MAX,
-        to.min(bytes.len()).div_ceil(STR_ROW_MAX),
-    );
+    let first = from / STR_ROW_MAX;
+    let end = to.min(bytes.len()).div_ceil(STR_ROW_MAX);
     (first..end).fold(0u64, |sum, i| {
         let chunk = &bytes[i * STR_ROW_MAX..bytes.len().min((i + 1) * STR_ROW_MAX)];
         sum.wrapping_add(element(&[&(i as u64).to_le_bytes(), chunk]))

@@ -119,7 +119,8 @@ pub(super) type Keys = Vec<(u32, Small)>;
 
 /// The counter of an LFU access word after decay.
 pub fn lfu_counter(access: u32, now_ms: u64, s: &Settings) -> u32 {
-    let (counter, then) = (access & 0xff, access >> 8);
+    let counter = access & 0xff;
+    let then = access >> 8;
     if s.lfu_decay_minutes == 0 {
         return counter;
     }
@@ -305,7 +306,8 @@ impl Keyspace {
                 return Some(entry);
             }
         }
-        let (first, last) = (db.expires.first()?.0, db.expires.last()?.0);
+        let first = db.expires.first()?.0;
+        let last = db.expires.last()?.0;
         let at = rng.random_range(first..=last);
         // Not the next one after that time: it would nearly always be the one behind the longest time in which none expires.
         let further = rng.random_range(0..db.expires.len().min(WALK_MAX));

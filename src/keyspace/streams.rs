@@ -211,13 +211,15 @@ pub fn load_row(stream: &mut Stream, name: &[u8], mut value: &[u8], limits: &Lim
         }
         CONSUMER => {
             let group = group()?;
-            let (seen, active) = (get_u64(value).ok()?, get_option(value).ok()?);
+            let seen = get_u64(value).ok()?;
+            let active = get_option(value).ok()?;
             stream.set_consumer(group, rest, seen, active)?;
         }
         PENDING => {
             let group = group()?;
             let id = Id::from_be_bytes(rest.try_into().ok()?);
-            let (time, count) = (get_u64(value).ok()?, get_u64(value).ok()?);
+            let time = get_u64(value).ok()?;
+            let count = get_u64(value).ok()?;
             let consumer = get_bytes(value).ok()?;
             let place = if value.is_empty() {
                 stream.next_delivery(group, time)?
@@ -463,7 +465,8 @@ fn step(
     limits: &Limits,
 ) -> Option<Step> {
     use Mutation::*;
-    let (header, generation) = (c.data.header, c.generation);
+    let header = c.data.header;
+    let generation = c.generation;
     let entry_row = |id: Id| name(ENTRY, None, &id.to_be_bytes());
     let entries = |added, gone| Step::Entries {
         header,

@@ -30,9 +30,11 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     let value = values[rng.random_range(0..6)];
     let front: bool = rng.random();
     let index = rng.random_range(0..6);
-    let (to_db, to) = (rng.random_range(0..2), names[rng.random_range(0..4)]);
+    let to_db = rng.random_range(0..2);
+    let to = names[rng.random_range(0..4)];
     let table = 1 + u8::from(front);
-    let (id, count) = (rng.random_range(0..9), rng.random_range(0..4));
+    let id = rng.random_range(0..9);
+    let count = rng.random_range(0..4);
     match rng.random_range(0..38) {
         37 => Mutation::StreamNack {
             db,
@@ -271,7 +273,8 @@ impl Rows {
 
     /// Whether every row belongs to this data. A load would ignore rows that have no key.
     pub(crate) fn hold_only(&self, ks: &Keyspace) -> bool {
-        let (mut batch, mut expected) = (WriteBatch::default(), Rows::default());
+        let mut batch = WriteBatch::default();
+        let mut expected = Rows::default();
         for (number, db) in (0..).zip(&ks.dbs) {
             for key in ks.keys(number) {
                 super::rows::put_all(db.slot, &key.to_entry(), &mut batch);
@@ -340,7 +343,9 @@ fn digests_undos_followers_and_loads_agree() {
         let mut follower = empty_in(layouts[1 - seed as usize % 2]);
         let mut rows = Rows::default();
         for batch in 0..60 {
-            let (digest, generation, bytes) = (leader.digest(), leader.next_gen(), leader.bytes());
+            let digest = leader.digest();
+            let generation = leader.next_gen();
+            let bytes = leader.bytes();
             let mut fx = Effects::undoable();
             let mut log = Writer::default();
             for i in 0..rng.random_range(1..12) {
@@ -427,11 +432,13 @@ fn a_step_to_take_back_is_small() {
 
 #[test]
 fn a_flush_deletes_elements_one_by_one_only_beside_those_of_others() {
-    let (mut ks, mut rows) = (empty(), Rows::default());
+    let mut ks = empty();
+    let mut rows = Rows::default();
     let mut flushed = |keys_beside: u32| {
         for (db, keys) in [(0, 100), (1, keys_beside)] {
             for n in 0..keys {
-                let (mut fx, key) = (Effects::default(), n.to_be_bytes());
+                let mut fx = Effects::default();
+                let key = n.to_be_bytes();
                 let add = Mutation::SetAdd {
                     db,
                     key: &key,
@@ -456,7 +463,9 @@ fn a_flush_deletes_elements_one_by_one_only_beside_those_of_others() {
 
 #[test]
 fn a_load_notices_a_lost_row() {
-    let (mut ks, mut rows, mut fx) = (empty(), Rows::default(), Effects::default());
+    let mut ks = empty();
+    let mut rows = Rows::default();
+    let mut fx = Effects::default();
     for field in [&b"f"[..], b"g"] {
         ks.apply(
             &Mutation::HashSet {
@@ -495,11 +504,15 @@ fn a_load_notices_a_lost_row() {
 
 #[test]
 fn expiry_is_shifted_by_slices() {
-    let (mut ks, mut fx, mut rows) = (empty(), Effects::default(), Rows::default());
+    let mut ks = empty();
+    let mut fx = Effects::default();
+    let mut rows = Rows::default();
     for n in 0..200u32 {
         let key = format!("key:{n}").into_bytes();
         let expire_at = if n % 4 == 0 { 0 } else { 1000 + u64::from(n) };
-        let (db, key, value) = (n % 2, &key[..], &b"v"[..]);
+        let db = n % 2;
+        let key = &key[..];
+        let value = &b"v"[..];
         let set = Mutation::StrSet {
             db,
             key,

@@ -108,7 +108,8 @@ impl Dial for TlsDial {
         addr: String,
         carries: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>> {
-        let (credentials, time) = (self.credentials.clone(), self.time);
+        let credentials = self.credentials.clone();
+        let time = self.time;
         let alpn = match carries {
             Protocol::Grpc => ALPN_GRPC,
             Protocol::Relay => ALPN_RELAY,

@@ -47,7 +47,8 @@ pub async fn keep(engine: Weak<Engine>, dir: PathBuf, boot: String) {
         };
         let course = *engine.course.lock();
         drop(engine);
-        let (dir, boot) = (dir.clone(), boot.clone());
+        let dir = dir.clone();
+        let boot = boot.clone();
         let written = background::blocking(move || write(&dir, boot, course)).await;
         if let Ok(Err(error)) = written
             && !said

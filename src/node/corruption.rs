@@ -83,7 +83,9 @@ pub async fn scrub(
     let _ = std::fs::remove_dir_all(data_dir.join(COPY));
     loop {
         tokio::time::sleep(every).await;
-        let (log, store, dir) = (log.clone(), store.clone(), data_dir.clone());
+        let log = log.clone();
+        let store = store.clone();
+        let dir = data_dir.clone();
         let looked = background::blocking(move || look(&log, &store, &dir)).await;
         let looked = looked.map_err(anyhow::Error::from).and_then(|l| l);
         match looked {

@@ -200,7 +200,8 @@ async fn serve_on(
         };
         let opening = background::blocking(move || Store::open(options, Box::new(stopped)));
         let (store, position) = opening.await??;
-        let (engine, store) = (engine.clone(), Arc::new(store));
+        let engine = engine.clone();
+        let store = Arc::new(store);
         // The port for clients opens once the stored rules are known, and before the data loads:
         // clients then get LOADING instead of silence. A witness has no such port.
         let pool = if witness {
@@ -212,7 +213,8 @@ async fn serve_on(
             // The simulation has neither threads nor RocksDB.
             if ground.pace().is_none() {
                 let source = Box::new(checkpoints::OfStore(Arc::downgrade(&store)));
-                let (server, dir) = (server.clone(), config.data_dir.join("full-syncs"));
+                let server = server.clone();
+                let dir = config.data_dir.join("full-syncs");
                 background::blocking(move || replicas::Replicas::serve_from(&server, source, dir))
                     .await?;
             }
@@ -220,7 +222,8 @@ async fn serve_on(
         };
         let for_sm = store.clone();
         let snapshots = config.data_dir.join("snapshots");
-        let (databases, threads) = (config.databases as u32, config.threads());
+        let databases = config.databases as u32;
+        let threads = config.threads();
         let started = Instant::now();
         let sm = background::blocking(move || {
             StateMachine::open(

@@ -259,7 +259,8 @@ async fn replay(
     mut last: Restored,
     out: &SyncSender<Batch>,
 ) -> Result<(Restored, u64), Error> {
-    let (mut read, mut stopped) = (0, false);
+    let mut read = 0;
+    let mut stopped = false;
     for log in logs_after(chain, last.index) {
         // Time never goes back from one entry to the next.
         if target.is_before(log.part.first.index, last.time_ms) {

@@ -210,7 +210,8 @@ impl Pass<'_> {
         let nodes = &self.seen.service.nodes;
         // Replacements that were lost themselves go first, because they count toward quotas.
         if let Some(spare) = nodes.iter().find(|n| (n.lost || n.away) && !n.voter) {
-            let (id, is_member) = (spare.id, spare.member);
+            let id = spare.id;
+            let is_member = spare.member;
             if is_member {
                 reply(self.primary().await?.remove(NodeRequest { id }))
                     .await
@@ -242,7 +243,8 @@ impl Pass<'_> {
                 .commit(reason::NODES_CHANGED, format!("adding {what} {id}"))
                 .await;
         };
-        let (history, placed) = (&mut self.memory.history, &self.seen.placed[&old.id]);
+        let history = &mut self.memory.history;
+        let placed = &self.seen.placed[&old.id];
         let why = if !old.crowded || old.lost {
             if history
                 .replaced_at
@@ -336,7 +338,8 @@ impl Pass<'_> {
     /// Abandons a move off a shared machine if the free machine has no room for the new node, so
     /// that it does not block other changes.
     fn limit_spreading(&mut self, old: u64, new: u64) {
-        let (placed, history) = (&self.seen.placed, &mut self.memory.history);
+        let placed = &self.seen.placed;
+        let history = &mut self.memory.history;
         let is_optional = self.seen.answer(old).is_some() && !placed[&old].needs_move;
         if !is_optional || placed[&new].unschedulable().is_none() {
             history.spread_blocked_since = None;

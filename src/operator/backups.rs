@@ -106,7 +106,8 @@ impl Activity {
         let Err(error) = result else {
             return Some(true);
         };
-        let (text, is_transient) = (format!("{what}: {error}"), error.is_transient());
+        let text = format!("{what}: {error}");
+        let is_transient = error.is_transient();
         if let Some(news) = self.trouble.fail(text, is_transient, delay(took), now_ms()) {
             work.warn(reason::BACKUP_FAILED, news).await;
         }
@@ -139,7 +140,8 @@ impl Backups {
             Ok(stored) => stored,
             Err(error) => return (None, Archiving::off("RecordUnreadable", error.to_string())),
         };
-        let (now, empty) = (now_ms(), Record::default());
+        let now = now_ms();
+        let empty = Record::default();
         let record = stored.as_ref().map_or(&empty, |stored| &stored.record);
         self.running_since_ms = cluster.map(|_| self.running_since_ms.unwrap_or(now));
         if (stored.is_some() || cache.spec.backup.is_some()) && self.upkeep.is_ready(now) {

@@ -119,13 +119,15 @@ impl UserCertificate {
             text.filter(|text| !text.trim().is_empty())
         };
         let required = |key: &str| text(key).with_context(|| format!("it has no key {key}"));
-        let (chain, key) = (required(CERT)?, required(KEY)?);
+        let chain = required(CERT)?;
+        let key = required(KEY)?;
         let dir = stage(&[(CERT, chain), (KEY, key)])?;
         // The loader's own errors name the temporary files, and may quote the key.
         let loaded = pair_in(&dir).load().map_err(|_| {
             anyhow!("{CERT} and {KEY} must be a PEM certificate chain and its private key")
         })?;
-        let (leaf, issuer) = (&loaded.cert[0], &loaded.cert[loaded.cert.len() - 1]);
+        let leaf = &loaded.cert[0];
+        let issuer = &loaded.cert[loaded.cert.len() - 1];
         let leaf = ParsedCertificate::try_from(leaf)?;
         rustls::client::verify_server_name(&leaf, &ServerName::try_from(host)?).map_err(|_| {
             anyhow!(
@@ -213,7 +215,9 @@ impl Pass<'_> {
         &mut self,
         keys: &OwnSecret,
     ) -> anyhow::Result<Arc<Credentials>> {
-        let (ctx, cache, names) = (self.ctx, self.cache, names(self.cache));
+        let ctx = self.ctx;
+        let cache = self.cache;
+        let names = names(self.cache);
         let cluster = &self.state.cluster;
         let subject = std::slice::from_ref(cluster);
         for node in &self.state.nodes {
@@ -323,7 +327,8 @@ mod tests {
         let dir = stage(&[]).unwrap();
         let authority = Authority::create(dir.path(), "test").unwrap();
         let issued = || authority.issue_server(&["c.default.svc".into()]).unwrap();
-        let (ours, other) = (issued(), issued());
+        let ours = issued();
+        let other = issued();
         let check = |chain: &str, key: &str, host: &str| {
             let data = [(CERT, chain), (KEY, key)].map(|(k, v)| (k.to_string(), v.to_string()));
             let checked = UserCertificate::checked(&data.into(), host);

@@ -50,7 +50,9 @@ impl Pass<'_> {
 
     /// Creates or updates every Secret. Returns `NAME-keys` and the admin's credentials.
     pub async fn ensure_secrets(&mut self) -> anyhow::Result<(OwnSecret, Arc<Credentials>)> {
-        let (ctx, cache, names) = (self.ctx, self.cache, names(self.cache));
+        let ctx = self.ctx;
+        let cache = self.cache;
+        let names = names(self.cache);
         let mut keys = ctx.own_secret(cache, &names.keys()).await?;
         certificates::ensure_authority(&mut keys, names.cache)?;
         if let Some(renewal) = cache.annotations().get(request::RENEW_CERTIFICATES) {

@@ -65,7 +65,9 @@ impl Pass<'_> {
 
     /// Finds the pod and the claim of each node.
     pub async fn find_nodes(&mut self) -> anyhow::Result<()> {
-        let (ctx, cache, names) = (self.ctx, self.cache, names(self.cache));
+        let ctx = self.ctx;
+        let cache = self.cache;
+        let names = names(self.cache);
         for node in &self.state.nodes {
             let name = names.node(node.id);
             let pod = ctx
@@ -158,7 +160,9 @@ impl Pass<'_> {
 
     /// Deletes the objects of nodes that have left the state.
     pub async fn remove_leftovers(&self) -> anyhow::Result<()> {
-        let (ctx, cache, state) = (self.ctx, self.cache, &self.state);
+        let ctx = self.ctx;
+        let cache = self.cache;
+        let state = &self.state;
         for pod in labelled(&ctx.stores.pods, cache) {
             if node_id(&*pod, cache).is_some_and(|id| state.node(id).is_none()) {
                 // It is no member any more, so it does no harm if it is still running there.
@@ -213,7 +217,9 @@ impl Pass<'_> {
 
     async fn ensure_node(&self, node: &NodeRecord, placed: &Placed) -> anyhow::Result<()> {
         const CLAIM: Kind = Kind::PersistentVolumeClaim;
-        let (ctx, cache, state) = (self.ctx, self.cache, &self.state);
+        let ctx = self.ctx;
+        let cache = self.cache;
+        let state = &self.state;
         let template = self.template(node);
         let is_bound = placed.is_bound();
         let mut claim_is_usable = !placed.claim_is_terminating() && placed.claim_phase() != "Lost";
@@ -269,7 +275,8 @@ impl Pass<'_> {
     }
 
     async fn create_pod(&self, template: &Template<'_>, strict: bool) -> anyhow::Result<()> {
-        let (ctx, cache) = (self.ctx, self.cache);
+        let ctx = self.ctx;
+        let cache = self.cache;
         // The watched copy lacks a pod that was just created, and any pod of somebody else's.
         match ctx
             .fetch(cache, Kind::Pod, &names(cache).node(template.node.id))

@@ -313,7 +313,8 @@ impl Seen {
             .filter_map(|(id, p)| Some((*id, p.address(cluster)?)))
             .collect();
         let replies = join_all(addresses.into_iter().map(ask)).await;
-        let (mut topology, now) = (Topology::default(), Instant::now());
+        let mut topology = Topology::default();
+        let now = Instant::now();
         for (id, address, status) in replies {
             let node = ObservedNode {
                 address,
@@ -385,7 +386,8 @@ impl Seen {
         let members = authority.map_or(&[][..], |status| &status.members);
         let committed = self.primary().map_or(0, |status| status.committed);
         let nodes = state.nodes.iter().map(|node| {
-            let (id, placed) = (node.id, &self.placed[&node.id]);
+            let id = node.id;
+            let placed = &self.placed[&node.id];
             let member = members.iter().find(|member| member.id == id);
             let voter = member.is_some_and(|member| member.voter);
             let answer = self.answer(id).filter(|_| !placed.is_terminating());
@@ -434,7 +436,8 @@ impl Seen {
     /// Has the planner replace one node that needs another volume, or that shares its machine while
     /// one of `eligible` is free.
     pub fn mark_move(&mut self, state: &State, plan: Plan, eligible: &[String]) {
-        let (nodes, placed) = (&mut self.service.nodes, &self.placed);
+        let nodes = &mut self.service.nodes;
+        let placed = &self.placed;
         let voters = || nodes.iter().filter(|node| node.voter);
         let needs_move = |node: &NodeStatus| placed[&node.id].needs_move;
         if plan.nodes() == 1 {

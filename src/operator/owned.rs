@@ -245,7 +245,8 @@ impl Context {
         object: Value,
     ) -> anyhow::Result<DynamicObject> {
         let object = complete(kind, object)?;
-        let (api, name) = (self.dynamic(cache, kind), object.name_any());
+        let api = self.dynamic(cache, kind);
+        let name = object.name_any();
         let params = PostParams {
             field_manager: Some(OPERATOR.into()),
             ..PostParams::default()
@@ -265,7 +266,8 @@ impl Context {
         name: &str,
         patch: Value,
     ) -> anyhow::Result<()> {
-        let (api, params) = (self.dynamic(cache, kind), PatchParams::default());
+        let api = self.dynamic(cache, kind);
+        let params = PatchParams::default();
         match api.patch(name, &params, &Patch::Merge(patch)).await {
             Err(kube::Error::Api(status)) if status.is_not_found() => Ok(()),
             Err(e) => Err(explain(e, format!("cannot change the {kind:?} {name}"))),
@@ -312,7 +314,8 @@ impl Context {
             "metadata": { "name": name },
             "deleteOptions": { "preconditions": { "uid": pod.uid() } },
         });
-        let (api, params) = (self.dynamic(cache, Kind::Pod), PostParams::default());
+        let api = self.dynamic(cache, Kind::Pod);
+        let params = PostParams::default();
         let evicted = api.create_subresource::<_, Value>("eviction", &name, &params, &eviction);
         match evicted.await {
             Ok(_) => Ok(true),

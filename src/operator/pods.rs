@@ -45,7 +45,8 @@ fn base(options: &Options, cache: &Cache, command: &str, memory_mib: u64) -> Val
         .iter()
         .map(|name| json!({ "name": name }));
     let own_secrets = spec.image_pull_secrets.iter().flatten().map(|s| json!(s));
-    let (memory, cpu_millis) = (format!("{memory_mib}Mi"), size(cache).cpu_millis);
+    let memory = format!("{memory_mib}Mi");
+    let cpu_millis = size(cache).cpu_millis;
     let field = |name: &str, path: &str| json!({ "name": name, "valueFrom": { "fieldRef": { "fieldPath": path } } });
     let user = (!options.openshift).then_some(USER);
 
@@ -369,11 +370,14 @@ pub mod tests {
     fn only_changes_that_need_a_restart_change_the_digest() {
         let digests = |change: fn(&mut Cache, &mut State)| {
             let spec = serde_json::from_value(json!({ "plan": "business" })).unwrap();
-            let (mut cache, mut state) = (Cache::new("c", spec), State::default());
+            let mut cache = Cache::new("c", spec);
+            let mut state = State::default();
             state.bootstrap(Plan::Business, &VOLUME_OF_1_GIB);
             state.memory_mib = 1024;
             change(&mut cache, &mut state);
-            let (options, cache, state) = (&options(), &cache, &state);
+            let options = &options();
+            let cache = &cache;
+            let state = &state;
             let digest = |node| {
                 Template {
                     options,

@@ -175,7 +175,8 @@ impl Pass<'_> {
             && Passwords::read(&keys).is_applied_to(&self.state.cluster);
 
         self.find_nodes().await?;
-        let (cluster, term) = (&self.state.cluster, self.endpoints.term);
+        let cluster = &self.state.cluster;
+        let term = self.endpoints.term;
         self.seen.poll(cluster, credentials, term).await;
         self.observe_durability().await;
         self.note_primary().await?;
@@ -258,7 +259,8 @@ impl Pass<'_> {
 
     /// Reads the state, or makes the first one. False while a new cache waits for its backup.
     async fn load(&mut self) -> anyhow::Result<bool> {
-        let (ctx, cache) = (self.ctx, self.cache);
+        let ctx = self.ctx;
+        let cache = self.cache;
         let is_watched = ctx
             .watched(cache, Kind::ConfigMap, &names(cache).state())
             .is_some();
@@ -338,7 +340,8 @@ impl Pass<'_> {
                 .commit(reason::SERVING, format!("node {new} is the primary"))
                 .await;
         };
-        let (placed, answer) = (self.seen.placed.get(&old), self.seen.answer(old));
+        let placed = self.seen.placed.get(&old);
+        let answer = self.seen.answer(old);
         let has_restarted = placed.is_some_and(|placed| placed.exit().is_some());
         let was_requested = self.memory.history.switching_from.take() == Some(old);
         let looks_planned = was_requested || was_watching && answer.is_some() && !has_restarted;

@@ -72,7 +72,8 @@ impl Pass<'_> {
 
     /// Tells the planner how far the archive reaches, and whether the survivors' logs can still grow.
     pub fn observe_archive(&mut self) {
-        let (service, memory) = (&mut self.seen.service, &mut *self.memory);
+        let service = &mut self.seen.service;
+        let memory = &mut *self.memory;
         service.archived = memory.backups.exist(self.ctx, self.cache);
         service.archived_to = memory
             .backups
@@ -155,7 +156,8 @@ impl Pass<'_> {
         self.state.start_cluster();
         let mut text = match (&origin, survivor) {
             (Origin::Restore(restore), _) => {
-                let (text, volume) = (describe(restore), self.volume());
+                let text = describe(restore);
+                let volume = self.volume();
                 self.state.add_node(false, origin, &volume, None);
                 text
             }
@@ -384,11 +386,13 @@ impl Pass<'_> {
 
     /// What a person must decide when a majority is gone and the operator may not choose.
     pub fn majority_alarm(&self) -> String {
-        let (service, cluster) = (&self.seen.service, &self.state.cluster);
+        let service = &self.seen.service;
+        let cluster = &self.state.cluster;
         let survivors = service.nodes.iter().filter(|n| !n.lost && !n.witness);
         let mut choices: Vec<String> = survivors
             .filter_map(|n| {
-                let (id, last) = (n.id, n.last.filter(|last| *last > 0)?);
+                let id = n.id;
+                let last = n.last.filter(|last| *last > 0)?;
                 Some(format!(
                     "{{clusterId: {cluster}, node: {id}}} for that node's log, which ends at index \
                      {last}"

@@ -48,7 +48,9 @@ fn port(name: &str, port: u16) -> Value {
 impl Pass<'_> {
     /// Creates the Services and their slices.
     pub async fn ensure_services(&mut self) -> anyhow::Result<Endpoints> {
-        let (ctx, cache, names) = (self.ctx, &**self.cache, names(self.cache));
+        let ctx = self.ctx;
+        let cache = &**self.cache;
+        let names = names(self.cache);
         let primary = self.exposed_service(&names.primary(), false).await?;
         let replica = self.exposed_service(&names.replica(), true).await?;
         let client = port(names::CLIENT_PORT_NAME, names::CLIENT_PORT);
@@ -144,7 +146,9 @@ impl Pass<'_> {
 
     /// Gives a Service an empty slice for the current cluster, unless it has one for that cluster.
     async fn ensure_slice(&self, service: &DynamicObject) -> anyhow::Result<Arc<DynamicObject>> {
-        let (ctx, cache, name) = (self.ctx, &**self.cache, service.name_any());
+        let ctx = self.ctx;
+        let cache = &**self.cache;
+        let name = service.name_any();
         let mut metadata = metadata(cache, &name);
         if let Some(current) = ctx.get(cache, Kind::EndpointSlice, &name).await? {
             let is_current = current.annotations().get(slice::CLUSTER) == Some(&self.state.cluster);

@@ -51,7 +51,8 @@ fn without_lag(status: &CacheStatus) -> CacheStatus {
 impl Pass<'_> {
     /// Attends to the backups, then writes the status. `error` is why the pass failed.
     pub async fn report(&mut self, error: Option<&anyhow::Error>) -> anyhow::Result<()> {
-        let (ctx, cache) = (self.ctx, self.cache);
+        let ctx = self.ctx;
+        let cache = self.cache;
         let written = self.memory.status.as_ref().map(|(status, _)| status);
         let old = written
             .or(cache.status.as_ref())
@@ -243,7 +244,8 @@ impl Pass<'_> {
     }
 
     fn describe(&self, old: &CacheStatus, archiving: Verdict) -> CacheStatus {
-        let (state, service) = (&self.state, &self.seen.service);
+        let state = &self.state;
+        let service = &self.seen.service;
         let current = service.nodes.iter().filter(|n| state.node(n.id).is_some());
         let nodes: Vec<NodeReport> = current.map(|node| self.node_report(node)).collect();
         let primary = service

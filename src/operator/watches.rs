@@ -68,8 +68,10 @@ pub async fn start(
         wakes: wakes.clone(),
         readiness: readiness.clone(),
     };
-    let (pods, claims) = (Writer::<Pod>::default(), Writer::default());
-    let (secrets, nodes) = (Writer::<Secret>::default(), Writer::<Node>::default());
+    let pods = Writer::<Pod>::default();
+    let claims = Writer::default();
+    let secrets = Writer::<Secret>::default();
+    let nodes = Writer::<Node>::default();
     let mut stores = Stores {
         caches: caches.as_reader(),
         machines: nodes.as_reader(),
@@ -215,7 +217,8 @@ impl Watch {
     {
         let events = watcher(api, config.clone()).default_backoff();
         let events = events.modify(|object| object.meta_mut().managed_fields = None);
-        let (mut events, watch) = (events.boxed(), self.clone());
+        let mut events = events.boxed();
+        let watch = self.clone();
         tokio::spawn(async move {
             let store = writer.as_reader();
             let name = K::kind(&kind);

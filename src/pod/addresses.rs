@@ -101,7 +101,8 @@ impl AddressBook {
         if !is_due {
             return;
         }
-        let (book, addr) = (self.clone(), addr.to_string());
+        let book = self.clone();
+        let addr = addr.to_string();
         tokio::spawn(async move {
             let answer = tokio::net::lookup_host(&addr).await;
             let answer = answer.inspect_err(|error| tracing::debug!(addr, %error, "lookup failed"));
@@ -159,7 +160,8 @@ impl Dial for WithBook<Arc<dyn Dial>> {
         addr: String,
         carries: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>> {
-        let (dial, book) = (self.0.clone(), self.1.clone());
+        let dial = self.0.clone();
+        let book = self.1.clone();
         Box::pin(async move { book.connect(&*dial, target, &addr, carries).await })
     }
 }

@@ -173,7 +173,8 @@ mod tests {
     #[test]
     fn the_replica_service_has_the_ready_standbys_or_else_the_primary() {
         use Probed::{NoAnswer, NotReady};
-        let (mut standbys, start) = (Standbys::default(), Instant::now());
+        let mut standbys = Standbys::default();
+        let start = Instant::now();
         let mut after = |seconds, results| -> Vec<u64> {
             standbys.update(results, start + Duration::from_secs(seconds));
             let backends = standbys.backends(backend(1));

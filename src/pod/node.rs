@@ -118,7 +118,8 @@ async fn prepare_and_serve(
     config: config::Node,
     stopped: oneshot::Receiver<()>,
 ) -> anyhow::Result<()> {
-    let (pod, slices) = (&*shared.pod, &shared.slices);
+    let pod = &*shared.pod;
+    let slices = &shared.slices;
     let preparation = volume::inspect(pod, slices.published_term()).await?;
     if preparation == Preparation::Nothing {
         slices.claim_own_address();

@@ -92,7 +92,8 @@ impl Pod {
 
     /// The validated configuration of the node. Reads the password file.
     pub fn config(&self, bootstrap: bool) -> anyhow::Result<config::Node> {
-        let (launch, names) = (&self.launch, self.names());
+        let launch = &self.launch;
+        let names = self.names();
         let members = launch.members.iter().map(|member| config::Member {
             id: member.id,
             peer_addr: names.peer_addr(member.id),

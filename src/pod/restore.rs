@@ -69,7 +69,8 @@ pub async fn prepare(
                 from_backup(pod, restore, rules, Capacity::of(config), &progress).await
             }
             _ => {
-                let (config, from) = (config.clone(), old_cluster.to_string());
+                let config = config.clone();
+                let from = old_cluster.to_string();
                 *progress.lock() = "reading the surviving volume".into();
                 background::blocking(move || recover(&config, &from, &rules)).await?
             }
@@ -190,7 +191,8 @@ async fn build(
         Target::Index(index) => restore::Target::Index(index),
         Target::Time(ms) => restore::Target::Time(ms),
     };
-    let (id, names) = (pod.launch.id, pod.names());
+    let id = pod.launch.id;
+    let names = pod.names();
     let member = Member {
         peer_addr: names.peer_addr(id),
         client_addr: names.client_addr(id),
@@ -220,7 +222,8 @@ fn recover(
     from: &str,
     rules: &Replacement,
 ) -> anyhow::Result<(Restored, Installed)> {
-    let (dir, cluster) = (&config.data_dir, &config.cluster_id);
+    let dir = &config.data_dir;
+    let cluster = &config.cluster_id;
     let owner = std::fs::read_to_string(dir.join(data_dir::CLUSTER))
         .with_context(|| format!("the volume has no data of node {}", config.node_id))?;
     let owner = owner.trim();

@@ -42,7 +42,8 @@ impl ImportCheckpoint {
     /// Reads what [`ImportCheckpoint::text`] wrote.
     pub fn parse(text: &[u8]) -> Option<ImportCheckpoint> {
         let Some(cluster) = text.strip_prefix(b"cluster ") else {
-            let (layout, shards) = (None, vec![Checkpoint::parse(text)?]);
+            let layout = None;
+            let shards = vec![Checkpoint::parse(text)?];
             return Some(ImportCheckpoint { layout, shards });
         };
         let (layout, shards) = std::str::from_utf8(cluster).ok()?.split_once(';')?;

@@ -132,7 +132,8 @@ impl Conn {
     }
 
     fn authenticate(&mut self, uri: &Uri) -> anyhow::Result<Value> {
-        let (user, password) = (uri.user.as_bytes(), uri.password.as_bytes());
+        let user = uri.user.as_bytes();
+        let password = uri.password.as_bytes();
         if !user.is_empty() {
             match self.ask(&[b"AUTH", user, password]) {
                 // Servers before Redis 6 have only the default user, and accept no name.

@@ -128,7 +128,8 @@ fn is_v1(certificate: &X509Certificate<'_>) -> bool {
 }
 
 fn check_dates(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
-    let (validity, now) = (certificate.validity(), now.as_secs().cast_signed());
+    let validity = certificate.validity();
+    let now = now.as_secs().cast_signed();
     if now < validity.not_before.timestamp() {
         Err(CertificateError::NotValidYet.into())
     } else if now > validity.not_after.timestamp() {
@@ -160,7 +161,8 @@ impl Verifier {
         if !may_serve {
             return Err(CertificateError::InvalidPurpose.into());
         }
-        let (message, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+        let message = leaf.tbs_certificate.as_ref();
+        let signature = &leaf.signature_value.data;
         let mut issuers = self.given.iter().filter_map(|der| parse(der).ok());
         let issuer = issuers.find(|issuer| {
             let is_root = issuer.subject().as_raw() == issuer.issuer().as_raw();
@@ -235,7 +237,8 @@ impl ServerCertVerifier for Verifier {
         if is_v1(&leaf) || leaf.is_ca() {
             self.check_issuer(&leaf, now)?;
         } else {
-            let (parsed, all) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
+            let parsed = ParsedCertificate::try_from(der)?;
+            let all = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &self.roots,

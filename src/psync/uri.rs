@@ -145,7 +145,8 @@ fn has_query(credentials: &str) -> bool {
 /// The percent-decoded text, or the text itself if it is not validly encoded.
 fn decoded(text: &str) -> String {
     let decode = || {
-        let (mut bytes, mut rest) = (Vec::new(), text.bytes());
+        let mut bytes = Vec::new();
+        let mut rest = text.bytes();
         while let Some(byte) = rest.next() {
             match byte {
                 b'%' => bytes.extend(hex::decode([rest.next()?, rest.next()?]).ok()?),

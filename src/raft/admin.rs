@@ -424,10 +424,8 @@ impl Admin for Service {
         if voter {
             return Err(refused(format!("node {} is already a voter", r.id)));
         }
-        let (lag, max) = (
-            self.lag(r.id),
-            if r.lag_max == 0 { LAG_MAX } else { r.lag_max },
-        );
+        let lag = self.lag(r.id);
+        let max = if r.lag_max == 0 { LAG_MAX } else { r.lag_max };
         if lag.is_none_or(|lag| lag > max) {
             let lacks = lag.map_or("all".into(), |lag| lag.to_string());
             return Err(refused(format!(

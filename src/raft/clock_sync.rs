@@ -35,7 +35,8 @@ impl Group {
             .map(|(id, node)| extent(&self.peers, *id, &node.peer_addr))
             .collect();
         let alone = asked.is_empty();
-        let (mut walls, mut known) = (vec![own_ms], None);
+        let mut walls = vec![own_ms];
+        let mut known = None;
         let late = tokio::time::sleep(REMAINING_VOTERS_TIMEOUT);
         tokio::pin!(late);
         while known.is_none() {

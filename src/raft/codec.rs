@@ -111,7 +111,8 @@ pub fn encode_vote(vote: &Vote, out: &mut impl BufMut) {
 /// Takes a vote off the front of `buf`.
 pub fn decode_vote(buf: &mut impl Buf) -> Result<Vote, Error> {
     need(buf, VOTE_LEN, "a vote")?;
-    let (term, node) = (buf.get_u64_le(), buf.get_u64_le());
+    let term = buf.get_u64_le();
+    let node = buf.get_u64_le();
     Ok(if flag(buf, "a vote")? {
         Vote::new_committed(term, node)
     } else {

@@ -164,7 +164,8 @@ impl Group {
         incoming: PathBuf,
     ) -> anyhow::Result<Arc<Group>> {
         let clock = options.clock.clone();
-        let (min, max) = (options.election_timeout_min, options.election_timeout_max);
+        let min = options.election_timeout_min;
+        let max = options.election_timeout_max;
         let lease = Lease::new(options.id, min, max, clock.clone());
         let config = openraft::Config {
             cluster_name: options.cluster_id.clone(),

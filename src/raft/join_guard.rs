@@ -81,7 +81,9 @@ impl Group {
     ) -> anyhow::Result<()> {
         let others = members.iter().filter(|(id, _)| **id != self.id);
         let others: Vec<_> = others.map(|(id, m)| (*id, m.peer_addr.clone())).collect();
-        let (mut admits, mut said, mut in_vain) = (false, None, 0);
+        let mut admits = false;
+        let mut said = None;
+        let mut in_vain = 0;
         while self.gate.is_shut() {
             let asked = others
                 .iter()
@@ -217,7 +219,9 @@ mod tests {
                 ..ExtentReply::default()
             })
         };
-        let (new, voted, works) = (answer(true, 0), answer(false, 0), answer(false, 7));
+        let new = answer(true, 0);
+        let voted = answer(false, 0);
+        let works = answer(false, 7);
         assert!(came_to_nothing(&[voted, voted]));
         assert!(came_to_nothing(&[voted, new]));
         assert!(!came_to_nothing(&[new, new]), "it is being made");

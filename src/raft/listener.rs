@@ -180,7 +180,8 @@ impl Acceptor {
         let arrived = tokio::time::timeout(HANDSHAKE_TIME, handshake)
             .await
             .map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
-        let (identity, mut stream) = (arrived.identity, arrived.stream);
+        let identity = arrived.identity;
+        let mut stream = arrived.stream;
         let refused =
             |why: &str| std::io::Error::new(std::io::ErrorKind::PermissionDenied, why.to_owned());
         if arrived.carries == Protocol::Relay && identity == Identity::Gateway {
@@ -316,7 +317,8 @@ impl<P: Peer, A: Admin> tonic::codegen::Service<Request<Body>> for Gate<P, A> {
 
     fn call(&mut self, request: Request<Body>) -> Answer {
         let mut path = request.uri().path().trim_start_matches('/').split('/');
-        let (service, method) = (path.next().unwrap_or(""), path.next().unwrap_or(""));
+        let service = path.next().unwrap_or("");
+        let method = path.next().unwrap_or("");
         let identity = request
             .extensions()
             .get::<Caller>()

@@ -120,10 +120,8 @@ impl Archive {
         *self.told.lock() = (to, at_ms);
         *self.base.lock() = None;
         self.due.store(false, Ordering::Relaxed);
-        let (file, text) = (
-            self.file.clone(),
-            format!("{} {} {at_ms}", to.log, to.newest),
-        );
+        let file = self.file.clone();
+        let text = format!("{} {} {at_ms}", to.log, to.newest);
         let written = background::blocking(move || secret::write(&file, &text)).await;
         if let Ok(Err(error)) = written {
             let path = self.file.display();
@@ -330,7 +328,8 @@ mod tests {
         let archive = open();
         assert_eq!(archive.upto(0), u64::MAX, "it never heard of one");
         assert!(!archive.lacks(Some(301), 0), "and none lacks anything");
-        let (log, newest) = (300, 500);
+        let log = 300;
+        let newest = 500;
         archive.note(ArchivedTo { log, newest }).await;
         for archive in [archive, open()] {
             assert_eq!(archive.upto(300), 300);
@@ -360,7 +359,8 @@ mod tests {
         let archive = Archive::open(dir.path().join("archived"), Clock::new(time.clone()));
         archive.keep_behind(400);
         assert_eq!(archive.upto(10), 400, "it is the first");
-        let (log, newest) = (300, 300);
+        let log = 300;
+        let newest = 300;
         archive.note(ArchivedTo { log, newest }).await;
         archive.keep_behind(400);
         assert_eq!(archive.upto(300), 300, "the log goes on from before it");

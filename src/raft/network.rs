@@ -244,7 +244,8 @@ impl RaftNetworkV2<Config> for Client {
     ) -> Result<AppendEntriesResponse<Config>, Failure> {
         let time = option.soft_ttl();
         self.shared.note_memberships(&rpc);
-        let (term, sent) = (rpc.vote.leader_id.term, self.shared.lease.stamp());
+        let term = rpc.vote.leader_id.term;
+        let sent = self.shared.lease.stamp();
         let mut request = Request::new(Frame {
             body: wire::encode_append(&rpc),
         });
@@ -385,7 +386,8 @@ impl RaftNetworkV2<Config> for Client {
 
         let header = wire::encode_snapshot_header(&vote, &snapshot.meta);
         let (out, parts) = tokio::sync::mpsc::channel(limits::SNAPSHOT_QUEUE);
-        let (dir, data) = (snapshot.snapshot, self.data);
+        let dir = snapshot.snapshot;
+        let data = self.data;
         let taken = progress.clone();
         let begin = move || {
             if data {
@@ -655,10 +657,12 @@ fn split(
     if total <= most || request.entries.len() < 2 {
         return VecDeque::from([request]);
     }
-    let (vote, leader_commit) = (request.vote, request.leader_commit);
+    let vote = request.vote;
+    let leader_commit = request.leader_commit;
     let mut prev_log_id = request.prev_log_id;
     let mut parts = VecDeque::new();
-    let (mut entries, mut len) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut len = 0;
     for entry in request.entries {
         let entry_len = wire::entry_len(&entry);
         if !entries.is_empty() && len + entry_len > most {

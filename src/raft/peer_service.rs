@@ -522,7 +522,8 @@ impl<R: RaftHandle> Peer for Service<R> {
         let vote = wire::decode_vote(request.into_inner().body).map_err(unreadable)?;
         speaks_for(&vote.vote, sender)?;
         self.gate.check(sender)?;
-        let (raft, lease) = (self.raft.clone(), self.lease.clone());
+        let raft = self.raft.clone();
+        let lease = self.lease.clone();
         let witness = self.witness.clone();
         // A task of its own: were it cancelled with the caller's connection, Raft could still grant,
         // and the lease would not hear of it.

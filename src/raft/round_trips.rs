@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn the_estimate_ignores_slow_replies_until_all_are_slow() {
-        let (trips, ms) = (RoundTrips::default(), Duration::from_millis);
+        let trips = RoundTrips::default();
+        let ms = Duration::from_millis;
         trips.record(2, ms(1));
         (1..SAMPLES_MAX).for_each(|_| trips.record(2, ms(9)));
         assert_eq!((trips.of(2), trips.of(3)), (ms(1), ms(0)));

@@ -485,7 +485,9 @@ impl Receiver {
             .take()
             .ok_or(Error::Order("end of a file that was not started"))?;
         if file.written != file.length {
-            let (name, declared, found) = (file.name, file.length, file.written);
+            let name = file.name;
+            let declared = file.length;
+            let found = file.written;
             return Err(Error::Length {
                 name,
                 declared,
@@ -511,7 +513,8 @@ impl Receiver {
             return Err(Error::Order("the snapshot ends in the middle of a file"));
         }
         if (end.files, end.bytes) != (self.files, self.bytes) {
-            let (files, bytes) = (end.files, end.bytes);
+            let files = end.files;
+            let bytes = end.bytes;
             return Err(Error::Total {
                 files,
                 bytes,
@@ -588,13 +591,15 @@ mod tests {
 
     #[test]
     fn a_directory_arrives_as_it_was() {
-        let (from, to) = (source(), tempfile::tempdir().unwrap());
+        let from = source();
+        let to = tempfile::tempdir().unwrap();
         let parts = parts_of(from.path());
         assert!(matches!(&parts[0], Part::Header(h) if h == "head"));
         let received = receive(&parts, &to.path().join("in")).unwrap();
         assert_eq!(list(received.path()).unwrap(), list(from.path()).unwrap());
         for (name, _) in list(from.path()).unwrap() {
-            let (a, b) = (from.path().join(&name), received.path().join(&name));
+            let a = from.path().join(&name);
+            let b = received.path().join(&name);
             assert_eq!(
                 std::fs::read(a).unwrap(),
                 std::fs::read(b).unwrap(),
@@ -619,7 +624,8 @@ mod tests {
 
     #[test]
     fn what_is_damaged_or_incomplete_is_refused_and_removed() {
-        let (from, to) = (source(), tempfile::tempdir().unwrap());
+        let from = source();
+        let to = tempfile::tempdir().unwrap();
         let sound = parts_of(from.path());
         let into = to.path().join("in");
         let refused = |parts: &[Part]| {

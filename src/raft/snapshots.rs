@@ -126,7 +126,8 @@ impl Snapshots {
         let meta = match built {
             Some((_, meta)) => meta,
             None => {
-                let (base, at) = (base.clone(), dir.clone());
+                let base = base.clone();
+                let at = dir.clone();
                 match background::blocking(move || base.position(&at)).await? {
                     Ok(position) => meta_of(&position)?,
                     Err(e) => {

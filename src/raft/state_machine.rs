@@ -239,7 +239,8 @@ impl StateMachine {
     /// # Errors
     /// What could not be read. The engine then has no data, and the node must stop.
     pub async fn reload(&mut self, log: &Log) -> anyhow::Result<()> {
-        let (membership, bytes) = (self.membership.clone(), self.membership_bytes.clone());
+        let membership = self.membership.clone();
+        let bytes = self.membership_bytes.clone();
         let applied = self.applied;
         self.begin_loading().await;
         // What is written stands still while it is read: nothing is submitted here.
@@ -317,7 +318,8 @@ impl RaftStateMachine<Config> for StateMachine {
         self.load_installed()?;
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
-            let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
+            let index = entry.log_id.index;
+            let term = entry.log_id.leader_id.term;
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
                 self.membership_bytes = serde_json::to_vec(&self.membership)?.into();

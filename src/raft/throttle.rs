@@ -223,7 +223,8 @@ mod tests {
 
     /// How many seconds `mib` take where so many entries come between two parts, and followers answer them after `ms`.
     fn sent(mut pace: Throttle, mib: usize, (entries, ms): (u64, u32)) -> f64 {
-        let (load, began) = (pace.load.clone(), pace.due);
+        let load = pace.load.clone();
+        let began = pace.due;
         let mut now = began;
         for _ in 0..mib * 4 {
             for _ in 0..entries {
@@ -238,7 +239,8 @@ mod tests {
 
     /// Followers usually answer after 2 ms.
     fn usual() -> Arc<Load> {
-        let (load, now) = (Arc::new(Load::default()), Instant::now());
+        let load = Arc::new(Load::default());
+        let now = Instant::now();
         load.note_answer(now, now + 2 * MS);
         load.note_log(100);
         load
@@ -283,7 +285,9 @@ mod tests {
             let pace = Throttle::of_base(usual(), (mib * MIB) as u64);
             sent(pace, mib, (entries, 2))
         };
-        let (busy, idle, large) = (base(80, 20), base(640, 0), base(4800, 20));
+        let busy = base(80, 20);
+        let idle = base(640, 0);
+        let large = base(4800, 20);
         assert!((9.5..10.5).contains(&busy), "{busy} s at 8 MiB/s");
         assert!((1.0..2.0).contains(&idle), "{idle} s, rising from 64 MiB/s");
         assert!((235.0..245.0).contains(&large), "{large} s at 20 MiB/s");
@@ -292,7 +296,9 @@ mod tests {
     /// Of a follower that lacks 10,000 entries and gets 100 a request, where so many are committed during one that takes its time and
     /// during one that does not: how many of each it needs.
     fn caught_up((slowly, quickly): (u64, u64)) -> (u32, u32) {
-        let (mut catch_up, mut last, mut committed) = (CatchUp::default(), 0, 10_000);
+        let mut catch_up = CatchUp::default();
+        let mut last = 0;
+        let mut committed = 10_000;
         let mut requests = (0, 0);
         while last < committed {
             assert!(requests.0 + requests.1 < 1000, "it never catches up");

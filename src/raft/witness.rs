@@ -115,7 +115,8 @@ impl Group {
             .as_ref()
             .and_then(|r| r.get(&caller)?.as_ref().map(|l| l.index));
         let first = self.log.first_index();
-        let (wall_us, boot_us) = (self.clock.wall_us(), self.clock.boottime_us());
+        let wall_us = self.clock.wall_us();
+        let boot_us = self.clock.boottime_us();
         let course = *self.engine.course.lock();
         let service_ms = if course.known(boot_us) {
             course.resume_ms(0, wall_us, boot_us)
@@ -158,7 +159,8 @@ impl Group {
         if members.iter().all(|(_, node)| node.data) {
             return Ok(());
         }
-        let (mut durable, mut first) = ((u64::MAX, 0), (0, 0));
+        let mut durable = (u64::MAX, 0);
+        let mut first = (0, 0);
         for (id, node) in members {
             let held = if id == self.id {
                 Some(self.extent(id))
@@ -189,7 +191,8 @@ impl Group {
     pub(super) async fn watch_leader(self: Arc<Self>, dog: Arc<Watchdog>) {
         let mut metrics = self.raft.server_metrics();
         // Both actions are retried until they succeed. Only the first attempt is logged.
-        let (mut logged_election, mut logged_failure) = (false, None);
+        let mut logged_election = false;
+        let mut logged_failure = None;
         loop {
             let current = metrics.borrow_watched().clone();
             self.factory.events().observe(&current);

@@ -38,7 +38,8 @@ fn run<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
     if pattern.len() > STARS_MAX && stars(pattern) > STARS_MAX {
         return false;
     }
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     // The last star seen: the pattern after it, and the text from which that is tried next.
     let mut star: Option<(usize, usize)> = None;
     loop {
@@ -109,8 +110,10 @@ fn class<const NOCASE: bool>(pattern: &[u8], mut p: usize, byte: u8) -> Option<u
             }
             [first, b'-', last, ..] => {
                 // Bounds are signed bytes there, and ordered before they lose their case.
-                let (first, last) = (*first as i8, *last as i8);
-                let (low, high) = (first.min(last), first.max(last));
+                let first = *first as i8;
+                let last = *last as i8;
+                let low = first.min(last);
+                let high = first.max(last);
                 let folded = fold(byte) as i8;
                 found |= (fold(low as u8) as i8..=fold(high as u8) as i8).contains(&folded);
                 p += 3;

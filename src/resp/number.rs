@@ -300,7 +300,8 @@ static POWERS: LazyLock<Vec<(u64, i32)>> = LazyLock::new(|| {
 fn grisu(value: f64, digits: &mut [u8; DIGITS_MAX]) -> (usize, i32) {
     const HIDDEN: u64 = 1 << 52;
     let bits = value.to_bits();
-    let (field, fraction) = ((bits >> 52) as i32, bits & (HIDDEN - 1));
+    let field = (bits >> 52) as i32;
+    let fraction = bits & (HIDDEN - 1);
     let (significand, exponent) = match field {
         0 => (fraction, -1074),
         _ => (fraction | HIDDEN, field - 1075),
@@ -320,9 +321,11 @@ fn grisu(value: f64, digits: &mut [u8; DIGITS_MAX]) -> (usize, i32) {
     let lower = times(((significand << below) - 1) << (shift - below)) + 1;
 
     // Digits of the upper end until what is left of it lies within the interval.
-    let (mut room, mut to_middle) = (upper - lower, upper - middle);
+    let mut room = upper - lower;
+    let mut to_middle = upper - middle;
     let one = 1u64 << point;
-    let (mut whole, mut rest) = (upper >> point, upper & (one - 1));
+    let mut whole = upper >> point;
+    let mut rest = upper & (one - 1);
     let mut len = 0;
     for place in (0..10).rev() {
         let unit = 10u64.pow(place);

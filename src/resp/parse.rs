@@ -421,7 +421,8 @@ fn is_space(byte: u8) -> bool {
 
 /// The words of a line, as an inline command has them; `None`: a quote is not closed, or not at the end of its word.
 pub fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (mut text, mut spans) = (Vec::new(), Vec::new());
+    let mut text = Vec::new();
+    let mut spans = Vec::new();
     split_inline(line, &mut text, &mut spans).ok()?;
     let words = spans.iter().map(|span| text[span.range()].to_vec());
     Some(words.collect())

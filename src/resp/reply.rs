@@ -151,7 +151,8 @@ impl ReplyBuffer {
             return self.raw(&encoded);
         }
         if !self.buffer.is_empty() {
-            let (before, len) = (self.buffer.len(), encoded.len());
+            let before = self.buffer.len();
+            let len = encoded.len();
             encoded.resize(before + len, 0);
             encoded.copy_within(..len, before);
             encoded[..before].copy_from_slice(&self.buffer);
@@ -419,7 +420,8 @@ impl ReplyBuffer {
         }
         // The length of most names.
         if (10..100).contains(&value) {
-            let (tens, ones) = (b'0' + (value / 10) as u8, b'0' + (value % 10) as u8);
+            let tens = b'0' + (value / 10) as u8;
+            let ones = b'0' + (value % 10) as u8;
             self.buffer
                 .extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
             return;
@@ -464,7 +466,8 @@ impl ReplyBuffer {
     fn patch(&mut self, begun: Deferred, kind: u8, n: usize) {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(n).as_bytes();
-        let (start, end) = (begun.at, self.buffer.len());
+        let start = begun.at;
+        let end = self.buffer.len();
         let more = digits.len() - 1;
         if more > 0 {
             self.buffer.put_bytes(0, more);

@@ -152,7 +152,8 @@ fn write_table(lua: &Lua, table: Table<'_>, out: &mut ReplyBuffer, depth: usize)
             return Ok(());
         }
     }
-    let (start, mut length) = (out.deferred(), 0);
+    let start = out.deferred();
+    let mut length = 0;
     while table.index(length as i64 + 1, |item| match item {
         Value::Nil => Ok(false),
         item => write_reply(lua, item, out, depth).map(|()| true),
@@ -195,7 +196,8 @@ fn write_typed(
             out.verbatim([0, 1, 2].map(|i| *format.get(i).unwrap_or(&b' ')), &body);
         }
         (Value::Table(items), "map" | "set") => {
-            let (start, mut count) = (out.deferred(), 0);
+            let start = out.deferred();
+            let mut count = 0;
             items.all(|key, value| {
                 write_reply(lua, key, out, depth)?;
                 if name == "map" {

@@ -87,8 +87,10 @@ fn named(lua: &Lua, table: Value<'_>) -> Result<Registered> {
             "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).",
         ));
     };
-    let (mut name, mut description, mut callback, mut marks) =
-        (None, None, None, ScriptFlags::default());
+    let mut name = None;
+    let mut description = None;
+    let mut callback = None;
+    let mut marks = ScriptFlags::default();
     table.all(|key, value| {
         let key = string(key,
             "named argument key given to redis.register_function is not a string",

@@ -148,7 +148,8 @@ fn pack(lua: &Lua, value: Value<'_>, out: &mut Vec<u8>, level: usize) -> Result<
 
 fn pack_table(lua: &Lua, table: Table<'_>, out: &mut Vec<u8>, level: usize) -> Result<()> {
     // An array has the keys 1 to its count, and no other.
-    let (mut count, mut max) = (0, 0);
+    let mut count = 0;
+    let mut max = 0;
     table.all(|key, _| {
         max = key
             .as_integer()

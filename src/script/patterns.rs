@@ -355,7 +355,8 @@ impl<'a> Matcher<'a> {
     }
 
     fn balanced(&mut self, s: usize, p: usize) -> Found {
-        let (open, close) = (self.byte(p), self.byte(p + 1));
+        let open = self.byte(p);
+        let close = self.byte(p + 1);
         if open == 0 || close == 0 {
             return Err(self.error("unbalanced pattern"));
         }

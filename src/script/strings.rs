@@ -66,7 +66,8 @@ fn anchored(pattern: &[u8]) -> (&[u8], bool) {
 }
 
 fn search(lua: &Lua, find: bool) -> Result<()> {
-    let (text, pattern) = (lua.string(0)?, lua.string(1)?);
+    let text = lua.string(0)?;
+    let pattern = lua.string(1)?;
     let mut from = lua.integer_or(2, 1)?;
     if from < 0 {
         from = from.saturating_add(text.len() as i64 + 1);
@@ -130,7 +131,8 @@ fn next_match(lua: &Lua, text: Value<'_>, pattern: Value<'_>) -> Result<()> {
 }
 
 fn gsub(lua: &Lua) -> Result<()> {
-    let (text, pattern) = (lua.string(0)?, lua.string(1)?);
+    let text = lua.string(0)?;
+    let pattern = lua.string(1)?;
     let template = lua.argument(2).to_text();
     let by = template.as_deref().map_or(lua.argument(2), Value::String);
     let most = lua.integer_or(3, text.len() as i64 + 1)?;
@@ -140,7 +142,9 @@ fn gsub(lua: &Lua) -> Result<()> {
     let (pattern, anchor) = anchored(&pattern);
     let most = if anchor { most.min(1) } else { most };
     let mut matcher = Matcher::new(lua, &text, pattern);
-    let (mut copied, mut from, mut count) = (0, 0, 0);
+    let mut copied = 0;
+    let mut from = 0;
+    let mut count = 0;
     lua.push_written(|out| {
         while count < most
             && let Some((start, end)) = matcher.search(from, anchor)?

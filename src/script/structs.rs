@@ -143,7 +143,8 @@ impl<'a> Format<'a> {
 fn pack(lua: &Lua) -> Result<()> {
     let text = lua.string(0)?;
     let mut format = Format::new(lua, &text);
-    let (mut out, mut arg) = (Vec::new(), 1);
+    let mut out = Vec::new();
+    let mut arg = 1;
     while let Some(item) = format.next(out.len())? {
         out.resize(out.len() + item.padding, 0);
         if item.kind == b'x' {

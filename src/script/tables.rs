@@ -83,7 +83,8 @@ fn unpack(lua: &Lua) -> Result<()> {
         Value::Nil => Ok(default as f64),
         _ => lua.number(at).map(f64::trunc),
     };
-    let (first, last) = (bound(1, 1)?, bound(2, table.len())?);
+    let first = bound(1, 1)?;
+    let last = bound(2, table.len())?;
     if first > last {
         return Ok(());
     }
@@ -124,7 +125,9 @@ fn concat(lua: &Lua) -> Result<()> {
 /// for any other table, and for one with too much text.
 fn sort_plain(lua: &Lua) -> Result<bool> {
     let table = lua.table(0)?;
-    let (mut numbers, mut strings, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut numbers = Vec::new();
+    let mut strings = Vec::new();
+    let mut bytes = 0;
     for i in 1..=table.len() {
         spend(lua, 1)?;
         table.index(i as i64, |item| {

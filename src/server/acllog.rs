@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn a_long_name_does_not_stay_in_memory() {
-        let (object, user) = (vec![b'k'; 1 << 20], Bytes::from(vec![b'u'; 1 << 20]));
+        let object = vec![b'k'; 1 << 20];
+        let user = Bytes::from(vec![b'u'; 1 << 20]);
         let mut log = AclLog::default();
         log.add(
             Entry {

@@ -231,7 +231,8 @@ impl Server {
                 server.stats.event(event, ms, wall_us() / 1_000_000);
             }
         }));
-        let (settings, mut own) = (server.clone(), commands::config::Own::default());
+        let settings = server.clone();
+        let mut own = commands::config::Own::default();
         core.set_settings_sink(Box::new(move |core| {
             if let Some(server) = settings.upgrade() {
                 commands::config::take(&mut own, core, &server);
@@ -255,7 +256,8 @@ impl Server {
 
     /// Raft's thread tells what has committed, and its heartbeats are not to wait while thousands listen.
     fn tell_all(&self, told: Vec<Event>) {
-        let (mut told, begun) = (told.into_iter(), Instant::now());
+        let mut told = told.into_iter();
+        let begun = Instant::now();
         for event in told.by_ref() {
             self.tell(event);
             if begun.elapsed() > TELL_MAX {
@@ -281,7 +283,8 @@ impl Server {
 
     fn users_changed(&self, before: &Users, now: &Users) {
         self.users.store(Arc::new(now.clone()));
-        let (mut gone, mut lost) = (BTreeSet::new(), BTreeSet::new());
+        let mut gone = BTreeSet::new();
+        let mut lost = BTreeSet::new();
         for old in before.iter() {
             match now.get(&old.name) {
                 None => {

@@ -54,10 +54,12 @@ pub fn bound(settings: &Settings) -> Option<usize> {
 
 /// The bytes that all clients hold, and the clients that may be evicted, the largest last.
 fn candidates(clients: &Clients) -> (usize, Vec<(usize, Arc<Client>)>) {
-    let (mut held, mut may_go) = (0, Vec::new());
+    let mut held = 0;
+    let mut may_go = Vec::new();
     for client in clients.list() {
         let about = client.about.lock();
-        let (is_apart, stays) = (about.replica || client.operator, about.no_evict);
+        let is_apart = about.replica || client.operator;
+        let stays = about.no_evict;
         drop(about);
         if is_apart || client.killed() {
             continue;
@@ -79,7 +81,8 @@ fn evict(clients: &Clients, most: usize) -> u64 {
     while held >= most
         && let Some((bytes, client)) = may_go.pop()
     {
-        let (id, addr) = (client.id, &client.addr);
+        let id = client.id;
+        let addr = &client.addr;
         tracing::info!(
             id,
             addr,

@@ -170,7 +170,8 @@ struct Inbox {
 impl Client {
     /// Sends bytes to the client outside of its replies. A client that does not read is disconnected at the bound.
     pub fn send(&self, message: Bytes) {
-        let (hard, soft) = (&self.bounds.hard, &self.bounds.soft);
+        let hard = &self.bounds.hard;
+        let soft = &self.bounds.soft;
         let soft = soft.load(Ordering::Relaxed);
         self.put(message, hard.load(Ordering::Relaxed), soft);
     }
@@ -330,7 +331,8 @@ impl Clients {
     /// The Redis that the service follows, which no bound and no list of clients' addresses concerns.
     pub fn add_source(&self, addr: String) -> Arc<Client> {
         loop {
-            let (id, addr) = (self.fresh(), (addr.clone(), String::new()));
+            let id = self.fresh();
+            let addr = (addr.clone(), String::new());
             if let Some(client) = self.insert(id, addr, -1, true, usize::MAX) {
                 return client;
             }

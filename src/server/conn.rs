@@ -274,7 +274,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             let first = request.args.first().map(|a| &bytes[a.range()]);
             first.is_some_and(|a| a.eq_ignore_ascii_case(name))
         };
-        let (begins, ends) = (is(b"multi"), is(b"exec") || is(b"discard"));
+        let begins = is(b"multi");
+        let ends = is(b"exec") || is(b"discard");
         let from = self.held.out.len();
         match &mut self.session.multi {
             None if begins => {

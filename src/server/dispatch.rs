@@ -537,10 +537,8 @@ fn at_standby(
             core.tick();
             return None;
         }
-        let (age, allowed) = (
-            server.freshness.age_ms(core.applied.0),
-            server.options.staleness_ms,
-        );
+        let age = server.freshness.age_ms(core.applied.0);
+        let allowed = server.options.staleness_ms;
         if age > allowed && session.read_index.is_none_or(|i| core.applied.0 < i) {
             return Some(DispatchResult::NeedsReadIndex);
         }

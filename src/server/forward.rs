@@ -349,7 +349,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
         Err(_) => return tracing::warn!("forwarded connection timed out before its preamble"),
     };
     let max = crate::memory_guard::client_limit(&server);
-    let (addr, laddr) = (preamble.addr.clone(), preamble.laddr.clone());
+    let addr = preamble.addr.clone();
+    let laddr = preamble.laddr.clone();
     let clients = &server.clients;
     // A node that was started anew counts from the beginning: its client may have the id of one that is about to be
     // noticed as gone. Then it gets another, here.
@@ -369,7 +370,8 @@ pub async fn accept(server: Arc<Server>, mut stream: Stream) {
     }
     capabilities.grant(&client);
     let mut session = Session::new(client);
-    let (framed, takes_back) = (preamble.framed, preamble.takes_back);
+    let framed = preamble.framed;
+    let takes_back = preamble.takes_back;
     session.become_that_of(&server, preamble).await;
     if framed {
         Conn::<Framed>::relayed(stream, server, session, takes_back)

@@ -76,7 +76,8 @@ impl Pool {
         for i in 0..threads.max(1) {
             // Bounded by the sockets and the relays that may be open: a job is a connection.
             let (tx, rx) = mpsc::unbounded_channel();
-            let (server, tls) = (server.clone(), tls.clone());
+            let server = server.clone();
+            let tls = tls.clone();
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;

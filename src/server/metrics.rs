@@ -153,7 +153,8 @@ struct Buckets {
 
 impl Buckets {
     fn of(histogram: &Histogram<u64>, units_per_us: u64) -> Buckets {
-        let (mut sum, mut counts) = (0.0, [0; BOUNDS_US.len() + 1]);
+        let mut sum = 0.0;
+        let mut counts = [0; BOUNDS_US.len() + 1];
         for recorded in histogram.iter_recorded() {
             let value = recorded.value_iterated_to();
             let count = recorded.count_since_last_iteration();

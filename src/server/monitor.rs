@@ -54,7 +54,8 @@ impl Monitors {
 
     /// Tells of a command: its time in microseconds since 1970, its database, and who sent it.
     pub fn tell(&self, at_us: u64, db: u32, addr: &str, args: &[&[u8]]) {
-        let (s, us) = (at_us / 1_000_000, at_us % 1_000_000);
+        let s = at_us / 1_000_000;
+        let us = at_us % 1_000_000;
         let mut line = format!("+{s}.{us:06} [{db} {addr}]").into_bytes();
         for arg in args {
             line.push(b' ');

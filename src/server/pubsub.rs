@@ -200,7 +200,8 @@ fn send_all(subscribers: &Subscribers, parts: &[&[u8]]) {
         parts.iter().for_each(|p| out.bulk(p));
         out.take().freeze()
     };
-    let (mut two, mut three) = (None, None);
+    let mut two = None;
+    let mut three = None;
     for client in subscribers.values() {
         let message = if client.resp3() {
             three.get_or_insert_with(|| encode(Proto::Resp3))

@@ -126,7 +126,8 @@ impl Unapplied {
     pub fn read(core: &EngineState) -> Unapplied {
         let parse = |row: &[u8]| {
             let (count, last) = std::str::from_utf8(row).ok()?.split_once(' ')?;
-            let (count, last) = (count.parse().ok()?, last.into());
+            let count = count.parse().ok()?;
+            let last = last.into();
             Some(Unapplied { count, last })
         };
         let row = core.ks.system.get(Table::Source, UNAPPLIED);

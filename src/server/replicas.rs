@@ -204,7 +204,8 @@ impl Replicas {
         else {
             return Ok(None);
         };
-        let (client, port) = (&session.client, session.listening_port);
+        let client = &session.client;
+        let port = session.listening_port;
         let replica = self.insert(core, client, port, !session.copy_alone);
         let timeout = core.settings.shown.get("repl-timeout");
         let timeout = timeout.and_then(|text| text.parse().ok());
@@ -378,7 +379,8 @@ pub(crate) fn copy_for(
         }
         writer.database(number, db.keys as u64, db.expiring as u64)?;
         for entry in ks.keys(number).map(KeyRef::to_entry) {
-            let (key, value) = (entry.key.as_bytes(), view(&entry.value));
+            let key = entry.key.as_bytes();
+            let value = view(&entry.value);
             writer.key(number, key, value, entry.expire_at, &ks.limits)?;
         }
     }

@@ -237,7 +237,8 @@ fn without_a_lease_a_message_waits_for_a_batch_that_came_after_it() {
         let world = World::new(false);
         world.server.listen_to_engine();
         world.lead(1, 1);
-        let (mut client, mut listener) = (world.client(), world.client());
+        let mut client = world.client();
+        let mut listener = world.client();
         send(&mut listener, "SUBSCRIBE c\r\n").await;
         for wanted in ["*3", "$9", "subscribe", "$1", "c", ":1"] {
             assert_eq!(line(&mut listener).await, wanted);
@@ -466,7 +467,8 @@ fn the_one_reply_that_is_skipped_may_be_of_a_command_that_waits() {
     run(async {
         let world = World::new(false);
         world.lead(1, 1);
-        let (mut client, mut other) = (world.client(), world.client());
+        let mut client = world.client();
+        let mut other = world.client();
         send(&mut client, "CLIENT REPLY SKIP\r\nBLPOP l 0\r\nPING\r\n").await;
         while world.server.counters.blocked.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
@@ -586,7 +588,8 @@ fn what_a_subscriber_may_leave_unread_is_a_setting() {
     clients.end_late();
     assert!(client.killed(), "also where nothing more is sent");
     // Read in between, it begins anew; a replica has a bound of its own.
-    let (client, replica) = (new(), new());
+    let client = new();
+    let replica = new();
     for _ in 0..3 {
         client.send(message.clone());
         replica.send_within(message.clone(), 1 << 20);
@@ -649,7 +652,8 @@ fn little_is_taken_from_who_has_not_logged_in_and_does_not_read() {
             let client = server.clients.add("test".into(), "test".into(), -1, 10);
             let session = Session::new(client.unwrap());
             tokio::task::spawn_local(Conn::new(far, server.clone(), session).run());
-            let (mut near, mut taken) = (BufReader::new(near), 0);
+            let mut near = BufReader::new(near);
+            let mut taken = 0;
             for _ in 0..1000 {
                 let rest = &flood.as_bytes()[taken..];
                 if let Some(more) = futures_util::FutureExt::now_or_never(near.write(rest)) {

@@ -268,7 +268,8 @@ fn default_without_password_lets_everybody_in() {
 #[test]
 fn nothing_is_told_of_rules_that_are_not_committed() {
     let server = server(|_| {});
-    let (mut admin, mut other) = (Shell::of(&server), Shell::of(&server));
+    let mut admin = Shell::of(&server);
+    let mut other = Shell::of(&server);
     let mut core = server.engine.lock();
     core.tick();
     let mut out = pontoon_resp::ReplyBuffer::new(pontoon_resp::Proto::Resp2);
@@ -288,7 +289,8 @@ fn nothing_is_told_of_rules_that_are_not_committed() {
 
 /// A primary, and a standby to which its log comes by [`run_at`].
 fn pair() -> (Arc<Server>, Arc<Server>) {
-    let (leader, standby) = (server(|_| {}), server(|_| {}));
+    let leader = server(|_| {});
+    let standby = server(|_| {});
     standby.engine.lock().end_epoch();
     (leader, standby)
 }
@@ -304,7 +306,8 @@ fn run_at((leader, standby): (&Arc<Server>, &Arc<Server>), line: &str) {
     let proposal = core.take_proposal().expect("a change");
     for payload in &proposal.payloads {
         let mut other = standby.engine.lock();
-        let (at, next) = (core.applied.0 + 1, other.applied.0 + 1);
+        let at = core.applied.0 + 1;
+        let next = other.applied.0 + 1;
         core.apply(at, 1, payload).expect("applies");
         other.apply(next, 1, payload).expect("applies");
     }

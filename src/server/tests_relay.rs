@@ -36,7 +36,8 @@ impl Dial for Way {
 /// Has a node lead in a term, whose batches commit at once; answers its log.
 fn commits(world: &World, term: u64) -> Rc<RefCell<Vec<Bytes>>> {
     let log = Rc::new(RefCell::new(vec![world.lead(term, 1)]));
-    let (engine, written) = (world.server.engine.clone(), log.clone());
+    let engine = world.server.engine.clone();
+    let written = log.clone();
     tokio::task::spawn_local(async move {
         loop {
             let proposal = engine.lock().take_proposal();
@@ -164,7 +165,8 @@ fn without_a_primary_a_standby_says_what_it_can() {
 fn a_change_is_told_once_through_a_standby() {
     run(async {
         let pair = Pair::new();
-        let (mut client, mut writer) = (pair.standby.client(), pair.primary.client());
+        let mut client = pair.standby.client();
+        let mut writer = pair.primary.client();
         ask(&mut client, "HELLO 3").await;
         assert_eq!(ask(&mut client, "CLIENT TRACKING ON").await, "+OK");
         ask(&mut writer, "SET k 1").await;
@@ -186,7 +188,8 @@ fn a_change_is_told_once_through_a_standby() {
 fn another_client_is_told_of_what_one_of_a_standby_read() {
     run(async {
         let pair = Pair::new();
-        let (mut client, mut other) = (pair.standby.client(), pair.standby.client());
+        let mut client = pair.standby.client();
+        let mut other = pair.standby.client();
         ask(&mut other, "HELLO 3").await;
         let id = ask(&mut other, "CLIENT ID").await;
         let redirect = format!("CLIENT TRACKING ON REDIRECT {}", &id[1..]);
@@ -202,7 +205,8 @@ fn another_client_is_told_of_what_one_of_a_standby_read() {
 fn a_cache_does_not_outlive_who_watched_over_it() {
     run(async {
         let pair = Pair::new();
-        let (mut client, mut writer) = (pair.standby.client(), pair.primary.client());
+        let mut client = pair.standby.client();
+        let mut writer = pair.primary.client();
         ask(&mut client, "HELLO 3").await;
         assert_eq!(
             ask(&mut client, "READONLY\r\nCLIENT TRACKING ON\r\nGET k").await,
@@ -358,7 +362,8 @@ fn who_waits_for_what_follows_an_entry_that_did_not_commit_is_told() {
     run(async {
         let world = World::new(false);
         world.lead(1, 1);
-        let (mut writer, mut reader) = (world.client(), world.client());
+        let mut writer = world.client();
+        let mut reader = world.client();
         send(&mut writer, "XADD s 5 f v\r\n").await;
         world.ran(1).await;
         send(&mut reader, "XREAD BLOCK 0 STREAMS s $\r\n").await;
@@ -446,7 +451,8 @@ fn a_read_that_a_deposed_primary_cannot_confirm_is_run_again() {
         }
         // Nothing commits here, so the read waits for the write.
         worlds[0].lead(1, 1);
-        let (mut writer, mut reader) = (worlds[2].client(), worlds[2].client());
+        let mut writer = worlds[2].client();
+        let mut reader = worlds[2].client();
         send(&mut writer, "INCR k\r\n").await;
         worlds[0].ran(1).await;
         send(&mut reader, "EXISTS k\r\n").await;

@@ -9,7 +9,8 @@ use super::testing::{Shell, server};
 /// A client that writes, and one that reads the stream of the same server.
 fn attached() -> (Shell, Shell) {
     let server = server(|_| {});
-    let (mut writer, mut reader) = (Shell::of(&server), Shell::of(&server));
+    let mut writer = Shell::of(&server);
+    let mut reader = Shell::of(&server);
     assert!(!reader.session.replica);
     reader.run("sync");
     assert!(reader.session.replica);
@@ -23,7 +24,8 @@ fn told(reader: &mut Shell) -> Vec<String> {
     while let Some(message) = reader.session.client.receive(Waker::noop()) {
         bytes.extend_from_slice(&message);
     }
-    let (mut said, mut rest) = (Vec::new(), &bytes[..]);
+    let mut said = Vec::new();
+    let mut rest = &bytes[..];
     while let Some((value, used)) = parse_value(rest).expect("commands") {
         let words = value.as_slice().expect("an array").iter();
         let words: Vec<_> = words

@@ -173,7 +173,8 @@ fn a_standby_runs_none() {
 #[test]
 fn within_transactions() {
     let server = server(|_| {});
-    let (mut s, mut other) = (Shell::of(&server), Shell::of(&server));
+    let mut s = Shell::of(&server);
+    let mut other = Shell::of(&server);
     s.check(&[
         ("set k 1", "OK"),
         ("watch k", "OK"),
@@ -219,7 +220,8 @@ fn a_long_script_has_its_effects_once() {
 #[test]
 fn a_long_script_is_counted_once() {
     let server = server(|_| {});
-    let (mut s, mut monitor) = (Shell::of(&server), Shell::of(&server));
+    let mut s = Shell::of(&server);
+    let mut monitor = Shell::of(&server);
     let script = format!(
         "eval \"redis.call('get', 'k'); redis.pcall('get'); {SLOW} return redis.call('incr', 'k')\" 0"
     );
@@ -268,7 +270,8 @@ fn a_long_script_is_counted_once() {
 #[test]
 fn a_long_script_behind_a_wait_is_counted_once() {
     let server = server(|_| {});
-    let (mut s, mut other) = (Shell::of(&server), Shell::of(&server));
+    let mut s = Shell::of(&server);
+    let mut other = Shell::of(&server);
     other.check(&[("acl setuser guest on nopass ~* +eval +incr +blpop", "OK")]);
     s.check(&[("auth guest x", "OK"), ("blpop l 0", "(blocked)")]);
     other.check(&[("rpush l x", "1")]);
@@ -284,7 +287,8 @@ fn a_long_script_behind_a_wait_is_counted_once() {
 #[test]
 fn monitors_see_who_calls_a_script_that_is_not_there() {
     let server = server(|_| {});
-    let (mut s, mut monitor) = (Shell::of(&server), Shell::of(&server));
+    let mut s = Shell::of(&server);
+    let mut monitor = Shell::of(&server);
     monitor.check(&[("monitor", "OK")]);
     s.check(&[(
         "evalsha 0 0",
@@ -317,7 +321,8 @@ fn in_a_cluster_a_script_keeps_to_slots() {
 #[test]
 fn a_transaction_that_is_begun_again_is_as_it_was() {
     let server = server(|_| {});
-    let (mut s, mut other) = (Shell::of(&server), Shell::of(&server));
+    let mut s = Shell::of(&server);
+    let mut other = Shell::of(&server);
     let begun = |s: &mut Shell| {
         s.check(&[("watch k", "OK"), ("multi", "OK"), ("incr k", "QUEUED")]);
         s.check(&[("select 1", "QUEUED")]);

@@ -25,7 +25,8 @@ fn reader(server: &Arc<Server>, options: &str) -> Shell {
 #[test]
 fn who_read_a_key_is_told_of_its_change_once() {
     let server = server(|_| {});
-    let (mut a, mut b) = (reader(&server, ""), Shell::of(&server));
+    let mut a = reader(&server, "");
+    let mut b = Shell::of(&server);
     b.run("mset k 1 l 2");
     assert_eq!(told(&a), "", "nothing was read");
     a.check(&[("mget k l absent", "[\"1\", \"2\", nil]")]);
@@ -58,7 +59,8 @@ fn who_read_a_key_is_told_of_its_change_once() {
 #[test]
 fn a_transaction_and_its_reads() {
     let server = server(|_| {});
-    let (mut a, mut b) = (reader(&server, "noloop"), Shell::of(&server));
+    let mut a = reader(&server, "noloop");
+    let mut b = Shell::of(&server);
     a.run("multi");
     a.run("get k");
     a.run("set l 1");
@@ -80,11 +82,9 @@ fn a_transaction_and_its_reads() {
 #[test]
 fn opting_in_and_out() {
     let server = server(|_| {});
-    let (mut a, mut b, mut c) = (
-        reader(&server, "optin"),
-        reader(&server, "optout"),
-        Shell::of(&server),
-    );
+    let mut a = reader(&server, "optin");
+    let mut b = reader(&server, "optout");
+    let mut c = Shell::of(&server);
     a.run("get k");
     a.check(&[
         (
@@ -130,7 +130,8 @@ fn opting_in_and_out() {
 #[test]
 fn opting_in_is_for_the_next_command_alone() {
     let server = server(|_| {});
-    let (mut a, mut b) = (reader(&server, "optin"), Shell::of(&server));
+    let mut a = reader(&server, "optin");
+    let mut b = Shell::of(&server);
     a.run("client caching yes");
     a.run("get");
     a.run("get k");
@@ -202,7 +203,9 @@ fn what_no_command_of_its_own_changed_is_broadcast_to_a_client() {
 #[test]
 fn redirection() {
     let server = server(|_| {});
-    let (mut a, mut b, mut c) = (Shell::of(&server), Shell::of(&server), Shell::of(&server));
+    let mut a = Shell::of(&server);
+    let mut b = Shell::of(&server);
+    let mut c = Shell::of(&server);
     a.check(&[
         (
             "client tracking on redirect 99",
@@ -253,7 +256,8 @@ fn redirection() {
 #[test]
 fn what_goes_by_itself_and_the_bound_of_the_table() {
     let server = server(|_| {});
-    let (mut a, mut c) = (reader(&server, ""), Shell::of(&server));
+    let mut a = reader(&server, "");
+    let mut c = Shell::of(&server);
     c.run("set k 1");
     c.run("config set tracking-table-max-keys 2");
     a.run("mget k k2 k3 k4");
@@ -292,7 +296,8 @@ fn an_eviction_is_told_ahead_of_the_reply() {
 #[test]
 fn not_before_the_commit() {
     let server = server(|_| {});
-    let (mut a, mut c) = (reader(&server, ""), Shell::of(&server));
+    let mut a = reader(&server, "");
+    let mut c = Shell::of(&server);
     a.run("get k");
     let mut core = server.engine.lock();
     core.tick();
@@ -308,7 +313,8 @@ fn not_before_the_commit() {
 /// A standby's own readers are told by what it applies.
 #[test]
 fn at_a_standby() {
-    let (leader, standby) = (server(|_| {}), server(|o| o.staleness_ms = u64::MAX));
+    let leader = server(|_| {});
+    let standby = server(|o| o.staleness_ms = u64::MAX);
     standby.engine.lock().end_epoch();
     let mut a = reader(&standby, "");
     a.run("readonly");

@@ -104,7 +104,8 @@ fn a_transaction_serves_when_it_is_whole_and_waits_for_nothing() {
     }
     let reply = giver.run("exec");
     let mut other = Shell::new();
-    let (array, null) = (other.run("lpop k 1"), other.run("lpop k"));
+    let array = other.run("lpop k 1");
+    let null = other.run("lpop k");
     assert_ne!(array, null);
     assert_eq!(
         reply,

@@ -29,7 +29,8 @@ pub enum Versions {
 impl Versions {
     /// Parses names separated by spaces, in any letter case.
     pub fn parse(text: &str) -> Result<Versions, String> {
-        let (mut v12, mut v13) = (false, false);
+        let mut v12 = false;
+        let mut v13 = false;
         for name in text.split_whitespace() {
             match name.to_ascii_lowercase().as_str() {
                 "tlsv1.2" => v12 = true,
@@ -165,7 +166,8 @@ mod tests {
 
     #[test]
     fn only_clients_accepted_while_loading_are_disconnected() {
-        let (policy, clients) = (TlsPolicy::default(), Clients::new(1));
+        let policy = TlsPolicy::default();
+        let clients = Clients::new(1);
         let connect = |version, loading| {
             let client = clients.add(String::new(), String::new(), -1, 10).unwrap();
             assert!(policy.admit(&client, version, loading));

@@ -92,7 +92,8 @@ impl Error {
 
     /// An error of the file system: `doing` names what was tried.
     pub(super) fn io(dir: &Path, doing: &str, error: &std::io::Error) -> Self {
-        let (dir, what) = (dir.to_path_buf(), format!("could not {doing}: {error}"));
+        let dir = dir.to_path_buf();
+        let what = format!("could not {doing}: {error}");
         match error.kind() {
             std::io::ErrorKind::StorageFull => Self::Full { dir, what },
             _ => Self::Io { dir, what },

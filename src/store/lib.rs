@@ -278,7 +278,8 @@ impl Store {
     /// # Errors
     /// As [`Store::load`].
     pub fn row(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        let (mut found, next) = (None, [key, &[0]].concat());
+        let mut found = None;
+        let next = [key, &[0]].concat();
         self.shared.db()?.scan(key, Some(&next), &mut |_, value| {
             found = Some(value.to_vec());
             Ok(true)

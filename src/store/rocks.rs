@@ -629,7 +629,8 @@ mod tests {
         Db::create(temp.path()).unwrap();
         let gate = Arc::new(Mutex::new(()));
         let (report, compacted) = mpsc::channel();
-        let (mut options, filter_gate) = (options(Arc::default()), gate.clone());
+        let mut options = options(Arc::default());
+        let filter_gate = gate.clone();
         options.set_compaction_filter("gate", move |_: u32, key: &[u8], _: &[u8]| {
             if key == b"old" || key == b"new" {
                 let _ = report.send(key.to_vec());
@@ -646,7 +647,8 @@ mod tests {
         // The format record is a run too.
         for (key, runs) in [(b"old", RUNS_TO_MERGE - 1), (b"new", RUNS_TO_MERGE + 4)] {
             for _ in 0..runs {
-                let (mut rows, mut buffer) = (WriteBatch::new(), WriteBuffer::default());
+                let mut rows = WriteBatch::new();
+                let mut buffer = WriteBuffer::default();
                 rows.put(key, b"value");
                 buffer.push(rows);
                 db.write(&buffer, &Position::default(), &|| ()).unwrap();

@@ -138,7 +138,8 @@ fn what_was_removed_gives_its_disk_back() {
     let temp = tempfile::tempdir().unwrap();
     let (store, _) = open(temp.path());
     let key = |n: u64| format!("key:{n:04}").into_bytes();
-    let (mut put, mut delete) = (WriteBatch::new(), WriteBatch::new());
+    let mut put = WriteBatch::new();
+    let mut delete = WriteBatch::new();
     for n in 0..2000 {
         // What compression makes nothing of.
         let value: Vec<u8> = (0..64).flat_map(|_| rand::random::<[u8; 16]>()).collect();

@@ -280,7 +280,8 @@ impl Shared {
             Some(last) if !dropped => self.write(&window, last, !requests.is_empty()),
             _ => Ok(()),
         };
-        let (bytes, large) = (window.bytes(), window.take_large_rows());
+        let bytes = window.bytes();
+        let large = window.take_large_rows();
         drop(window);
         // Before the backlog shrinks, so that less is queued while a merge needs the memory.
         if let (Ok(()), false, Ok(db)) = (&written, dropped || bytes == 0, self.db()) {

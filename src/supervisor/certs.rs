@@ -129,10 +129,8 @@ mod tests {
             first,
             ["ca", "server", "admin", "gateway", "node-1", "password"]
         );
-        let (ca, pass) = (
-            std::fs::read(dir.path().join(CA_CERT)).unwrap(),
-            password(dir.path()).unwrap(),
-        );
+        let ca = std::fs::read(dir.path().join(CA_CERT)).unwrap();
+        let pass = password(dir.path()).unwrap();
         assert_eq!(pass.len(), 32);
         assert_eq!(
             complete(dir.path(), "c-1", &[1, 2], &[], Renew::Ending).unwrap(),

@@ -160,7 +160,8 @@ impl Cluster {
     /// [`Error::NoCluster`], or the directory cannot be locked.
     pub async fn stop(&self) -> Result<Stopped, Error> {
         self.spec()?;
-        let (dir, mut stopped) = (&self.dir, Stopped::default());
+        let dir = &self.dir;
+        let mut stopped = Stopped::default();
         let _lock = loop {
             if let Some(mut supervisor) = self.lock_holder() {
                 stopped.was_running = true;
@@ -260,7 +261,8 @@ impl Cluster {
     /// # Errors
     /// When the binary is invalid, or a node would not start with these limits.
     pub async fn set_plan(&self, change: &PlanChange) -> Result<(), Error> {
-        let (plan, program) = (change.plan, change.program.clone());
+        let plan = change.plan;
+        let program = change.program.clone();
         let sizes = (change.memory_mib, change.cpu_percent, change.disk_mib);
         let edit = move |dir: &Path| cluster_dir::set_plan(dir, plan, sizes, program.as_deref());
         blocking(&self.dir, edit).await?;
@@ -312,7 +314,8 @@ impl Cluster {
         let start = Instant::now();
         while self.is_locked() && !StatusFile::read(&self.dir).is_ok_and(|file| done(&file)) {
             if start.elapsed() > timeout {
-                let (dir, seconds) = (self.dir.clone(), timeout.as_secs());
+                let dir = self.dir.clone();
+                let seconds = timeout.as_secs();
                 return Err(Error::NotApplied { dir, seconds });
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -344,7 +347,8 @@ impl Cluster {
         }
         let start = Instant::now();
         loop {
-            let (mut has_primary, mut is_member) = (false, false);
+            let mut has_primary = false;
+            let mut is_member = false;
             for node in &others {
                 let addr = spec.peer_addr(node);
                 let client = grpc::connect(&own, &addr, Some(node.id), STATUS_TIMEOUT);
@@ -416,7 +420,8 @@ mod tests {
     async fn refusals_are_typed() {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().canonicalize().unwrap();
-        let (cluster, dir) = (Cluster::at(&dir), || dir.clone());
+        let cluster = Cluster::at(&dir);
+        let dir = || dir.clone();
         let error = cluster.stop().await.unwrap_err();
         assert_eq!(error, Error::NoCluster { dir: dir() });
 
@@ -440,7 +445,8 @@ mod tests {
     #[tokio::test]
     async fn the_calling_process_is_never_a_target_of_stop() {
         let top = tempfile::tempdir().unwrap();
-        let (held, cluster) = (create(top.path()), Cluster::at(top.path()));
+        let held = create(top.path());
+        let cluster = Cluster::at(top.path());
         let recorded = || cluster_dir::lock_holder(top.path());
         assert_eq!(recorded(), Some(std::process::id()));
         assert!(cluster.is_locked() && cluster.lock_holder().is_none());

@@ -265,7 +265,8 @@ impl ClusterDir {
     pub fn lost(&self, name: &str) -> impl Fn() -> Option<&'static str> + use<> {
         let node = self.spec.nodes.iter().find(|n| node_name(n.id) == name);
         let files = |n: &Node| (n.id, self.damage(n));
-        let (dir, node) = (self.dir.clone(), node.map(files));
+        let dir = self.dir.clone();
+        let node = node.map(files);
         move || {
             let (id, damage) = node.as_ref()?;
             if damage.exists() {
@@ -633,7 +634,9 @@ mod tests {
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
         let first = ClusterDir::open(dir.path(), &wanted()).unwrap();
         let spec = first.spec.clone();
-        let (ca, password, node) = (read("ca.pem"), read("password"), read("node-2/node.toml"));
+        let ca = read("ca.pem");
+        let password = read("password");
+        let node = read("node-2/node.toml");
         drop(first);
 
         let again = ClusterDir::open(dir.path(), &SpecOverrides::default()).unwrap();

@@ -235,7 +235,8 @@ impl Container {
     /// container is not begun is in the node's own log, too, which people are shown.
     fn heard<T>(&self, done: anyhow::Result<T>) -> anyhow::Result<T> {
         let own = self.node_dir();
-        let (away, log) = (own.join(AWAY), own.join("log/node.log"));
+        let away = own.join(AWAY);
+        let log = own.join("log/node.log");
         let failed = done.as_ref().err();
         let why = failed.and_then(|error| error.downcast_ref::<Error>());
         if matches!(why, Some(Error::RequestTimeoutError)) {
@@ -323,7 +324,8 @@ impl Container {
         put(&mut archive, "node.toml", text.as_bytes())?;
         let id = self.node.id;
         let own = [format!("node-{id}.pem"), format!("node-{id}.key")];
-        let (mut cert, mut key) = (self.dir.join("server.pem"), self.dir.join("server.key"));
+        let mut cert = self.dir.join("server.pem");
+        let mut key = self.dir.join("server.key");
         if let Some(given) = &self.spec.given {
             (cert, key) = (given.cert.clone(), given.key.clone());
         }
@@ -362,7 +364,8 @@ impl Container {
         // As a node that is a process writes its own.
         let path = self.node_dir().join("log/node.log");
         let mut printed = Rotating::open(&path, limits::LOG_FILE_LEN_MAX)?;
-        let (mut missed, mut is_over) = (Vec::new(), false);
+        let mut missed = Vec::new();
+        let mut is_over = false;
         // Of one that was found running, to which nothing was carried, it is not known: the plan may have changed meanwhile.
         let mut share = (!carried.is_empty()).then_some(self.spec.cpu_percent);
         let mut said = [String::new(), String::new()];
@@ -643,7 +646,8 @@ pub async fn sweep(
     dir: &Path,
     all: bool,
 ) -> anyhow::Result<(Vec<status_file::Engine>, Option<anyhow::Error>)> {
-    let (mut answered, mut failed) = (Vec::new(), None);
+    let mut answered = Vec::new();
+    let mut failed = None;
     let Some(spec) = read_spec(dir)? else {
         return Ok((answered, failed));
     };

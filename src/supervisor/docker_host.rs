@@ -101,7 +101,8 @@ impl DockerHosts {
             scope.spawn(ask).join()
         });
         let asked = asked.map_err(|_| anyhow!("the check of the Docker hosts panicked"))??;
-        let (mut able, mut wrong) = (Vec::new(), Vec::new());
+        let mut able = Vec::new();
+        let mut wrong = Vec::new();
         for (engine, said) in self.all.into_iter().zip(asked) {
             match said {
                 Ok(()) => able.push(engine),
@@ -125,7 +126,8 @@ impl DockerHosts {
         &self,
         homes: impl Iterator<Item = &'a NodePlacement>,
     ) -> anyhow::Result<NodePlacement> {
-        let (mut zones, mut hosts) = (BTreeMap::new(), BTreeMap::new());
+        let mut zones = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
         for home in homes {
             *zones.entry(home.zone.as_str()).or_insert(0) += 1;
             *hosts.entry(home.engine.as_str()).or_insert(0) += 1;

@@ -71,7 +71,10 @@ impl Endpoint {
     /// # Errors
     /// When a flag is unknown, or the certificate is incomplete.
     pub fn from_args(args: &[String]) -> anyhow::Result<Endpoint> {
-        let (mut host, mut cert, mut key, mut ca) = (None, None, None, None);
+        let mut host = None;
+        let mut cert = None;
+        let mut key = None;
+        let mut ca = None;
         let mut args = args.iter().map(String::as_str);
         while let Some(arg) = args.next() {
             let pair = arg.split_once('=').or_else(|| Some((arg, args.next()?)));

@@ -96,7 +96,8 @@ fn inspect(dir: &Path, spec: &Spec) -> Findings {
         record(&mut found.faults, peer(&format!("node-{}", node.id)));
     }
     if let Some(given) = &spec.given {
-        let (cert, key) = (given.cert.clone(), given.key.clone());
+        let cert = given.cert.clone();
+        let key = given.key.clone();
         if record(&mut found.errors, check::pair(&Pair { cert, key })) {
             record(&mut found.faults, check::validity(&given.cert));
             let issued = check::server_issuer(&given.cert, &given.ca, &given.host);

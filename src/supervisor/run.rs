@@ -152,7 +152,8 @@ impl Crew {
         let restarts = restarts(folder, &plan.name);
         let (orders, told) = watch::channel(Control::Run(restarts));
         let lost = folder.lost(&plan.name);
-        let (name, shared) = (plan.name.clone(), Shared::new(plan.into()));
+        let name = plan.name.clone();
+        let shared = Shared::new(plan.into());
         self.stops.insert(name, (orders, shared.clone()));
         let events = self.events.clone();
         self.tasks
@@ -197,7 +198,8 @@ fn restarts(folder: &ClusterDir, name: &str) -> u64 {
 }
 
 fn node_plan(folder: &ClusterDir, node: &Node) -> ProcessSpec {
-    let (id, dir) = (node.id, folder.node_dir(node.id));
+    let id = node.id;
+    let dir = folder.node_dir(node.id);
     if node.home.is_some() {
         let mut args = vec!["dev".to_string(), "hold".into()];
         args.push(format!("--dir={}", folder.dir.display()));

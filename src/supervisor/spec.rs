@@ -200,10 +200,8 @@ impl Spec {
     ) -> anyhow::Result<()> {
         let program = text_of(program, self.engines.is_some())?;
         for i in 0..self.nodes.len() {
-            let (memory, witness) = (
-                self.memory_of(&self.nodes[i]),
-                self.is_witness(&self.nodes[i]),
-            );
+            let memory = self.memory_of(&self.nodes[i]);
+            let witness = self.is_witness(&self.nodes[i]);
             let runs = self.program_of(&self.nodes[i]).to_string();
             let node = &mut self.nodes[i];
             node.program = (runs != program).then_some(runs);

@@ -165,7 +165,8 @@ impl StatusFile {
         gateways: usize,
         running: bool,
     ) -> StatusFile {
-        let (spec, now) = (&folder.spec, Instant::now());
+        let spec = &folder.spec;
+        let now = Instant::now();
         let pid = |name: String| pids.get(&name).map(|i| i.pid);
         let role = |id: u64, runs: bool| match view.nodes.get(&id).map(|o| o.role(now)) {
             // One that says primary and is not the one that serves has not heard of its successor yet.
@@ -175,7 +176,8 @@ impl StatusFile {
             }
             _ => "unknown",
         };
-        let (host, port) = (spec.host(), spec.port);
+        let host = spec.host();
+        let port = spec.port;
         let uri = |port: u16| format!("rediss://default:{password}@{host}:{port}");
         StatusFile {
             uri: uri(port),

@@ -74,13 +74,12 @@ pub fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
 /// on, those signals no longer terminate the process.
 pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
     use tokio::signal::unix::{SignalKind, signal};
-    let (term, int) = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-    );
+    let term = signal(SignalKind::terminate());
+    let int = signal(SignalKind::interrupt());
     let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
     async move {
-        let (mut term, mut int) = (term?, int?);
+        let mut term = term?;
+        let mut int = int?;
         let hangup = async {
             match hangup {
                 Some(Ok(mut hangup)) => drop(hangup.recv().await),

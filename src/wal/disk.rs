@@ -129,7 +129,9 @@ impl Disk for Quota {
 
 /// Bytes of disk that the files below `dir` take; one with several names, as snapshots have them, counts once.
 fn used(dir: &Path) -> io::Result<u64> {
-    let (mut waiting, mut linked, mut sum) = (vec![dir.to_path_buf()], HashSet::new(), 0);
+    let mut waiting = vec![dir.to_path_buf()];
+    let mut linked = HashSet::new();
+    let mut sum = 0;
     // Files come and go meanwhile.
     let gone = |e: &io::Error| e.kind() == io::ErrorKind::NotFound;
     while let Some(folder) = waiting.pop() {

@@ -243,7 +243,8 @@ impl Log {
     fn start(dir: PathBuf, options: Options, free_estimate: FreeEstimate) -> Result<Log, Error> {
         let len = options.segment_len;
         if !(segment::LEN_MIN..=segment::LEN_MAX).contains(&len) || !len.is_multiple_of(4096) {
-            let (min, max) = (segment::LEN_MIN, segment::LEN_MAX);
+            let min = segment::LEN_MIN;
+            let max = segment::LEN_MAX;
             return Err(Error::Options(format!(
                 "the segment size is {len} bytes; it must be a multiple of 4096 from {min} to {max}"
             )));
@@ -390,7 +391,8 @@ impl Log {
 
     /// Saves the vote; [`Log::vote`] tells it from when `done` is called.
     pub fn save_vote(&self, vote: Bytes, done: Done) -> Result<(), Error> {
-        let (len, max) = (vote.len(), limits::LOG_VOTE_LEN);
+        let len = vote.len();
+        let max = limits::LOG_VOTE_LEN;
         if len > max {
             return Err(Error::TooLarge {
                 what: "a vote",

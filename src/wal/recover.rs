@@ -43,7 +43,8 @@ impl Recovered {
             header,
             last_index: None,
         }]);
-        let (memory, state) = (LogIndex::default(), State::default());
+        let memory = LogIndex::default();
+        let state = State::default();
         Recovered {
             memory,
             state,
@@ -74,7 +75,8 @@ pub(super) fn recover(
     }
     // From the end: spares have no records. The first segment with one is the last of the log.
     let mut blank = Vec::new();
-    let (mut live, mut data) = (None, Vec::new());
+    let mut live = None;
+    let mut data = Vec::new();
     for seq in seqs.iter().rev() {
         let (file, header) = segment::load_into(dir, *seq, &mut data)?;
         // Where a segment's state stands, a spare has zeros; what is neither is damage, which is found below.
@@ -143,7 +145,8 @@ pub(super) fn recover(
         last: replay.memory.last(),
         ..replay.memory.state.clone()
     };
-    let (memory, pos) = (replay.memory, end.pos);
+    let memory = replay.memory;
+    let pos = end.pos;
     Ok(Some(Recovered {
         memory,
         state,

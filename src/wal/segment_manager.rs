@@ -255,7 +255,8 @@ pub(super) fn run(shared: &Shared) {
 }
 
 fn make(shared: &Shared, seq: u32, awaited: bool) -> io::Result<()> {
-    let (disk, len) = (&*shared.options.disk, shared.options.segment_len);
+    let disk = &*shared.options.disk;
+    let len = shared.options.segment_len;
     let create = || {
         // Deletes need room in the store too, so the log takes theirs only when it will soon run out.
         let floors = SpaceFloors::of(&shared.options);

@@ -38,7 +38,8 @@ struct Image {
 }
 
 fn apply(data: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
-    let (from, to) = (offset as usize, offset as usize + bytes.len());
+    let from = offset as usize;
+    let to = offset as usize + bytes.len();
     data.resize(data.len().max(to), 0);
     data[from..to].copy_from_slice(bytes);
 }
@@ -436,7 +437,8 @@ fn a_closed_log_refuses_and_one_process_has_it() {
 
 #[test]
 fn writes_end_at_a_page_boundary_and_entries_survive_the_padding() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::<Seen>::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Arc::<Seen>::default();
     let log = Log::open(dir.path(), options(&disk)).unwrap();
     let (tell, ends) = mpsc::channel();
     *disk.before.lock() = Some(Box::new(move |_, files| {

@@ -215,7 +215,8 @@ impl Writer {
             self.buf.resize((at - self.buf_at) as usize, 0);
         }
         let batch = *self.batch.get_or_insert(at);
-        let (term, index) = (id.term, id.index);
+        let term = id.term;
+        let index = id.index;
         let head = Head {
             kind,
             sub,

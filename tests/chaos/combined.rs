@@ -138,7 +138,8 @@ fn storm(
     });
     let lasted = begun.elapsed();
     net.set(&[], &[])?;
-    let (tally, failed) = (scene.tally.into_inner(), scene.failed.into_inner());
+    let tally = scene.tally.into_inner();
+    let failed = scene.failed.into_inner();
     for (kind, strikes) in &tally {
         let total: usize = strikes.values().sum();
         println!("  {kind}: {total} strikes: {strikes:?}");

@@ -106,7 +106,8 @@ impl Disks {
             .create(true)
             .append(true)
             .open(path)?;
-        let (mut at, mut step) = (file.metadata()?.len(), 256 << 20);
+        let mut at = file.metadata()?.len();
+        let mut step = 256 << 20;
         // Takes only what is free now, and not the ballast that the node may release meanwhile.
         let disk = rustix::fs::fstatvfs(&file)?;
         let end = at + disk.f_bfree * disk.f_frsize;

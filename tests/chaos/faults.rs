@@ -103,7 +103,8 @@ impl Stage<'_> {
     pub fn kill_standby(&mut self) -> anyhow::Result<Strike> {
         let (leader, standbys) = self.whole()?;
         let victim = &standbys[self.rng.random_range(0..standbys.len())];
-        let (pid, in_flight) = (pid_of(victim)?, self.in_flight()?);
+        let pid = pid_of(victim)?;
+        let in_flight = self.in_flight()?;
         let time = self.load.clock.now();
         signal(pid, Signal::KILL);
         let acked = self.load.wait_ack_after(time, PATIENCE)?;

@@ -645,7 +645,8 @@ impl Worker {
             self.client = None;
             return;
         };
-        let (a, b) = ((a - amount).to_string(), (b + amount).to_string());
+        let a = (a - amount).to_string();
+        let b = (b + amount).to_string();
         self.transaction(vec![
             request([b"SET", &from, a.as_bytes()]),
             request([b"SET", &to, b.as_bytes()]),

@@ -391,7 +391,11 @@ fn rounds(
 /// Kills of the leader, in rounds of ten on fresh keys.
 fn kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
     let mut place = Place::open(bin, &Setup::default(), false)?;
-    let (mut gaps, mut others, mut lost, mut wrong, mut acknowledged) = (Vec::new(), 0, 0, 0, 0);
+    let mut gaps = Vec::new();
+    let mut others = 0;
+    let mut lost = 0;
+    let mut wrong = 0;
+    let mut acknowledged = 0;
     let mut quiet = 0;
     while gaps.len() < count {
         let n = (count - gaps.len()).min(10);
@@ -438,7 +442,9 @@ fn kills(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
 /// Pauses of the leader about as long as its lease and longer, in rounds of ten on fresh keys.
 fn pauses(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
     let mut place = Place::open(bin, &Setup::default(), false)?;
-    let (mut done, mut overtaken, mut wrong) = (0, 0, 0);
+    let mut done = 0;
+    let mut overtaken = 0;
+    let mut wrong = 0;
     while done < count {
         let n = (count - done).min(10);
         let (strikes, found) = place.round(&vec![Fault::PauseLease; n], rng)?;
@@ -462,7 +468,11 @@ fn pauses(bin: &Path, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
 fn cuts(bin: &Path, setup: &Setup, count: usize, rng: &mut StdRng) -> anyhow::Result<()> {
     ensure!(disk::possible(), "power cuts need root");
     let mut place = Place::open(bin, setup, true)?;
-    let (mut done, mut quiet, mut lost, mut acknowledged, mut wrong) = (0, 0, 0, 0, 0);
+    let mut done = 0;
+    let mut quiet = 0;
+    let mut lost = 0;
+    let mut acknowledged = 0;
+    let mut wrong = 0;
     let mut nodes = [0; 3];
     while done < count {
         let n = (count - done).min(10);

@@ -325,7 +325,8 @@ impl Scene<'_> {
         let now = self.cluster.service()?.program;
         let other = |p: &&Program| p.wrapper != now;
         let program = self.net.programs.iter().find(other).context("another")?;
-        let (plan, wrapper) = (self.plan.name(), program.wrapper.display().to_string());
+        let plan = self.plan.name();
+        let wrapper = program.wrapper.display().to_string();
         let memory = MEMORY_MIB.to_string();
         self.cluster.dev(&[
             "set-plan",
@@ -424,11 +425,10 @@ impl Scene<'_> {
         };
         self.net.set_clock(node.id, off)?;
         // Another fault may have the node down at any one moment: it is asked all the while.
-        let (begun, hold) = (
-            Instant::now(),
-            Duration::from_millis(rng.random_range(3000..9000)),
-        );
-        let (mut told, mut last) = (false, None);
+        let begun = Instant::now();
+        let hold = Duration::from_millis(rng.random_range(3000..9000));
+        let mut told = false;
+        let mut last = None;
         while !self.over()
             && (begun.elapsed() < hold || (!told && begun.elapsed() < hold + TOLD_WITHIN))
         {

@@ -133,7 +133,8 @@ impl Net {
     /// When the packet filter refuses.
     pub fn delay(&self, nodes: &[Node], late: Duration) -> anyhow::Result<Slow> {
         let slow = Slow::new(late)?;
-        let (mut led, mut ended) = (String::new(), String::new());
+        let mut led = String::new();
+        let mut ended = String::new();
         for to in nodes {
             for addr in [to.peer_addr, to.client_addr] {
                 let port = slow.line(addr)?;

@@ -48,7 +48,8 @@ impl Slow {
     pub fn line(&self, to: SocketAddr) -> anyhow::Result<u16> {
         let listener = self.runtime.block_on(TcpListener::bind("127.0.0.1:0"))?;
         let port = listener.local_addr()?.port();
-        let (late, carried) = (self.late, self.carried.clone());
+        let late = self.late;
+        let carried = self.carried.clone();
         self.runtime.spawn(async move {
             while let Ok((from, _)) = listener.accept().await {
                 let carried = carried.clone();
@@ -57,7 +58,8 @@ impl Slow {
                         return;
                     };
                     let (_, _) = (from.set_nodelay(true), to.set_nodelay(true));
-                    let (from, to) = (from.into_split(), to.into_split());
+                    let from = from.into_split();
+                    let to = to.into_split();
                     // One direction that ends leaves the other, as TCP does.
                     tokio::join!(
                         carry(from.0, to.1, late, &carried),

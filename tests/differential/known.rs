@@ -33,7 +33,8 @@ pub fn since_7_0(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply, readers: &
             .get(at)
             .is_some_and(|w| w.eq_ignore_ascii_case(word.as_bytes()))
     };
-    let (ours, theirs) = (&pontoon.text[..], &redis.text[..]);
+    let ours = &pontoon.text[..];
+    let theirs = &redis.text[..];
     let command = grammar::command(request);
     // What 7.2 has more to tell of.
     let tells = [

@@ -122,7 +122,8 @@ fn main() -> anyhow::Result<ExitCode> {
         return find_planted(&servers, &grammar, seed);
     }
     let mut rng = StdRng::seed_from_u64(seed);
-    let (mut tally, mut differences) = (Tally::default(), 0);
+    let mut tally = Tally::default();
+    let mut differences = 0;
     // The fixed sequences change maxmemory.
     if args.nodes == 1 && !args.nearly_full {
         for sequence in fixed::all(&grammar) {
@@ -134,7 +135,8 @@ fn main() -> anyhow::Result<ExitCode> {
             }
         }
     }
-    let (begun, mut told) = (Instant::now(), Instant::now());
+    let begun = Instant::now();
+    let mut told = Instant::now();
     let until = begun + Duration::from_secs(args.seconds);
     while (args.unbounded || Instant::now() < until)
         && args.commands.is_none_or(|n| tally.commands < n)

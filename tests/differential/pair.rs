@@ -230,7 +230,8 @@ impl Pair<'_> {
                 }
                 None => piece.to_vec(),
             };
-            let (ours, theirs) = (other.pontoon.rest()?, other.redis.rest()?);
+            let ours = other.pontoon.rest()?;
+            let theirs = other.redis.rest()?;
             if let Some(found) = self.differs(at, &piece, ours, theirs) {
                 return Ok(Some(found));
             }
@@ -293,7 +294,8 @@ impl Pair<'_> {
         }
         for words in reads {
             let request: Request = words.into_iter().map(String::into_bytes).collect();
-            let (pontoon, redis) = (self.pontoon.call(&request)?, self.redis.call(&request)?);
+            let pontoon = self.pontoon.call(&request)?;
+            let redis = self.redis.call(&request)?;
             if !self.agree(&request, &[], &pontoon, &redis) {
                 return Ok(Some(Difference {
                     at,
@@ -315,7 +317,8 @@ impl Pair<'_> {
         redis: &Reply,
     ) -> bool {
         if name(request) == "EXEC" && pontoon.kind == b'*' && redis.kind == b'*' {
-            let (ours, theirs) = (&pontoon.items, &redis.items);
+            let ours = &pontoon.items;
+            let theirs = &redis.items;
             return ours.len() == theirs.len()
                 && pontoon.text == redis.text
                 && queued

@@ -237,7 +237,8 @@ pub fn same(request: &[Vec<u8>], pontoon: &Reply, redis: &Reply) -> bool {
     if pontoon.kind == b'-' || redis.kind == b'-' {
         return pontoon == redis;
     }
-    let (pontoon, redis) = (&apart(command, pontoon), &apart(command, redis));
+    let pontoon = &apart(command, pontoon);
+    let redis = &apart(command, redis);
     match command {
         _ if OF_ITS_OWN.contains(&command) => {
             pontoon.kind == redis.kind && (pontoon.text == b"-1") == (redis.text == b"-1")

@@ -89,7 +89,8 @@ impl Servers {
         nearly_full: bool,
     ) -> anyhow::Result<Servers> {
         let dir = tempfile::tempdir()?;
-        let (port, redis_port) = (free_port()?, free_port()?);
+        let port = free_port()?;
+        let redis_port = free_port()?;
         let mut redis = Command::new(redis_server);
         redis.args([
             "--bind",

@@ -45,8 +45,10 @@ pub fn resp(data: &[u8]) {
 
 /// The lengths of each request's arguments, up to the first fault, where the bytes arrive in pieces of this size.
 fn requests(data: &[u8], piece: usize, authenticated: bool) -> Vec<Vec<usize>> {
-    let (mut parser, mut found) = (Parser::new(), Vec::new());
-    let (mut from, mut to) = (0, 0);
+    let mut parser = Parser::new();
+    let mut found = Vec::new();
+    let mut from = 0;
+    let mut to = 0;
     for bytes in data.chunks(piece.max(1)) {
         to += bytes.len();
         loop {

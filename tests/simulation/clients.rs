@@ -154,7 +154,9 @@ impl Clients {
 
     /// Reads every key that was ever used once more, at one of the nodes. Ready when `done` says so.
     pub fn read_all(&self, net: &Net, trace: &Trace, done: Arc<Mutex<bool>>) {
-        let (seen, net, trace) = (self.seen.clone(), net.clone(), trace.clone());
+        let seen = self.seen.clone();
+        let net = net.clone();
+        let trace = trace.clone();
         self.local.spawn_local(async move {
             let names: Vec<_> = seen.lock().histories.keys().cloned().collect();
             let mut client = Client {
@@ -423,7 +425,8 @@ impl Seen {
             (Kind::Counter, _) => Op::Add(1 << self.rng.random_range(0..20)),
             (Kind::List, _) => Op::Push(format!("{mark} ").into_bytes()),
         };
-        let (name, kind) = (key.name.clone(), key.kind);
+        let name = key.name.clone();
+        let kind = key.kind;
         if key.issued >= OPS_MAX || key.unknown >= UNKNOWN_MAX {
             self.keys.swap_remove(at);
         }

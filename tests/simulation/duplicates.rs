@@ -68,7 +68,8 @@ impl Net {
         };
         let late = Duration::from_micros(self.inner().rng.random_range(LATE_US));
         let (here, there) = self.pair(from, to);
-        let (now, first) = (Instant::now(), asked.chunks[0].0);
+        let now = Instant::now();
+        let first = asked.chunks[0].0;
         let due = |at: Instant| match at - first {
             Duration::ZERO => now + late,
             after => now + late + SETTLED + after / QUICKER,

@@ -88,7 +88,8 @@ async fn act(client: &mut Client) -> io::Result<()> {
         let rng = &mut seen.rng;
         let width = VALUE_LENS[rng.random_range(0..VALUE_LENS.len())];
         let field = rng.random_range(0..FIELDS).to_string();
-        let (hash, twin) = (format!("fields-{width}"), format!("twin-{width}-{field}"));
+        let hash = format!("fields-{width}");
+        let twin = format!("twin-{width}-{field}");
         let action = ACTIONS[rng.random_range(0..ACTIONS.len())];
         let value = format!("{number:0width$}");
         let longest = [100, LIFE_MS_MAX][rng.random_range(0..2)];

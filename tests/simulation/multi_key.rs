@@ -96,7 +96,8 @@ pub async fn run(mut client: Client, looks: bool) {
             tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
         }
-        let (from, to) = (account(from), account(to));
+        let from = account(from);
+        let to = account(to);
         let done = act_once(&mut client, act, &from, &to, amount);
         if !matches!(tokio::time::timeout(PATIENCE, done).await, Ok(Ok(()))) {
             client.stream = None;

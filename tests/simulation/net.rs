@@ -253,7 +253,8 @@ impl Net {
                 asked: None,
             }))
         };
-        let (there, back) = (pipe(a, b), pipe(b, a));
+        let there = pipe(a, b);
+        let back = pipe(b, a);
         {
             let mut inner = self.0.lock();
             inner.pipes.push(Arc::downgrade(&there));
@@ -334,7 +335,8 @@ impl Dial for Dialer {
         _addr: String,
         carries: Protocol,
     ) -> BoxFuture<'static, io::Result<Stream>> {
-        let (net, host) = (self.net.clone(), self.host);
+        let net = self.net.clone();
+        let host = self.host;
         Box::pin(async move {
             let (here, there) = net.connect(host, target).await?;
             let door = net.door(target).ok_or(io::ErrorKind::ConnectionRefused)?;

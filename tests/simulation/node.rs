@@ -224,7 +224,8 @@ impl Node {
             .build()
             .expect("a runtime");
         let local = LocalSet::new();
-        let (ended, inside) = (Arc::new(Mutex::new(None)), Arc::new(Mutex::new(None)));
+        let ended = Arc::new(Mutex::new(None));
+        let inside = Arc::new(Mutex::new(None));
         let ground = SimGround {
             id: self.id,
             disk: self.disk.clone(),
@@ -232,7 +233,8 @@ impl Node {
             net: self.net.clone(),
             inside: inside.clone(),
         };
-        let (config, why) = (self.config(), ended.clone());
+        let config = self.config();
+        let why = ended.clone();
         local.spawn_local(async move {
             let ran = run_on(&ground, config, std::future::pending()).await;
             *why.lock() = Some(ran.err().map_or("it ended".into(), |e| format!("{e:#}")));

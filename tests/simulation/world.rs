@@ -264,7 +264,8 @@ impl World {
                 self.coverage.cuts += u64::from(node.disk.dead());
                 let why = ended.unwrap_or_else(|| "its power went".into());
                 // The folder's name is another in each run.
-                let (id, why) = (node.id, why.replace(&*self.dir.to_string_lossy(), "…"));
+                let id = node.id;
+                let why = why.replace(&*self.dir.to_string_lossy(), "…");
                 self.trace.note(|| format!("node {id} is down: {why}"));
                 node.crash(true);
                 node.back_at = Some(now + Duration::from_millis(self.rng.random_range(100..2500)));
@@ -319,7 +320,8 @@ impl World {
         }
         self.clients.seen.lock().stop = true;
         let done = Arc::new(Mutex::new(false));
-        let (net, trace) = (self.net.clone(), self.trace.clone());
+        let net = self.net.clone();
+        let trace = self.trace.clone();
         self.clients.read_all(&net, &trace, done.clone());
         let mut mended = Instant::now();
         self.comes_about(

@@ -94,7 +94,8 @@ struct Bits(Box<[u64]>);
 
 impl Bits {
     fn set(&mut self, i: usize, on: bool) {
-        let (word, bit) = (i / 64, 1 << (i % 64));
+        let word = i / 64;
+        let bit = 1 << (i % 64);
         if on {
             self.0[word] |= bit;
         } else {
@@ -135,7 +136,8 @@ struct Needs(HashMap<Value, usize>);
 
 impl Needs {
     fn of(ops: &[&Operation]) -> Option<Needs> {
-        let (mut needs, mut written) = (HashMap::new(), HashSet::new());
+        let mut needs = HashMap::new();
+        let mut written = HashSet::new();
         for o in ops {
             let (needed, to) = match (&o.op, &o.reply) {
                 (Op::Add(_) | Op::Append(_) | Op::Push(_), _) => return None,
@@ -247,13 +249,15 @@ impl<'a> Search<'a> {
     }
 
     fn unlink(&mut self, at: usize) {
-        let (p, n) = (self.prev[at], self.next[at]);
+        let p = self.prev[at];
+        let n = self.next[at];
         self.next[p] = n;
         self.prev[n] = p;
     }
 
     fn link(&mut self, at: usize) {
-        let (p, n) = (self.prev[at], self.next[at]);
+        let p = self.prev[at];
+        let n = self.next[at];
         self.next[p] = at;
         self.prev[n] = at;
     }

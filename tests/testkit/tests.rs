@@ -59,7 +59,8 @@ fn history(text: &str) -> Vec<Operation> {
             }
             "swap" => {
                 let (from, to) = arg.split_once('>').unwrap();
-                let (from, to) = (value(from), bytes(to));
+                let from = value(from);
+                let to = bytes(to);
                 (Op::Exchange { from, to }, Reply::Done)
             }
             other => panic!("{other}"),
@@ -552,7 +553,8 @@ fn so_may_a_counter_a_text_and_a_list() {
         order::seen(history, &[seen], 100).concat()
     };
     let push = |call, element: &str, count| {
-        let (op, reply) = (Op::Push(element.into()), Reply::Number(count));
+        let op = Op::Push(element.into());
+        let reply = Reply::Number(count);
         operation(0, call, call + 10, op, Some(reply))
     };
     let list = operation(0, 50, 60, Op::Get, Some(Reply::Read(value("a b "))));
@@ -583,7 +585,8 @@ fn so_may_a_counter_a_text_and_a_list() {
 #[test]
 fn a_fault_that_takes_long_strikes_as_often_as_is_asked() {
     // With strikes of 20 s and rests of 14 s it would be 18 times in ten minutes.
-    let (mut now, mut struck) = (Duration::ZERO, 0);
+    let mut now = Duration::ZERO;
+    let mut struck = 0;
     while now <= Duration::from_secs(580) {
         now += Duration::from_secs(20);
         struck += 1;

@@ -28,7 +28,8 @@ async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
     let url = dir.path().display().to_string();
     let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
     let open = async || Repository::open(&url, &master, "one", true).await.unwrap();
-    let (killed, now) = (open().await.of_console(1), open().await.of_console(2));
+    let killed = open().await.of_console(1);
+    let now = open().await.of_console(2);
     let by_hand = open().await;
     let archive = dir.path().join("one");
     let finished = archive.join(add_base(&killed).await);
@@ -40,7 +41,8 @@ async fn a_console_removes_what_it_left_unfinished_and_nothing_of_others() {
         };
         [part, draft.keep().unwrap().1]
     };
-    let (left, others) = (unfinished(&killed), [&now, &by_hand].map(unfinished));
+    let left = unfinished(&killed);
+    let others = [&now, &by_hand].map(unfinished);
     let behind = now.remove_unfinished(2).await;
     assert!(
         matches!(behind, Err(Error::RolledBack { .. })),

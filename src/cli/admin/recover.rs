@@ -117,7 +117,8 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     // The console's copy of the rules may be newer than this disk.
     let saved = held.as_ref().and_then(|(folder, _)| rules::saved(folder));
     let current = saved.map_or_else(Replacement::default, |s| s.replacement(&node.cluster_id));
-    let (data_dir, cluster) = (node.data_dir.clone(), new.clone());
+    let data_dir = node.data_dir.clone();
+    let cluster = new.clone();
     let databases = u32::try_from(node.databases)?;
     let recover = move || survivor.recover_with(&data_dir, &cluster, databases, &current);
     let (last, installed) = tokio::task::spawn_blocking(recover).await??;

@@ -484,7 +484,8 @@ mod tests {
             .max_blocking_threads(1)
             .build()
             .unwrap();
-        let (store, to) = (top.path().join("archive"), top.path().join("to"));
+        let store = top.path().join("archive");
+        let to = top.path().join("to");
         let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
         let store = store.display().to_string();
         let vault = runtime.block_on(Repository::open(&store, &master, "one", true));

@@ -54,7 +54,8 @@ async fn on_disk(folder: &ClusterDir, id: u64) -> anyhow::Result<SavedRules> {
     // A container's data is copied out of its volume, and the copy is removed again.
     supervisor::fetch(&folder.dir, id).await?;
     ensure!(data.exists(), "the node has no data directory");
-    let (dir, cluster) = (data.clone(), folder.spec.cluster_id.clone());
+    let dir = data.clone();
+    let cluster = folder.spec.cluster_id.clone();
     let read = tokio::task::spawn_blocking(move || {
         let (last, rules) = force_recover::rules_on_disk(&dir, id, &cluster)?;
         Ok(SavedRules {

@@ -113,7 +113,8 @@ pub fn advisable(args: &Args) -> anyhow::Result<()> {
 fn directory_contents(args: &Args) -> anyhow::Result<()> {
     let dir = &args.dir;
     if dir.join(CA_CERT).exists() {
-        let (cert, key) = (dir.join(CA_CERT), dir.join(CA_KEY));
+        let cert = dir.join(CA_CERT);
+        let key = dir.join(CA_KEY);
         check::pair(&Pair { cert, key })?;
         Authority::open(dir)?;
     }

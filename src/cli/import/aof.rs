@@ -192,7 +192,9 @@ pub fn walk(
     }
     let mut commands = Commands::new(input, REQUEST_LEN_MAX);
     commands.offset = extent.complete;
-    let (mut words, mut db, mut in_transaction) = (Words::new(), 0, false);
+    let mut words = Words::new();
+    let mut db = 0;
+    let mut in_transaction = false;
     while !matches!(until, Until::Offset(end) if commands.offset >= end) {
         let at = commands.offset;
         let corrupt = || {

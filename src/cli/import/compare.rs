@@ -67,11 +67,13 @@ pub fn run<'a, F: Follow<'a>>(
         sum.expiring += counts.expiring;
         sum.uncertain += counts.uncertain;
     }
-    let (mut result, mut every_key) = (Compared::default(), BTreeSet::new());
+    let mut result = Compared::default();
+    let mut every_key = BTreeSet::new();
     let databases: BTreeSet<u32> = source.keys().chain(service.keys()).copied().collect();
     for db in databases {
         let [expected, found] = [&source, &service].map(|all| all.get(&db).copied());
-        let (expected, found) = (expected.unwrap_or_default(), found.unwrap_or_default());
+        let expected = expected.unwrap_or_default();
+        let found = found.unwrap_or_default();
         let (right, needs_every_key) = judge(expected, found, args.merge);
         result
             .databases
@@ -80,10 +82,8 @@ pub fn run<'a, F: Follow<'a>>(
     }
     let total = |all: &BTreeMap<u32, Counts>| all.values().map(|db| db.keys).sum::<u64>().max(1);
     let parts = session.each(followers, |follower| {
-        let (own, compares_all) = (
-            &shards[follower.shard().index],
-            follower.shard().compares_all,
-        );
+        let own = &shards[follower.shard().index];
+        let compares_all = follower.shard().compares_all;
         let mut comparison = Comparison {
             follower,
             result: Compared::default(),
@@ -144,7 +144,8 @@ impl<F> Comparison<'_, F> {
         for keys in recent.chunks(BATCH_KEYS) {
             self.values(db, keys.to_vec())?;
         }
-        let (began, before) = (Instant::now(), self.result.samples);
+        let began = Instant::now();
+        let before = self.result.samples;
         let mut scan = Scan::new(db, BATCH_KEYS);
         // After a write the result is not final, whatever the rest of the scan finds.
         while self.result.differing.len() < DIFFERENCES_MAX && !self.follower.shard().written {
@@ -171,7 +172,8 @@ impl<F> Comparison<'_, F> {
         F: Follow<'a>,
     {
         keys.retain(|key| (db, &key[..]) != (0, IMPORT));
-        let (shard, mut expected) = (self.follower.shard(), Vec::new());
+        let shard = self.follower.shard();
+        let mut expected = Vec::new();
         shard.control.fetch(db, &keys, &mut |key, fetched| {
             expected.push((key.to_vec(), fetched.expected()));
             Ok(())

@@ -30,7 +30,8 @@ pub fn run<'a, F: Follow<'a>>(
     mut all: Vec<F>,
     mut report: Report,
 ) -> anyhow::Result<Report> {
-    let (topology, args) = (session.topology, session.topology.args);
+    let topology = session.topology;
+    let args = session.topology.args;
     let followers = &mut all[..];
     let mut pauses = Vec::new();
     if args.follow {
@@ -156,7 +157,8 @@ fn check_primaries<'a>(
 
 /// Replaces the checkpoint by the source's key of that name, if the shard has one.
 fn remove_checkpoint(shard: &mut Shard<'_>, may_have_key: bool) -> anyhow::Result<()> {
-    let (loader, report) = (&mut shard.loader, &mut shard.report);
+    let loader = &mut shard.loader;
+    let report = &mut shard.report;
     loader.delete(0, IMPORT, report)?;
     if may_have_key {
         let mut install = |key: &[u8], fetched: Fetched| match fetched {

@@ -101,7 +101,8 @@ fn memory_of(key: Key) -> u64 {
 
 impl Preview {
     fn read(&mut self, args: &Args) -> anyhow::Result<()> {
-        let (now, progress) = (verify::now_ms(), Progress::new("keys"));
+        let now = verify::now_ms();
+        let progress = Progress::new("keys");
         if let Some(uri) = args.uri()? {
             self.report.source = uri.shown();
             let notes = live::survey(args, &uri, &mut |item| {
@@ -131,7 +132,9 @@ impl Preview {
             return self.report.skip(key.db, &key.key, &why);
         }
         self.report.count(&key);
-        let (db, name, kind) = (key.db, key.key.clone(), key.value.view().type_name());
+        let db = key.db;
+        let name = key.key.clone();
+        let kind = key.value.view().type_name();
         let bytes = memory_of(key);
         *self.memory.entry(kind).or_default() += bytes;
         if self.largest.as_ref().is_none_or(|old| bytes > old.2) {

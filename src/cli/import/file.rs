@@ -106,7 +106,9 @@ pub struct Files {
 
 impl Files {
     pub fn open(args: &Args) -> anyhow::Result<Files> {
-        let (names, mut inputs, mut notes) = (args.names(), Vec::new(), Vec::new());
+        let names = args.names();
+        let mut inputs = Vec::new();
+        let mut notes = Vec::new();
         for (index, name) in names.iter().enumerate() {
             ensure!(
                 names.len() == 1 || !manifest::is_named(name.as_ref(), ".incr.aof"),
@@ -182,7 +184,8 @@ impl Files {
 
 /// Reports the format of a file, and the bytes at its end that were not imported.
 fn describe(part: &Part, extent: &Extent, report: &mut Report) {
-    let (name, format) = (&part.name, extent.format.as_deref());
+    let name = &part.name;
+    let format = extent.format.as_deref();
     let format = format.unwrap_or("append-only file");
     report.formats.insert(format.to_string());
     if extent.truncated > 0 {
@@ -227,8 +230,10 @@ pub fn run(args: &Args, mut service: Conn) -> anyhow::Result<Report> {
         make_room(args, &mut service)?;
     }
     let evicted_before = evicted_keys(&mut service)?;
-    let (mut loader, mut samples) = (Loader::new(service), Samples::new(args.samples));
-    let (now, mut meter) = (verify::now_ms(), Meter::new());
+    let mut loader = Loader::new(service);
+    let mut samples = Samples::new(args.samples);
+    let now = verify::now_ms();
+    let mut meter = Meter::new();
     let found = files.read(now, &mut |item| {
         meter.count(&item, || files.progress());
         loader.item(item, now, &mut samples, &mut report)
@@ -327,7 +332,8 @@ mod tests {
         let uri = format!("redis://{}", listener.local_addr().unwrap());
         let service = std::thread::spawn(move || {
             let (mut client, _) = listener.accept().unwrap();
-            let (mut asked, mut request) = (String::new(), [0; 512]);
+            let mut asked = String::new();
+            let mut request = [0; 512];
             while let Ok(count @ 1..) = client.read(&mut request) {
                 asked += &String::from_utf8_lossy(&request[..count]);
                 client.write_all(b"+OK\r\n").unwrap();
@@ -338,7 +344,8 @@ mod tests {
         let Command::Import(args) = Cli::try_parse_from(line).unwrap().command else {
             panic!("another command");
         };
-        let (uri, tick) = (Uri::parse(&uri).unwrap(), Duration::from_millis(10));
+        let uri = Uri::parse(&uri).unwrap();
+        let tick = Duration::from_millis(10);
         let report = run(&args, Conn::open(&uri, None, tick).unwrap());
         (report, service.join().unwrap())
     }

@@ -150,7 +150,8 @@ impl<'a> Follower<'a> {
     /// Applies everything that has happened at the source by now.
     fn catch_up(&mut self) -> anyhow::Result<()> {
         self.poll()?;
-        let (goal, began) = (self.end, Instant::now());
+        let goal = self.end;
+        let began = Instant::now();
         let mut progressed = began;
         loop {
             let is_done = if self.shard.control.has_byte_offsets {
@@ -352,7 +353,8 @@ impl<'a> Follower<'a> {
     /// Tries a transaction. If changes were refused while it was queued, nothing was applied, and
     /// their indexes are returned.
     fn transact(&mut self, batch: &[Change]) -> anyhow::Result<BTreeSet<usize>> {
-        let (service, mut owners) = (&mut self.shard.loader.service, Vec::new());
+        let service = &mut self.shard.loader.service;
+        let mut owners = Vec::new();
         service.queue(&[b"MULTI"]);
         requests::for_batch(batch, |words, owner| {
             service.queue(words);
@@ -403,10 +405,8 @@ impl<'a> Follower<'a> {
     }
 
     fn skip(&mut self, change: &Change, why: &str) {
-        let (name, why) = (
-            change.words[..change.words.len().min(2)].join(&b' '),
-            without_arguments(why),
-        );
+        let name = change.words[..change.words.len().min(2)].join(&b' ');
+        let why = without_arguments(why);
         if self.shard.report.skipped() == 0 {
             let name = name.escape_ascii();
             eprintln!(

@@ -99,7 +99,8 @@ impl Part {
     fn may_have_commands(&self) -> bool {
         // Operators also turn an RDB file into an append-only file by renaming it.
         let ends_otherwise = || {
-            let (mut tail, at) = ([0; 9], self.size().saturating_sub(9));
+            let mut tail = [0; 9];
+            let at = self.size().saturating_sub(9);
             self.file.read_exact_at(&mut tail, at).is_ok() && tail[0] != kind::EOF
         };
         !self.is_rdb() || self.is_preamble() || !self.is_gzip() && ends_otherwise()

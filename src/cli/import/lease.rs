@@ -38,7 +38,8 @@ impl Lease {
             unapplied: AtomicU64::new(0),
         };
         let deadline = Instant::now() + LEASE_TTL + RENEW_INTERVAL;
-        let (id, suspend) = (lease.id.as_bytes(), [b'0' + u8::from(suspend_expiry)]);
+        let id = lease.id.as_bytes();
+        let suspend = [b'0' + u8::from(suspend_expiry)];
         loop {
             conn.queue(&[b"REPLCONF", b"IMPORT", b"BEGIN", id, &suspend]);
             conn.send()?;
@@ -87,7 +88,8 @@ impl Lease {
     pub fn confirm(&self, service: &mut Conn, unapplied: u64) -> anyhow::Result<()> {
         self.unapplied.store(unapplied, Relaxed);
         if self.is_granted() {
-            let (id, count) = (self.id.as_bytes(), unapplied.to_string());
+            let id = self.id.as_bytes();
+            let count = unapplied.to_string();
             service.ask(&[b"REPLCONF", b"IMPORT", b"RENEW", id, count.as_bytes()])?;
         }
         Ok(())
@@ -95,7 +97,8 @@ impl Lease {
 
     pub fn release(&self) {
         if let Some(heartbeat) = self.heartbeat().take() {
-            let (id, count) = (self.id.as_bytes(), self.unapplied.load(Relaxed).to_string());
+            let id = self.id.as_bytes();
+            let count = self.unapplied.load(Relaxed).to_string();
             heartbeat.finish(&[b"REPLCONF", b"IMPORT", b"END", id, count.as_bytes()]);
         }
     }

@@ -121,7 +121,8 @@ impl Loader {
         if !self.select(key.db, &key.key, report)? {
             return Ok(());
         }
-        let (db, name) = (key.db, &key.key);
+        let db = key.db;
+        let name = &key.key;
         if pieces::is_large(&key.value) {
             let piece = || About::Piece(db, name.clone());
             return pieces::write(key, &mut |words| self.request(words, piece(), report));
@@ -145,11 +146,9 @@ impl Loader {
             return self.advance(report);
         }
         let payload = payload::encode(key.value.view(), &self.limits);
-        let (ttl, idle, freq) = (
-            key.expire_at.to_string(),
-            key.idle.map(|n| n.to_string()),
-            key.freq.map(|n| n.to_string()),
-        );
+        let ttl = key.expire_at.to_string();
+        let idle = key.idle.map(|n| n.to_string());
+        let freq = key.freq.map(|n| n.to_string());
         let mut words: Vec<&[u8]> = vec![b"RESTORE", name, ttl.as_bytes(), &payload];
         words.extend([&b"REPLACE"[..], b"ABSTTL"]);
         if let Some(idle) = &idle {

@@ -22,7 +22,8 @@ pub fn parse(text: &str) -> anyhow::Result<Vec<String>> {
     }
     files.sort();
     for pair in files.windows(2) {
-        let ((first, a), (second, b)) = (&pair[0], &pair[1]);
+        let (first, a) = &pair[0];
+        let (second, b) = &pair[1];
         ensure!(
             first != second && a != b,
             "the manifest lists {a} and {b} for the same position; remove one of the lines"

@@ -68,7 +68,9 @@ fn batched<const N: usize>(
     elements: impl Iterator<Item = [Vec<u8>; N]>,
     send: Request<'_>,
 ) -> anyhow::Result<()> {
-    let (mut elements, mut piece, mut len) = (elements.peekable(), Vec::new(), 0);
+    let mut elements = elements.peekable();
+    let mut piece = Vec::new();
+    let mut len = 0;
     while let Some(element) = elements.next() {
         len += element.iter().map(|word| word.len() + 16).sum::<usize>();
         piece.extend(element);

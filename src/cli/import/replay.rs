@@ -254,7 +254,8 @@ impl<'a> Replay<'a> {
 
     /// Replays the remaining partitions, and passes on the libraries and all resulting keys.
     pub fn finish(self) -> anyhow::Result<()> {
-        let (visit, mut words) = (self.visit, Words::new());
+        let visit = self.visit;
+        let mut words = Words::new();
         let mut files = Vec::new();
         for partition in self.others {
             let file = partition.into_inner().map_err(|error| error.into_error());

@@ -235,7 +235,9 @@ impl Report {
         let mut problems = Vec::new();
         if let Some(first) = self.skipped.first() {
             let part = |name: &str| first[name].as_str().unwrap_or_default();
-            let (count, key, why) = (self.skipped_count, part("key"), part("why"));
+            let count = self.skipped_count;
+            let key = part("key");
+            let why = part("why");
             problems.push(format!(
                 "{count} keys or changes {verb} skipped, such as {key:.100} ({why:.200})"
             ));
@@ -267,7 +269,8 @@ impl Report {
             problems.push("the key counts differ".into());
         }
         if let Some((_, key, how)) = compared.differing.first() {
-            let (count, key) = (compared.differing.len(), key.escape_ascii().to_string());
+            let count = compared.differing.len();
+            let key = key.escape_ascii().to_string();
             problems.push(format!("{count} keys differ, such as {key:.100} ({how})"));
         }
         problems
@@ -399,7 +402,8 @@ impl Compared {
     fn text(&self) -> String {
         let mut text = String::from("compared:");
         for (db, expected, found, right) in &self.databases {
-            let (expected, found) = (grouped(*expected), grouped(*found));
+            let expected = grouped(*expected);
+            let found = grouped(*found);
             let verdict = match (right, self.moving) {
                 (true, _) => "ok",
                 (false, true) => "the source was still changing",

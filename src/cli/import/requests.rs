@@ -148,7 +148,8 @@ fn split_of(words: &[impl AsRef<[u8]>]) -> Option<(usize, usize)> {
 
 /// What does the same as LPOP or RPOP and is answered by a word: a batch of large elements is more than one reply holds.
 fn trim_for_pop(words: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
-    let (name, key) = (words.first()?, words.get(1)?);
+    let name = words.first()?;
+    let key = words.get(1)?;
     let count = match words.get(2) {
         Some(count) => std::str::from_utf8(count).ok()?.parse::<i64>().ok()?,
         None => 1,
@@ -221,7 +222,8 @@ mod tests {
             ("DEL flushall", None),
         ] {
             let words = line.split(' ').map(Vec::from).collect();
-            let (db, within) = (3, false);
+            let db = 3;
+            let within = false;
             assert_eq!(
                 shard_effect(&Change { db, words, within }),
                 effect,

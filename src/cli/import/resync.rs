@@ -192,7 +192,8 @@ mod tests {
         let mut resync = Resync::new(10);
         let mut absorbs = |line: &str, offset| {
             let words = line.split(' ').map(Vec::from).collect();
-            let (db, within) = (0, false);
+            let db = 0;
+            let within = false;
             resync.absorbs(&Change { db, words, within }, offset)
         };
         for (line, offset, absorbed) in [

@@ -20,7 +20,8 @@ impl Asked {
             stop: Arc::default(),
             cut_over: Arc::default(),
         };
-        let (flags, runtime) = (asked.clone(), pontoon_term::runtime(1)?);
+        let flags = asked.clone();
+        let runtime = pontoon_term::runtime(1)?;
         // Before a word is said: whoever hears it may send the signal, which would end this.
         let mut usr1 = {
             let _within = runtime.enter();

@@ -61,7 +61,8 @@ impl Found {
     }
 
     fn split(&mut self, hash: &Hash) {
-        let (mut lasting, limits) = (Hash::new(), Limits::default());
+        let mut lasting = Hash::new();
+        let limits = Limits::default();
         for (field, value, at) in hash.iter_with_expiry() {
             if at == 0 {
                 lasting.set(field, value, &limits);
@@ -270,7 +271,8 @@ pub fn written(
         let (found, found_expiring) = found.map_or((0, 0), |d| (d.1, d.2));
         let expiring = report.expiring.get(&db).copied().unwrap_or(0);
         // Keys may have expired since; those that stay are counted exactly.
-        let (stay, should) = (found - found_expiring.min(found), expected - expiring);
+        let stay = found - found_expiring.min(found);
+        let should = expected - expiring;
         let vanishing = report.vanishing.get(&db).copied().unwrap_or(0);
         let least = should.saturating_sub(report.skipped() + vanishing);
         // What was there before is on top.
@@ -308,7 +310,8 @@ mod tests {
 
     #[test]
     fn field_times_are_compared_unless_they_may_have_passed() {
-        let (soon, later) = (now_ms(), now_ms() + 3_600_000);
+        let soon = now_ms();
+        let later = now_ms() + 3_600_000;
         let source = hash(&[("a", 0), ("b", soon), ("c", later)]);
         let differs = |fields: &[_]| difference(Some(&source), Some(&hash(fields))).is_some();
         assert!(!differs(&[("a", 0), ("c", later)]));

@@ -31,7 +31,8 @@ pub fn page(document: &Value) -> Page {
             }
             let mut failures = Vec::new();
             for (status, response) in entries(&operation["responses"]) {
-                let (kind, meaning) = (body_type(response), description(response));
+                let kind = body_type(response);
+                let meaning = description(response);
                 if status.starts_with('2') {
                     rows.push([format!("Response {status}"), kind, meaning]);
                 } else {
@@ -87,7 +88,8 @@ fn description(item: &Value) -> String {
 }
 
 fn parameter(parameter: &Value) -> [String; 3] {
-    let (name, location) = (prose(&parameter["name"]), prose(&parameter["in"]));
+    let name = prose(&parameter["name"]);
+    let location = prose(&parameter["in"]);
     let required = if parameter["required"] == true {
         ", required"
     } else {

@@ -196,7 +196,8 @@ mod tests {
             { "id": "own", "region": [{ "id": "rack-1" }, { "id": "eu" }] },
         ]});
         let of = |cloud: Option<&str>, region: Option<&str>| {
-            let (cloud, region) = (cloud.map(String::from), region.map(String::from));
+            let cloud = cloud.map(String::from);
+            let region = region.map(String::from);
             match (Location { cloud, region }).among(&catalog) {
                 Ok((cloud, region)) => format!("{cloud} {region}"),
                 Err(error) => error.to_string(),

@@ -176,7 +176,8 @@ impl Client {
         let (status, body) = response.map_err(|error| {
             let was_reached = !error.is_connect();
             let why = anyhow::Error::from(error).root_cause().to_string();
-            let (at, fix) = (&self.shown, fix_for(&why, was_reached, changes));
+            let at = &self.shown;
+            let fix = fix_for(&why, was_reached, changes);
             let message = format!("no response from the console at {at}: {why}; {fix}");
             coded(UNREACHABLE, message)
         })?;

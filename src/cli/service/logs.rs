@@ -135,7 +135,8 @@ fn print(service: &Service, lines: usize, mut logs: Logs) -> anyhow::Result<()> 
     if logs.iter().all(|(_, log)| log.is_err()) {
         return logs.swap_remove(0).1.map(drop);
     }
-    let (mut json, mut text) = (Vec::new(), String::new());
+    let mut json = Vec::new();
+    let mut text = String::new();
     for (node, log) in &logs {
         match log {
             Ok(log) => {

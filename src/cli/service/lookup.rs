@@ -117,7 +117,8 @@ pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<
     }
     let describe = |s: &&Json| format!("{} ({})", word(s, "id"), word(s, "plan"));
     let ids: Vec<String> = named.iter().map(describe).collect();
-    let (count, ids) = (ids.len(), ids.join(", "));
+    let count = ids.len();
+    let ids = ids.join(", ");
     let message = format!("{count} services are named {wanted:?}; use one of their ids: {ids}");
     Err(coded("ambiguous", message))
 }

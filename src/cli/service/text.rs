@@ -93,7 +93,8 @@ fn to_the_second(ms: u64) -> String {
 
 /// One service: how to connect, its recovery `window`, its nodes, problems and current operation.
 pub fn text_of(seen: &Json, window: Option<&str>) -> String {
-    let (s, c) = (&seen["service"], &seen["connection"]);
+    let s = &seen["service"];
+    let c = &seen["connection"];
     let mut rows = vec![
         ["node", "role", "state", "lag", "keys", "address"]
             .map(String::from)
@@ -149,7 +150,8 @@ pub fn text_of(seen: &Json, window: Option<&str>) -> String {
     let limits = limits.filter_map(|l| Some(format!("\n{}", l.as_str()?)));
     let forks = items(&seen["forks"]);
     let forks = forks.map(|f| {
-        let (name, said) = (word(f, "name"), word(f, "said"));
+        let name = word(f, "name");
+        let said = word(f, "said");
         format!("\ncreating fork {name}: {said}")
     });
     format!(

@@ -109,7 +109,8 @@ impl Wait {
         if !self.wait {
             return Ok(None);
         }
-        let (console, state) = (&service.console, goal.name());
+        let console = &service.console;
+        let state = goal.name();
         console.progress(&format!(
             "{service}: waiting until it is {state} (Ctrl-C stops only the wait)"
         ));
@@ -123,7 +124,8 @@ impl Wait {
                 }
                 seen => seen.map_err(|error| failure(code_of(&error), &format!("{error:#}")))?,
             };
-            let (now, is_reached) = (Instant::now(), goal.is_reached(&seen));
+            let now = Instant::now();
+            let is_reached = goal.is_reached(&seen);
             watch.observe(seen, now);
             if is_reached && goal == Goal::Restored {
                 let recent = events(service, EVENTS_MAX).await?;

@@ -118,7 +118,8 @@ pub fn duration(text: &str, unit: Duration) -> Result<u64, String> {
 /// The sum of one or more numbers that each have a unit of time, in milliseconds.
 pub(super) fn milliseconds_with_units(text: &str) -> Option<u128> {
     let text = trim(text).to_ascii_lowercase();
-    let (mut rest, mut total) = (text.as_str(), 0_u128);
+    let mut rest = text.as_str();
+    let mut total = 0_u128;
     loop {
         let (amount, after) = Fraction::split(rest)?;
         let end = after.find(|c: char| !c.is_ascii_alphabetic());

@@ -87,7 +87,8 @@ impl Zone {
     /// Each part of the name is looked up in a directory listing, so `..` never matches.
     fn named(text: &str) -> Option<Zone> {
         let root = std::env::var_os("TZDIR").unwrap_or_else(|| ZONE_DIRECTORY.into());
-        let (mut path, mut parts) = (PathBuf::from(root), Vec::new());
+        let mut path = PathBuf::from(root);
+        let mut parts = Vec::new();
         for part in text.replace(' ', "_").split('/') {
             let entries = path.read_dir().ok()?.flatten();
             let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
@@ -115,7 +116,8 @@ pub struct Moment {
 impl Moment {
     /// What to tell the user if a zone was assumed.
     pub fn note(&self) -> Option<String> {
-        let (zone, at) = (self.assumed_zone.as_ref()?, stamp(self.ms));
+        let zone = self.assumed_zone.as_ref()?;
+        let at = stamp(self.ms);
         Some(format!("no time zone given; assuming {zone}: {at}"))
     }
 }

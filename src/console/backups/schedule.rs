@@ -133,7 +133,8 @@ impl Troubles {
 
 /// Takes the backups of a service by the schedule, and has each base proven, until it is gone.
 pub async fn keep(console: Arc<Console>, id: String) {
-    let (copier, of) = (console.clone(), id.clone());
+    let copier = console.clone();
+    let of = id.clone();
     tokio::spawn(async move { super::rules::keep_copied(&copier, &of).await });
     if let Err(error) = console.remove_unfinished(&id).await {
         // They go by their age then; what is wrong with the archive is told when the next backup fails.

@@ -146,7 +146,8 @@ impl Console {
         seen: &Overview,
         files: &[Backup],
     ) -> anyhow::Result<RecoveryWindow> {
-        let (service, id) = (&seen.service, &seen.service.id);
+        let service = &seen.service;
+        let id = &seen.service.id;
         let full_backups = self.full_backups(id, files)?;
         let archived_ms = self.archived_ms(id)?.map(i64::cast_unsigned);
         let is_serving =

@@ -147,7 +147,8 @@ fn validate<'a>(
 
 fn validate_plan(entry: &Entry<'_>, plan: &Plan) -> anyhow::Result<()> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-.".contains(c);
-    let (id, tiers) = (&plan.id, Tier::NAMES.join(", "));
+    let id = &plan.id;
+    let tiers = Tier::NAMES.join(", ");
     ensure!(
         Tier::of_id(id).is_some() && id.chars().all(is_allowed) && !id.ends_with('-'),
         "{}: unknown plan {id:?}; expected one of {tiers}, optionally followed by a hyphen and a \

@@ -46,7 +46,8 @@ mod tests {
     fn each_change_of_the_service_in_the_period_is_one_marker() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&dir.path().join("console.db")).unwrap();
-        let (promoted, switched) = ("node 2 was promoted", "switchover from node 2 to node 1");
+        let promoted = "node 2 was promoted";
+        let switched = "switchover from node 2 to node 1";
         for (at_ms, service, by, kind, text) in [
             (1, "s-1", "", "failover", promoted),
             (2, "s-1", "", "failover", promoted),

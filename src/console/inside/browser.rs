@@ -95,7 +95,8 @@ impl Console {
         execute(&mut talk, &["SELECT", &db.to_string()]).await?;
         let pattern = if pattern.is_empty() { "*" } else { pattern };
         let mut cursor = cursor.to_string();
-        let (mut keys, mut rounds) = (Vec::new(), 0);
+        let mut keys = Vec::new();
+        let mut rounds = 0;
         // A pattern that matches little is looked for a while, and then from there on.
         while keys.len() < limits::BROWSED_MAX / 2 && rounds < 50 {
             let words = ["SCAN", &cursor, "MATCH", pattern, "COUNT", "100"];

@@ -130,7 +130,8 @@ impl Cluster {
             let has_worked = started.elapsed() > RETRY_DELAY_MAX * 2;
             failures = if has_worked { 0 } else { failures + 1 };
             if failures == 1 {
-                let (cloud, region) = (&self.cloud, &self.region);
+                let cloud = &self.cloud;
+                let region = &self.region;
                 tracing::warn!(cloud, region, ?what, %error, "cannot watch the region");
             }
             tokio::time::sleep(doubling(RETRY_DELAY, RETRY_DELAY_MAX, failures)).await;

@@ -158,7 +158,8 @@ mod tests {
             "[[cloud]]\nid = \"aws\"\n[[cloud.region]]\nid = \"eu\"\n{region}\n\
              [cloud.region.kubernetes]\n{table}\n"
         );
-        let (path, text) = (std::path::Path::new("catalog.toml"), text.as_str());
+        let path = std::path::Path::new("catalog.toml");
+        let text = text.as_str();
         take_regions(
             DeTable::parse(text).unwrap().get_mut(),
             Source { path, text },

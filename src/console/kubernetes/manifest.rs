@@ -95,7 +95,8 @@ impl Resource {
 
     /// The ID of the plan. The annotation is out of date if someone has edited `spec.plan`.
     fn plan(&self) -> String {
-        let (id, tier) = (self.annotation(PLAN), self.tier());
+        let id = self.annotation(PLAN);
+        let tier = self.tier();
         if tier_of(id) == tier { id.into() } else { tier }
     }
 
@@ -272,7 +273,8 @@ pub fn service_of(cache: &Resource) -> anyhow::Result<Service> {
     let new = super::new_service(&cache.name, cache.annotation(ORGANIZATION), details);
     let window = cache.annotation(WINDOW).split_once(' ');
     let window = window.and_then(|(day, hour)| {
-        let (day, hour) = (Day::of(day)?, hour.parse().ok().filter(|hour| *hour < 24)?);
+        let day = Day::of(day)?;
+        let hour = hour.parse().ok().filter(|hour| *hour < 24)?;
         Some(Window { day, hour })
     });
     Ok(Service {

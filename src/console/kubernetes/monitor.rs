@@ -120,7 +120,8 @@ impl Monitor {
         }
         self.nodes.clear();
         self.remote.observed.send_replace(Observed::default());
-        let (console, id) = (&self.console, &self.service.id);
+        let console = &self.console;
+        let id = &self.service.id;
         console.kubernetes.services.write().remove(id);
         console.withdraw(id);
     }
@@ -169,7 +170,8 @@ impl Monitor {
     }
 
     async fn read_or_create(&mut self, cluster: &Cluster) -> anyhow::Result<Arc<Resource>> {
-        let (store, id) = (&self.console.store, &self.service.id);
+        let store = &self.console.store;
+        let id = &self.service.id;
         let generation = self.cache.as_ref().map_or(0, |cache| cache.generation);
         let found = cluster.read(id, generation).await?;
         let was_created = store.has_cache(id)?;
@@ -199,7 +201,8 @@ impl Monitor {
     }
 
     async fn write(&mut self, cluster: &Cluster, mut cache: Arc<Resource>) -> anyhow::Result<()> {
-        let (console, service) = (&self.console, &self.service);
+        let console = &self.console;
+        let service = &self.service;
         let held_days = console.held_days(&service.id)?;
         let patch = manifest::patch(
             &console.catalog,
@@ -280,7 +283,8 @@ impl Monitor {
     }
 
     async fn delete(&mut self) -> anyhow::Result<()> {
-        let (id, name) = (&self.service.id, &self.service.name);
+        let id = &self.service.id;
+        let name = &self.service.name;
         let text = match &self.remote.cluster {
             Some(cluster) => {
                 self.remote.archive_before_deletion(&self.console).await;
@@ -302,7 +306,8 @@ impl Monitor {
 
     /// Schedules the next attempt, and reports a problem once it has lasted and when it is over.
     fn track(&mut self, error: Option<anyhow::Error>) {
-        let (before, now) = (self.problem.take(), Instant::now());
+        let before = self.problem.take();
+        let now = Instant::now();
         let Some(error) = error else {
             if let Some(problem) = before.filter(|problem| problem.reported.is_some()) {
                 let text = format!("resolved: {}", problem.text);
@@ -361,7 +366,8 @@ impl Monitor {
             is_restoring: false,
         };
         self.console.publish(status);
-        let (console, id) = (&self.console, &self.service.id);
+        let console = &self.console;
+        let id = &self.service.id;
         console
             .sample(id, &mut self.sampler, deployment.as_ref(), &live)
             .await;
@@ -455,7 +461,8 @@ fn nodes_of(
         let id = placed.id;
         let seen = live.nodes.iter().find(|node| node.id == id);
         let reported = view.nodes.get(&id).and_then(|node| node.status.clone());
-        let (reported, role) = (reported.unwrap_or_default(), role_of(view, id));
+        let reported = reported.unwrap_or_default();
+        let role = role_of(view, id);
         let mut node = node_of(
             placed,
             seen,

@@ -108,7 +108,8 @@ impl Nodes {
         created.with_context(|| format!("cannot create {}", self.dir.display()))?;
         for key in ["ca.crt", "tls.crt", "tls.key"] {
             let missing = || format!("the Secret {} has no {key}", names.admin());
-            let (path, text) = (self.dir.join(key), admin.get(key).with_context(missing)?);
+            let path = self.dir.join(key);
+            let text = admin.get(key).with_context(missing)?;
             if !std::fs::read_to_string(&path).is_ok_and(|saved| saved == *text) {
                 let written = fs::replace_unsynced(&path, text.as_bytes(), 0o600);
                 written.with_context(|| format!("cannot write {}", path.display()))?;

@@ -94,7 +94,8 @@ fn outcome_of(cache: &Resource, is_full: bool, token: &str) -> Option<RequestRep
 
 impl Remote {
     fn pod(&self, node: u64) -> Result<String, Error> {
-        let (cache, namespace) = (&self.id, &self.cluster()?.config().namespace);
+        let cache = &self.id;
+        let namespace = &self.cluster()?.config().namespace;
         Ok(Names { cache, namespace }.node(node))
     }
 
@@ -138,7 +139,9 @@ impl Remote {
     /// nothing. It polls the API server, because the monitor is the caller and observes nothing
     /// meanwhile.
     pub async fn archive_before_deletion(&self, console: &Console) {
-        let (id, token, started_ms) = (self.id.as_str(), new_token(), now_ms());
+        let id = self.id.as_str();
+        let token = new_token();
+        let started_ms = now_ms();
         let archive = async {
             let api = &self.cluster()?.api;
             let is_serving = |c: &Resource| c.has_backups() && c.status.primary.is_some();
@@ -216,7 +219,8 @@ impl Remote {
 
     /// Evicts a node's pod. The operator then creates it again on the same volume.
     pub async fn restart_node(&self, node: u64) -> Result<(), Error> {
-        let (api, pod) = (&self.cluster()?.api, self.pod(node)?);
+        let api = &self.cluster()?.api;
+        let pod = self.pod(node)?;
         let started = Instant::now();
         loop {
             match api.evict(&pod).await {

@@ -172,8 +172,10 @@ fn check_reach(cache: &Resource, moment: &PointInTime, is_archived: bool) -> Res
     let Some(window) = backup.and_then(|b| b.recovery_window.as_ref()) else {
         return Err(Error::Conflict("the service has no backups yet".into()));
     };
-    let (from, to) = (millis(&window.from), millis(&window.to));
-    let (from, to) = (from.unwrap_or(0), to.unwrap_or(0));
+    let from = millis(&window.from);
+    let to = millis(&window.to);
+    let from = from.unwrap_or(0);
+    let to = to.unwrap_or(0);
     // After a restore, a newer timeline can start at a lower index than an older one.
     let firsts = backup.iter().flat_map(|b| &b.files).map(|file| file.first);
     // Without retention, a replaced timeline lies before the window.
@@ -214,7 +216,8 @@ impl Remote {
 
     /// Records which cluster's data the next restore or recovery replaces.
     pub fn confirm_restore(&self, console: &Console) -> Result<(), Error> {
-        let (id, cache) = (&self.id, self.cache()?);
+        let id = &self.id;
+        let cache = self.cache()?;
         let is_pending = !console.service(id)?.restore.is_empty();
         if is_pending || cache.status.phase == "Restoring" {
             return Err(Error::Conflict(

@@ -84,7 +84,8 @@ async fn serve(
             continue;
         }
         let Some(pod) = target() else { continue };
-        let (cluster, failure) = (cluster.clone(), failure.clone());
+        let cluster = cluster.clone();
+        let failure = failure.clone();
         connections.spawn(async move {
             let on_reply = || *failure.lock() = None;
             if let Err(reason) = forward(caller, &cluster, &pod, port, on_reply).await {

@@ -38,7 +38,8 @@ impl Operations {
                 "only administrators of the main organization can create organizations".into(),
             ));
         }
-        let (name, admin) = (checked_name(name)?, member_name(admin)?);
+        let name = checked_name(name)?;
+        let admin = member_name(admin)?;
         let id = format!("o-{:010x}", rand::random::<u64>() >> 24);
         let organization = Organization { id, name };
         let password = secret::make();
@@ -172,7 +173,8 @@ impl Operations {
             by: self.who.name.clone(),
             expires_ms: days.map(|d| now + i64::from(d) * 24 * 3600 * 1000),
         };
-        let (store, secret) = (&self.console.store, secret::make());
+        let store = &self.console.store;
+        let secret = secret::make();
         taken(store.add_token(&self.who.org, &token, &auth::hashed(&secret), now)?)?;
         let text = format!("API token {} created with role {}", token.name, role.name());
         self.note(None, "members", &text);

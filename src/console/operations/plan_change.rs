@@ -31,10 +31,12 @@ impl Operations {
     /// # Errors
     /// When there is no such plan, or it does not fit the service's host or data.
     pub fn plan_change(&self, id: &str, plan: &str) -> Result<PlanChange, Error> {
-        let (console, seen) = (&self.console, self.overview(id)?);
+        let console = &self.console;
+        let seen = self.overview(id)?;
         let new = self.allowed_plan(&seen, plan)?;
         super::update::check_data_fits(&seen, new)?;
-        let (service, mut change) = (&seen.service, PlanChange::default());
+        let service = &seen.service;
+        let mut change = PlanChange::default();
         change.plan.clone_from(&new.id);
         if (&service.plan, service.memory_mib) == (&new.id, new.memory_mib) {
             return Ok(change);
@@ -77,7 +79,8 @@ impl PlanChange {
         if new > old {
             self.add(false, format!("Backup history grows to {}.", days(new)));
         } else if new < old {
-            let (pruned, grace) = (days(old - new), days(GRACE_DAYS));
+            let pruned = days(old - new);
+            let grace = days(GRACE_DAYS);
             let left = match new {
                 0 => "only the latest state and the newest full backup".into(),
                 _ => format!("only the last {}", days(new)),
@@ -91,7 +94,8 @@ impl PlanChange {
     }
 
     fn nodes(&mut self, service: &Service, new: &Plan) {
-        let (before, after) = (shape_of(&service.plan).0, new.tier().shape().0);
+        let before = shape_of(&service.plan).0;
+        let after = new.tier().shape().0;
         if after == 1 && before > 1 {
             let text = "The service loses its standby and automatic failover. If its one node \
                         fails, the service is down until the node is back.";
@@ -106,7 +110,8 @@ impl PlanChange {
 
     fn memory(&mut self, old: u64, new: u64) {
         self.limit("memory", old, new, mib_text);
-        let (old, new) = (config::maxclients(old), config::maxclients(new));
+        let old = config::maxclients(old);
+        let new = config::maxclients(new);
         if old != new {
             let verb = verb(new < old);
             let text = format!("The connection limit {verb} from {old} to {new}.");
@@ -124,7 +129,9 @@ impl PlanChange {
             0 => "unlimited".to_string(),
             value => text(value),
         };
-        let (verb, old, new) = (verb(is_less), text(old), text(new));
+        let verb = verb(is_less);
+        let old = text(old);
+        let new = text(new);
         self.add(
             is_less,
             format!("Each node's {what} limit {verb} from {old} to {new}."),

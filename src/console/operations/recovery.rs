@@ -196,10 +196,12 @@ mod tests {
             console.store.want("s-1", DesiredState::Gone).unwrap();
             console.store.forget("s-1", until_ms).unwrap();
             let caller = |org: &str, role| {
-                let (name, org) = ("ada".into(), org.into());
+                let name = "ada".into();
+                let org = org.into();
                 Operations::new(console.clone(), Principal { name, org, role })
             };
-            let (viewer, stranger) = (caller("o-1", Role::Viewer), caller("o-2", Role::Admin));
+            let viewer = caller("o-1", Role::Viewer);
+            let stranger = caller("o-2", Role::Admin);
             assert_eq!(
                 viewer.deleted_services().unwrap().len(),
                 usize::from(is_listed)

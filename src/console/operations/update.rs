@@ -115,8 +115,10 @@ impl Operations {
 
     /// The plan that a user asked for, if it can run where the service does.
     pub(super) fn allowed_plan(&self, seen: &Overview, plan: &str) -> Result<&Plan, Error> {
-        let (catalog, service) = (&self.console.catalog, &seen.service);
-        let (new, runtime) = (catalog.chosen(plan)?, self.console.runtime_of(seen));
+        let catalog = &self.console.catalog;
+        let service = &seen.service;
+        let new = catalog.chosen(plan)?;
+        let runtime = self.console.runtime_of(seen);
         let old = catalog.plan(&service.plan);
         // A service that has outgrown its host must still be able to shrink.
         let needs_more = new.memory_mib > service.memory_mib

@@ -185,7 +185,8 @@ impl Provider for Local {
 
     fn delete<'a>(&'a self, id: &'a str) -> BoxFuture<'a, anyhow::Result<()>> {
         Box::pin(async move {
-            let (dir, cluster) = (self.folder(id), self.cluster(id));
+            let dir = self.folder(id);
+            let cluster = self.cluster(id);
             ensure!(
                 !cluster.is_locked(),
                 "service {id} is still running; power it off first"
@@ -224,8 +225,10 @@ impl Provider for Local {
                 disk_mib: template.disk_mib,
                 program: program_of(template),
             };
-            let (dir, cluster) = (self.folder(&service.id), self.cluster(&service.id));
-            let (mut applied, disk_mib) = (AppliedPlan::read(&dir), cluster.spec()?.disk_mib);
+            let dir = self.folder(&service.id);
+            let cluster = self.cluster(&service.id);
+            let mut applied = AppliedPlan::read(&dir);
+            let disk_mib = cluster.spec()?.disk_mib;
             if change.disk_mib.is_some_and(|new| new != disk_mib) {
                 // First, because a repeated call no longer sees the difference.
                 applied.outdated_pids = applied_plan::data_pids(&dir);
@@ -503,7 +506,8 @@ impl Provider for Local {
             return Ok(None);
         }
         let cluster = self.cluster(id);
-        let (supervised, was_started) = (cluster.is_locked(), cluster.was_started());
+        let supervised = cluster.is_locked();
+        let was_started = cluster.was_started();
         let file = match StatusFile::read(&dir) {
             Ok(file) => file,
             // The first supervisor has not written the file yet, or a power failure truncated it:
@@ -588,7 +592,8 @@ impl Provider for Local {
 
     fn port(&self, taken: &[u16]) -> anyhow::Result<u16> {
         let is_free = |p: &u16| !taken.contains(p) && TcpListener::bind((self.bind, *p)).is_ok();
-        let (first, last) = (SERVICE_PORTS.start, SERVICE_PORTS.end - 1);
+        let first = SERVICE_PORTS.start;
+        let last = SERVICE_PORTS.end - 1;
         (first..=last)
             .find(is_free)
             .with_context(|| format!("no free port between {first} and {last}"))

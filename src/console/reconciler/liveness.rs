@@ -80,7 +80,8 @@ impl Reconciler {
 
     /// Begins a node anew that hangs.
     pub(super) async fn revive(&mut self, node: u64) -> anyhow::Result<()> {
-        let (console, id) = (self.console.clone(), self.service.id.clone());
+        let console = self.console.clone();
+        let id = self.service.id.clone();
         self.restarting = console.board.restarting(&id);
         if self.restarting.is_none() {
             // Somebody has another one begun anew: the next look sees it.
@@ -115,7 +116,8 @@ mod tests {
     #[test]
     fn one_that_hangs_again_and_again_is_waited_for_longer_each_time() {
         let start = Instant::now();
-        let (mut record, mut now) = (Record::default(), start);
+        let mut record = Record::default();
+        let mut now = start;
         // It never answers.
         let mut pauses = Vec::new();
         for _ in 0..7 {

@@ -103,10 +103,8 @@ fn crowded(nodes: &[NodeStatus], place: &Deployment, primary: Option<u64>) -> Op
         there.map(|n| n.id).collect::<Vec<_>>()
     };
     let all: Vec<Vec<u64>> = place.hosts.iter().map(|h| voters(h)).collect();
-    let (most, least) = (
-        all.iter().max_by_key(|v| v.len())?,
-        all.iter().map(Vec::len).min()?,
-    );
+    let most = all.iter().max_by_key(|v| v.len())?;
+    let least = all.iter().map(Vec::len).min()?;
     if most.len() < least + 2 {
         return None;
     }
@@ -159,13 +157,15 @@ pub fn role_of(view: &Topology, id: u64) -> String {
 
 /// What is wrong with the nodes.
 pub fn sick(view: &Topology) -> BTreeMap<u64, BTreeMap<Kind, String>> {
-    let (now, now_ms) = (Instant::now(), now_ms());
+    let now = Instant::now();
+    let now_ms = now_ms();
     let committed = committed(view);
     let of = |(id, seen): (&u64, &pontoon_admin_client::ObservedNode)| {
         if !seen.answers(now) {
             return Some((*id, alerts::silent()));
         }
-        let (said, heard) = (seen.status.as_ref()?, seen.heard?);
+        let said = seen.status.as_ref()?;
+        let heard = seen.heard?;
         let age = i64::try_from(now.saturating_duration_since(heard).as_millis()).ok()?;
         let lag = lag_of(committed, said);
         Some((*id, alerts::troubles(said, now_ms - age, lag)))

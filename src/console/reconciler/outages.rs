@@ -283,7 +283,9 @@ impl Reconciler {
     }
 
     fn check_outages(&mut self, view: &Topology, action: Option<&Action>) -> anyhow::Result<()> {
-        let (console, id, monitor) = (&self.console, &self.service.id, &mut self.outages);
+        let console = &self.console;
+        let id = &self.service.id;
+        let monitor = &mut self.outages;
         let Some(seen) = console.provider.liveness(id) else {
             return Ok(());
         };
@@ -492,8 +494,10 @@ mod tests {
     async fn a_probe_blames_the_endpoint_only_if_the_primary_answers() {
         // An address of its own: no other test takes the closed port meanwhile.
         let bind = || TcpListener::bind("127.0.0.7:0");
-        let (alive, hung) = (bind().await.unwrap(), bind().await.unwrap());
-        let (alive_at, hung_at) = (alive.local_addr().unwrap(), hung.local_addr().unwrap());
+        let alive = bind().await.unwrap();
+        let hung = bind().await.unwrap();
+        let alive_at = alive.local_addr().unwrap();
+        let hung_at = hung.local_addr().unwrap();
         let closed_at = bind().await.unwrap().local_addr().unwrap();
         tokio::spawn(async move { while alive.accept().await.is_ok() {} });
         let results = tokio::join!(

@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn a_restore_that_fails_again_and_again_waits_longer_each_time() {
-        let (mut rest, mut now) = (RestoreBackoff::default(), Instant::now());
+        let mut rest = RestoreBackoff::default();
+        let mut now = Instant::now();
         assert_eq!(rest.why(now), None);
         let mut pauses = Vec::new();
         for _ in 0..12 {

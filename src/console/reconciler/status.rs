@@ -11,7 +11,8 @@ use crate::provider::{DeployedNode, Deployment};
 /// How clients connect, with what follows from how its nodes are. `name` is the one in its certificates.
 pub fn connection_of(told: Connection, nodes: &[Node], name: &str) -> Connection {
     let uri = |host: &str, port: &str| {
-        let (user, password) = (&told.user, &told.password);
+        let user = &told.user;
+        let password = &told.password;
         format!("rediss://{user}:{password}@{host}:{port}")
     };
     let standby = nodes.iter().find(|n| n.role == "standby" && n.answers);

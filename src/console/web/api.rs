@@ -601,7 +601,8 @@ mod tests {
             let path = format!("/api/v1/services/{{id}}/{name}");
             document["paths"][path]["post"].clone()
         };
-        let (new, old) = (operation("switchover"), operation("hand-over"));
+        let new = operation("switchover");
+        let old = operation("hand-over");
         assert_eq!(new["operationId"], "switchover");
         assert_eq!(old["operationId"], "hand_over");
         for part in ["parameters", "requestBody", "responses", "security"] {

@@ -151,7 +151,8 @@ async fn fork(
     service: &Service,
     fields: &Fields,
 ) -> Result<Response, FieldError> {
-    let (console, desk) = (person.console(), &person.desk);
+    let console = person.console();
+    let desk = &person.desk;
     let name = checked_name(field(fields, "name")).at("name")?;
     let plan = console.catalog().chosen(field(fields, "plan")).at("plan")?;
     let runtime = console.runtime_of(&desk.overview(&service.id)?);

@@ -20,10 +20,8 @@ use crate::events::DetailedEvent;
 const PAGE_LEN: usize = 100;
 
 pub async fn show(person: SessionUser, Query(query): Query<Fields>) -> Answer {
-    let (service, before) = (
-        field(&query, "service"),
-        field(&query, "before").parse().ok(),
-    );
+    let service = field(&query, "service");
+    let before = field(&query, "before").parse().ok();
     let events = one_page(&person, service, before).map_err(|e| failed(Some(&person), &e))?;
     // Older pages do not change.
     let live = link("/events/live", &[("service", service)]);

@@ -233,13 +233,17 @@ impl<'a> Field<'a> {
 
 impl Render for Field<'_> {
     fn render(&self) -> Markup {
-        let (id, name, value) = (self.id, self.name, self.shown_value());
+        let id = self.id;
+        let name = self.name;
+        let value = self.shown_value();
         let error = self.form.message_at(name);
-        let (hint_id, error_id) = (format!("{id}-hint"), format!("{id}-error"));
+        let hint_id = format!("{id}-hint");
+        let error_id = format!("{id}-error");
         let notes = [error.and(Some(&*error_id)), self.hint.and(Some(&*hint_id))];
         let notes = notes.into_iter().flatten().collect::<Vec<_>>().join(" ");
         let notes = (!notes.is_empty()).then_some(notes.as_str());
-        let (is_invalid, invalid) = (error.is_some(), error.and(Some("true")));
+        let is_invalid = error.is_some();
+        let invalid = error.and(Some("true"));
         let label = html! { label for=(id) { (self.label) } };
         html! {
             div.field.check[matches!(self.control, Control::Checkbox)] {

@@ -235,7 +235,8 @@ pub fn time(ms: i64) -> Markup {
 
 /// A size in the largest binary unit that fits, with at most one decimal.
 pub fn bytes(count: u64) -> String {
-    let (mut value, mut unit) = (count as f64, "B");
+    let mut value = count as f64;
+    let mut unit = "B";
     for larger in ["KiB", "MiB", "GiB", "TiB"] {
         // From here on, the value would be rounded to 1024.
         if value >= 1023.95 {

@@ -57,7 +57,8 @@ pub fn router() -> Router<Arc<Console>> {
 
 async fn list(person: SessionUser, Query(query): Query<Fields>) -> Answer {
     let parts = live_parts(&person, &query).map_err(|e| failed(Some(&person), &e))?;
-    let (search, number) = (field(&query, "q"), field(&query, "page"));
+    let search = field(&query, "q");
+    let number = field(&query, "page");
     let body = html! {
         div.head {
             h1 { "Services" }
@@ -98,7 +99,8 @@ fn services(console: &Console, mut all: Vec<Overview>, query: &Fields) -> Markup
     let search = field(query, "q").trim();
     let wanted = search.to_lowercase();
     all.retain(|seen| {
-        let (service, status) = (&seen.service, seen.health.name());
+        let service = &seen.service;
+        let status = seen.health.name();
         service.name.to_lowercase().contains(&wanted) || service.id == wanted || status == wanted
     });
     all.sort_by_cached_key(|seen| seen.service.name.to_lowercase());

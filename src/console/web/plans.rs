@@ -213,8 +213,10 @@ impl<'a> Picker<'a> {
 
 /// The card of the tier that has these sizes, smallest first.
 fn tier(sizes: &[&Plan], is_chosen: bool) -> Markup {
-    let (smallest, largest) = (sizes[0], sizes[sizes.len() - 1]);
-    let (least, most) = (smallest.max_connections(), largest.max_connections());
+    let smallest = sizes[0];
+    let largest = sizes[sizes.len() - 1];
+    let least = smallest.max_connections();
+    let most = largest.max_connections();
     html! {
         label.tier {
             span {

@@ -116,7 +116,8 @@ pub fn unavailable(error: &Error) -> Markup {
 
 /// `parts` selects what is kept up to date besides the header; see [`super::live`].
 fn framed(person: &SessionUser, seen: &Overview, tab: Tab, body: &Markup, parts: &str) -> Response {
-    let (id, name) = (&seen.service.id, &seen.service.name);
+    let id = &seen.service.id;
+    let name = &seen.service.name;
     let live = link(&format!("/services/{id}/live"), &[("parts", parts)]);
     let heading = html! {
         a.back href="/" { "← Services" }
@@ -135,7 +136,8 @@ fn framed(person: &SessionUser, seen: &Overview, tab: Tab, body: &Markup, parts:
 
 /// The service's name and status, and what is being done to it.
 pub fn header(person: &SessionUser, seen: &Overview) -> Markup {
-    let (console, service) = (person.console(), &seen.service);
+    let console = person.console();
+    let service = &seen.service;
     let is_troubled = matches!(seen.health, Health::Down | Health::Degraded);
     html! {
         h1 { (service.name) " " (badge(seen.health)) }

@@ -88,7 +88,8 @@ impl Options {
 }
 
 pub fn generate_secret(dir: &Path) -> anyhow::Result<String> {
-    let (path, secret) = (dir.join(SECRET_FILE), secret::make());
+    let path = dir.join(SECRET_FILE);
+    let secret = secret::make();
     secret::write(&path, &secret)
         .with_context(|| format!("cannot write the webhook secret {}", path.display()))?;
     tracing::info!(file = %path.display(), "generated the webhook signing secret");
@@ -129,7 +130,8 @@ mod tests {
     #[test]
     fn the_secret_is_generated_or_given() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, mut options) = (dir.path(), Options::default());
+        let dir = dir.path();
+        let mut options = Options::default();
         assert_eq!(options.read_secret(dir).unwrap(), None);
         let generated = generate_secret(dir).unwrap();
         assert_eq!(options.read_secret(dir).unwrap(), Some(generated));

@@ -114,7 +114,8 @@ fn truncated(text: &str, len_max: usize) -> &str {
 /// Escapes Slack's control characters. Compatible receivers such as Mattermost also act on a bare
 /// `@channel` and on Markdown links, so a zero-width space breaks those up.
 fn slack_escape(text: &str) -> String {
-    let (mut escaped, mut previous) = (String::new(), ' ');
+    let mut escaped = String::new();
+    let mut previous = ' ';
     for c in text.chars() {
         match c {
             '&' => escaped.push_str("&amp;"),

@@ -48,7 +48,8 @@ fn a_node_whose_host_is_given_up_or_shared_gives_its_place() {
     ] {
         let mut seen = three();
         mark(&mut seen.nodes[1]);
-        let (witness, lost) = (false, Some(2));
+        let witness = false;
+        let lost = Some(2);
         assert_eq!(premium(&seen), Some(Action::AddNode { witness, lost }));
         seen.nodes.push(NodeStatus {
             id: 4,
@@ -183,7 +184,8 @@ fn a_node_that_hangs_is_begun_anew_while_the_others_are_a_majority() {
     assert_eq!(premium(&silent), None, "it may load its data");
     // Whose disk or host is gone is replaced, also by one that hangs itself.
     seen.nodes[1].lost = true;
-    let (witness, lost) = (false, Some(2));
+    let witness = false;
+    let lost = Some(2);
     assert_eq!(premium(&seen), Some(Action::AddNode { witness, lost }));
     seen.nodes.push(NodeStatus {
         id: 4,
@@ -213,7 +215,8 @@ fn a_silent_node_is_replaced_where_the_witness_has_no_room_for_what_it_lacks() {
     let business = |seen: &ServiceStatus| next(&wish("business"), seen);
     assert_eq!(business(&seen), None, "the witness keeps what it lacks");
     seen.witness_full = true;
-    let (witness, lost) = (false, Some(2));
+    let witness = false;
+    let lost = Some(2);
     let add = Some(Action::AddNode { witness, lost });
     assert_eq!(business(&seen), add);
     seen.nodes[1].silent = false;

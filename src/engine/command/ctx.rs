@@ -200,7 +200,9 @@ impl Ctx<'_> {
     /// What must be looked at before a mutation is applied: which watched keys a change of whole
     /// databases reaches.
     fn before(&mut self, m: &Mutation<'_>) {
-        let (ks, now, source) = (&*self.ks, self.now, self.source);
+        let ks = &*self.ks;
+        let now = self.now;
+        let source = self.source;
         let state = |db, key: &[u8]| match ks.key(db, key) {
             None => State::Absent,
             Some(entry) if entry.expired(now) && !source => State::Expired,

@@ -106,7 +106,8 @@ fn geopos(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<()
 
 /// Two arguments as a position that can be indexed.
 fn coordinates(longitude: &[u8], latitude: &[u8]) -> Result<Position, CommandError> {
-    let (longitude, latitude) = (float(longitude)?, float(latitude)?);
+    let longitude = float(longitude)?;
+    let latitude = float(latitude)?;
     if LONGITUDE.contains(longitude) && LATITUDE.contains(latitude) {
         return Ok(Position {
             longitude,

@@ -172,7 +172,8 @@ fn write(
     old: Option<&Sketch>,
     new: &Sketch,
 ) -> Result<(), CommandError> {
-    let (old, new) = (old.map_or(&b""[..], Sketch::bytes), new.bytes());
+    let old = old.map_or(&b""[..], Sketch::bytes);
+    let new = new.bytes();
     if new.len() < old.len() {
         // Two opcodes became one. A range cannot shorten a string.
         let expire_at = ctx.peek(ctx.db, key).map_or(0, |entry| entry.expire_at);

@@ -152,7 +152,8 @@ fn notify_gone(ctx: &mut Ctx<'_>, event: &'static str, key: &[u8]) {
 fn range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = len as i64;
     let from_end = |index: i64| if index < 0 { len + index } else { index };
-    let (start, stop) = (from_end(start).max(0), from_end(stop).min(len - 1));
+    let start = from_end(start).max(0);
+    let stop = from_end(stop).min(len - 1);
     if start > stop || start >= len {
         return (0, 0);
     }

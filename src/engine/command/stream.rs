@@ -99,7 +99,8 @@ fn write_entries<'a>(
 
 /// `NOGROUP No such key 'key' or consumer group 'group'`, and what comes behind.
 fn no_key_or_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
-    let (key, group) = (quoted(key), quoted(group));
+    let key = quoted(key);
+    let group = quoted(group);
     CommandError::text(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}'{behind}"
     ))
@@ -107,7 +108,8 @@ fn no_key_or_group(key: &[u8], group: &[u8], behind: &str) -> CommandError {
 
 /// `NOGROUP No such consumer group 'group' for key name 'key'`.
 fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (quoted(key), quoted(group));
+    let key = quoted(key);
+    let group = quoted(group);
     CommandError::text(format!(
         "NOGROUP No such consumer group '{group}' for key name '{key}'"
     ))

@@ -231,11 +231,13 @@ impl Shell {
     /// told here; how many there were. A record reads `> line`, the reply, and, where there is something to
     /// say, `  events: db/event key, …` and `  resp3: ` with the reply in RESP3.
     pub fn compare(records: &str) -> usize {
-        let (mut shell, mut shell3) = (Shell::new(), Shell::resp3());
+        let mut shell = Shell::new();
+        let mut shell3 = Shell::resp3();
         shell.settings.notify =
             notify::KEYSPACE | notify::KEYEVENT | notify::ALL | notify::KEY_MISS;
         let mut lines = records.lines().peekable();
-        let (mut compared, mut wrong) = (0, Vec::new());
+        let mut compared = 0;
+        let mut wrong = Vec::new();
         while let Some(line) = lines.next() {
             let command = line.strip_prefix("> ").expect("a command");
             let reply = lines.next().expect("a reply");

@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn a_change_raises_the_flag_of_its_key_alone() {
-        let (a, b) = (Arc::default(), Arc::default());
+        let a = Arc::default();
+        let b = Arc::default();
         let mut watches = Watches::default();
         watches.add(0, b"a", false, &a);
         watches.add(0, b"b", false, &b);
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn a_key_knows_who_watches_it() {
-        let (a, b) = (Arc::default(), Arc::default());
+        let a = Arc::default();
+        let b = Arc::default();
         let mut watches = Watches::default();
         watches.add(0, b"k", false, &a);
         assert!(watches.has(0, b"k", &a) && !watches.has(0, b"k", &b));

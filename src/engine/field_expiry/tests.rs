@@ -178,7 +178,8 @@ fn only_a_field_that_expires_during_a_watch_is_a_change() {
         let pair = Pair::new();
         run(&pair.primary, "hset h live 1");
         pair.fill("h", 3);
-        let (before, after) = (Arc::default(), Arc::default());
+        let before = Arc::default();
+        let after = Arc::default();
         pair.primary.lock().watch(0, b"h", &before);
         pair.clock.advance(10);
         let mut core = pair.primary.lock();

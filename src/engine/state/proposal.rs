@@ -127,7 +127,8 @@ impl EngineState {
         self.tick();
         self.settle_tracking(true);
         self.mark_wanted = false;
-        let (batch, size) = (self.turn.batch, self.turn_size());
+        let batch = self.turn.batch;
+        let size = self.turn_size();
         let next = self.turn.successor();
         let turn = std::mem::replace(&mut self.turn, next);
         self.changes += turn.count;

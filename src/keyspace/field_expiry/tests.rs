@@ -8,8 +8,11 @@ const KEY: &[u8] = b"h";
 
 /// Database 0 with a hash in which `a` expires at 1, `b` at 2 and `c` never, and its rows.
 fn with_hash() -> (Keyspace, Rows) {
-    let (mut ks, mut rows, mut fx) = (empty(), Rows::default(), Effects::default());
-    let (db, key) = (0, KEY);
+    let mut ks = empty();
+    let mut rows = Rows::default();
+    let mut fx = Effects::default();
+    let db = 0;
+    let key = KEY;
     for (field, at) in [(b"a", 1), (b"b", 2), (b"c", 0)] {
         let value = b"v";
         let set = Mutation::HashSet {
@@ -36,8 +39,14 @@ fn times(ks: &Keyspace, db: u32, key: &[u8]) -> [Option<u64>; 3] {
 #[test]
 fn every_change_of_a_hash_is_stored_and_undone_with_its_times() {
     use Mutation::*;
-    let (db, key, field, value, to_db, to) = (0, KEY, &b"a"[..], &b"w"[..], 1, &b"t"[..]);
-    let (all, none) = ([Some(1), Some(2), Some(0)], [None; 3]);
+    let db = 0;
+    let key = KEY;
+    let field = &b"a"[..];
+    let value = &b"w"[..];
+    let to_db = 1;
+    let to = &b"t"[..];
+    let all = [Some(1), Some(2), Some(0)];
+    let none = [None; 3];
     let set = HashSet {
         db,
         key,
@@ -50,7 +59,8 @@ fn every_change_of_a_hash_is_stored_and_undone_with_its_times() {
         value,
         expire_at: 0,
     };
-    let (at, rest) = (3, |a| [a, Some(2), Some(0)]);
+    let at = 3;
+    let rest = |a| [a, Some(2), Some(0)];
     // The mutation, and where to look for which times afterwards.
     let cases = [
         (set, db, key, rest(Some(0))),
@@ -65,7 +75,8 @@ fn every_change_of_a_hash_is_stored_and_undone_with_its_times() {
     ];
     for (m, then_db, then_key, expected) in cases {
         let (mut ks, mut rows) = with_hash();
-        let (digest, mut fx) = (ks.digest(), Effects::undoable());
+        let digest = ks.digest();
+        let mut fx = Effects::undoable();
         ks.apply(&m, &mut fx).expect("fits");
         assert_ne!(ks.digest(), digest, "{m:?}");
         rows.write(fx.rows);
@@ -84,7 +95,8 @@ fn every_change_of_a_hash_is_stored_and_undone_with_its_times() {
 fn a_missing_field_cannot_expire() {
     let (mut ks, _) = with_hash();
     for (key, field) in [(KEY, &b"other"[..]), (b"other", b"a")] {
-        let (db, at) = (0, 5);
+        let db = 0;
+        let at = 5;
         let m = Mutation::HashExpire { db, key, field, at };
         assert!(ks.apply(&m, &mut Effects::default()).is_err());
     }
@@ -95,7 +107,9 @@ fn a_missing_field_cannot_expire() {
 fn a_hash_without_times_has_the_digest_of_its_fields_and_values() {
     let (mut ks, _) = with_hash();
     for field in [b"a", b"b"] {
-        let (db, key, at) = (0, KEY, 0);
+        let db = 0;
+        let key = KEY;
+        let at = 0;
         let persist = Mutation::HashExpire { db, key, field, at };
         ks.apply(&persist, &mut Effects::default()).expect("fits");
     }
@@ -123,7 +137,9 @@ fn a_shift_delays_each_field_once() {
 fn a_hash_has_expired_once_all_its_fields_have() {
     let (mut ks, _) = with_hash();
     assert!(!ks.has_expired(0, KEY, u64::MAX));
-    let (db, key, field) = (0, KEY, b"c");
+    let db = 0;
+    let key = KEY;
+    let field = b"c";
     let delete = Mutation::HashDel { db, key, field };
     ks.apply(&delete, &mut Effects::default()).expect("fits");
     assert!(!ks.has_expired(0, KEY, 1) && ks.has_expired(0, KEY, 2));

@@ -63,7 +63,8 @@ impl Writer {
                 pieces.push(Piece { bytes, cut: true });
                 rest = behind;
             }
-            let (bytes, cut) = (rest, false);
+            let bytes = rest;
+            let cut = false;
             pieces.push(Piece { bytes, cut });
             from = to;
         }
@@ -707,7 +708,8 @@ mod tests {
 
     fn samples() -> Vec<Mutation<'static>> {
         use Mutation::*;
-        let (db, key) = (3, &b"key"[..]);
+        let db = 3;
+        let key = &b"key"[..];
         vec![
             StrSet {
                 db,
@@ -825,7 +827,10 @@ mod tests {
     #[test]
     fn the_rarer_kinds_of_version_1_keep_their_encoding() {
         use Mutation::*;
-        let (db, key, group, consumer) = (3, &b"k"[..], &b"g"[..], &b"c"[..]);
+        let db = 3;
+        let key = &b"k"[..];
+        let group = &b"g"[..];
+        let consumer = &b"c"[..];
         let expected = [
             StreamSet {
                 db,

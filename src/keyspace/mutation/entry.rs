@@ -109,10 +109,13 @@ pub fn decode(bytes: &[u8]) -> Result<Entry<'_>, Error> {
         (VERSION, KIND_BATCH) => {
             let (&flags, tail) = rest.split_first().ok_or(CodecError::Short)?;
             rest = tail;
-            let (epoch, sequence) = (get_u64(&mut rest)?, get_u64(&mut rest)?);
-            let (time_ms, part) = (get_u64(&mut rest)?, get_u64(&mut rest)?);
+            let epoch = get_u64(&mut rest)?;
+            let sequence = get_u64(&mut rest)?;
+            let time_ms = get_u64(&mut rest)?;
+            let part = get_u64(&mut rest)?;
             let (digest, mutations) = rest.split_first_chunk::<16>().ok_or(CodecError::Short)?;
-            let (more, cut) = (flags & FLAG_MORE != 0, flags & FLAG_CUT != 0);
+            let more = flags & FLAG_MORE != 0;
+            let cut = flags & FLAG_CUT != 0;
             let digest = u128::from_be_bytes(*digest);
             Ok(Entry::Batch(
                 Header {

@@ -11,7 +11,8 @@ const fn tables() -> [[u64; 256]; 8] {
     let mut tables = [[0; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
-        let (mut sum, mut bit) = (byte as u64, 0);
+        let mut sum = byte as u64;
+        let mut bit = 0;
         while bit < 8 {
             sum = (sum >> 1) ^ (POLYNOMIAL * (sum & 1));
             bit += 1;

@@ -93,7 +93,8 @@ impl Dialect {
     /// The first nine bytes of a file.
     pub(super) fn header(self) -> String {
         let magic = Family::of_version(self.version()).magic();
-        let (version, digits) = (self.version(), 9 - magic.len());
+        let version = self.version();
+        let digits = 9 - magic.len();
         format!("{magic}{version:0digits$}")
     }
 }

@@ -251,7 +251,8 @@ impl<R: Read> Reader<R> {
     fn item(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
         Ok(match kind {
             kind::AUX => {
-                let (name, value) = (self.input.string()?, self.input.string()?);
+                let name = self.input.string()?;
+                let value = self.input.string()?;
                 if name == b"repl-stream-db" {
                     let db = std::str::from_utf8(&value).ok();
                     self.stream_db = db.and_then(|db| db.parse().ok()).unwrap_or(0);
@@ -274,17 +275,21 @@ impl<R: Read> Reader<R> {
 
     /// A library as the release candidates of Redis 7.0 wrote it, with the first line it now needs.
     fn old_function(&mut self) -> Result<Vec<u8>, Error> {
-        let (name, engine) = (self.input.string()?, self.input.string()?);
+        let name = self.input.string()?;
+        let engine = self.input.string()?;
         let has_description = self.input.count()? != 0;
         if has_description {
             self.input.skip_string()?;
         }
-        let (engine, code) = (engine.to_ascii_lowercase(), self.input.string()?);
+        let engine = engine.to_ascii_lowercase();
+        let code = self.input.string()?;
         Ok([&b"#!"[..], &engine, b" name=", &name, b"\n", &code].concat())
     }
 
     fn key(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
-        let (db, key, expire_at) = (self.db, self.input.string()?, prefix.expire_at);
+        let db = self.db;
+        let key = self.input.string()?;
+        let expire_at = prefix.expire_at;
         let decoded = match decode::read(&mut self.input, self.family, kind, &self.limits)? {
             Ok(decoded) => decoded,
             Err(Error::Empty) => return Ok(Item::Empty { db, key }),

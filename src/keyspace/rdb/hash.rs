@@ -91,7 +91,8 @@ pub(super) fn decode<R: Read>(
         _ => compact(input, |blob| {
             let mut entries = listpack::entries(blob)?;
             while let Some(field) = entries.next() {
-                let (field, value) = (field?, entries.next().ok_or(ODD)??);
+                let field = field?;
+                let value = entries.next().ok_or(ODD)??;
                 let at = parse_int(&entries.next().ok_or(TIME)??);
                 let at = redis_time(at.and_then(|at| u64::try_from(at).ok()))?;
                 set(&field, &value, at)?;

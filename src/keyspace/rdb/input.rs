@@ -210,7 +210,8 @@ impl<R: Read> Input<R> {
     }
 
     fn compressed(&mut self) -> Result<Vec<u8>, Error> {
-        let (packed_len, len) = (self.count()?, self.count()?);
+        let packed_len = self.count()?;
+        let len = self.count()?;
         let packed = self.bytes(packed_len)?;
         let len = usize::try_from(len).unwrap_or(usize::MAX);
 

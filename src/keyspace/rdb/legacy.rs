@@ -26,7 +26,8 @@ pub fn ziplist(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Erro
         return Err(ZIPLIST);
     }
     let count = u16::from_le_bytes([head[8], head[9]]);
-    let (mut read, mut failed) = (0u64, false);
+    let mut read = 0u64;
+    let mut failed = false;
     Ok(std::iter::from_fn(move || {
         if failed {
             return None;
@@ -72,7 +73,8 @@ fn ziplist_entry<'a>(rest: &mut &'a [u8]) -> Result<View<'a>, Error> {
 pub fn zipmap(blob: &[u8]) -> Result<impl Iterator<Item = Result<View<'_>, Error>>, Error> {
     // The first byte counts up to 253 pairs; nothing needs it.
     let (_, mut rest) = blob.split_first().ok_or(ZIPMAP)?;
-    let (mut is_value, mut failed) = (false, false);
+    let mut is_value = false;
+    let mut failed = false;
     Ok(std::iter::from_fn(move || {
         if failed || rest == [END] && !is_value {
             return None;

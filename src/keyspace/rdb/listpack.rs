@@ -74,7 +74,8 @@ impl<'a> Entries<'a> {
         };
         // The longer of the two forms begins with a zero, and the shorter does not.
         let is_padded = is_ambiguous(size) && take(size, 1)? == [0];
-        let (mut back, len) = ([0; 5], back_len(size) + usize::from(is_padded));
+        let mut back = [0; 5];
+        let len = back_len(size) + usize::from(is_padded);
         put_back(&mut back[..len], size);
         if take(size, len)? != &back[..len] {
             return Err(WRONG);

@@ -65,7 +65,8 @@ pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
     let bits = (input.len().max(1).ilog2() + 4).min(HASH_BITS);
     let mut seen = vec![u32::MAX; 1 << bits];
     let mut out = Vec::new();
-    let (mut at, mut literals_from) = (0, 0);
+    let mut at = 0;
+    let mut literals_from = 0;
     // The last bytes cannot begin a match; positions beyond 4 GiB are not remembered, and no string is so long.
     while at + 3 <= input.len() {
         let three = u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]);
@@ -82,7 +83,8 @@ pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
         let count = input[candidate..].iter().zip(&input[at..]);
         let count = count.take(MATCH_MAX).take_while(same).count();
         literals(&mut out, &input[literals_from..at]);
-        let (distance, length) = (at - candidate - 1, count - 2);
+        let distance = at - candidate - 1;
+        let length = count - 2;
         out.push((length.min(7) << 5 | distance >> 8) as u8);
         if length >= 7 {
             out.push((length - 7) as u8);

@@ -82,7 +82,8 @@ pub fn read_opened(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded
 
 fn read_from(mut input: Input<&[u8]>, version: u16, limits: &Limits) -> Result<Decoded, Error> {
     let family = Family::of_version(version);
-    let (mut kind, mut metadata) = (input.byte()?, None);
+    let mut kind = input.byte()?;
+    let mut metadata = None;
     if family == Family::Redis && kind == kind::KEY_METADATA {
         metadata = decode::skip_key_metadata(&mut input)?.then_some(KEY_METADATA);
         kind = input.byte()?;

@@ -66,9 +66,11 @@ pub(super) fn read<R: Read>(
     let mut stream = Stream::new();
     let mut growth = Growth::default();
     // The names of a node's fields are there once and become a part of each of its entries.
-    let (mut top, mut room) = (0, BATCH_LEN_MAX);
+    let mut top = 0;
+    let mut room = BATCH_LEN_MAX;
     for _ in 0..input.count()? {
-        let (name, pack) = (input.element()?, input.element()?);
+        let name = input.element()?;
+        let pack = input.element()?;
         room += input.allowance(pack.len());
         input.interpret(|| {
             let name = Id::from_be_bytes(name.try_into().map_err(|_| WRONG)?);
@@ -196,12 +198,15 @@ fn group<R: Read>(
     // All that is pending, by id; then each consumer says which of it is its own.
     let mut pending = BTreeMap::new();
     for _ in 0..input.count()? {
-        let (id, time, count) = (raw_id(input)?, input.u64()?, input.count()?);
+        let id = raw_id(input)?;
+        let time = input.u64()?;
+        let count = input.count()?;
         growth.add(0)?;
         input.interpret(|| valid(pending.insert(id, (time, count)).is_none()));
     }
     for _ in 0..input.count()? {
-        let (consumer, seen) = (input.element()?, input.u64()?);
+        let consumer = input.element()?;
+        let seen = input.u64()?;
         let active = match kind {
             kind::STREAM_3.. => Some(input.u64()?).filter(|&at| at != NEVER),
             _ => Some(seen),
@@ -387,7 +392,8 @@ impl<'a> Node<'a> {
     }
 
     fn is_full(&self, more: usize, limits: &Limits) -> bool {
-        let (entries, bytes) = (limits.stream_node_max_entries, limits.stream_node_max_bytes);
+        let entries = limits.stream_node_max_entries;
+        let bytes = limits.stream_node_max_bytes;
         // Without limits of its own a node still ends somewhere.
         let entries = if entries == 0 { 10_000 } else { entries };
         let bytes = if bytes == 0 { 1 << 20 } else { bytes };

@@ -97,8 +97,11 @@ fn samples(limits: &Limits) -> Vec<Value> {
         .collect();
     values.push(Value::Str(Str::new(&b"repeated ".repeat(1000))));
     for count in [3i64, 130, 700] {
-        let (mut list, mut hash, mut zset) = (List::new(), Hash::new(), ZSet::new());
-        let (mut ints, mut words) = (Set::new(), Set::new());
+        let mut list = List::new();
+        let mut hash = Hash::new();
+        let mut zset = ZSet::new();
+        let mut ints = Set::new();
+        let mut words = Set::new();
         for i in 0..count {
             let word = format!("word {i} {}", "x".repeat(i as usize % 50));
             list.push_back(word.as_bytes(), limits);
@@ -169,8 +172,10 @@ fn a_stream_is_compared_with_its_copy_by_what_replicas_are_told() {
         stream.set_pending(b"g", 7, b"c", seen, count);
         Value::Stream(stream)
     };
-    let (source, copy) = (stream(Some(1), 5, 1), stream(None, 6, 2));
-    let (source, copy) = (source.view(), copy.view());
+    let source = stream(Some(1), 5, 1);
+    let copy = stream(None, 6, 2);
+    let source = source.view();
+    let copy = copy.view();
     assert_ne!(source.fingerprint(), copy.fingerprint());
     assert_eq!(
         source.replicated_fingerprint(),
@@ -207,7 +212,8 @@ fn damaged_payloads_are_errors_or_sound_values() {
         payload::open(&payload).unwrap().to_vec()
     }));
     let mut chance = Chance(0x9e37_79b9_7f4a_7c15);
-    let (mut refused, mut taken) = (0, 0);
+    let mut refused = 0;
+    let mut taken = 0;
     for round in 0..40_000 {
         let mut body = bodies[round % bodies.len()].clone();
         for _ in 0..=chance.below(3) {
@@ -255,7 +261,8 @@ fn files_come_back() {
     let about = [("redis-ver", "7.2.6"), ("repl-stream-db", "3")];
     let mut writer = Writer::new(Vec::new(), &about).unwrap();
     for (i, value) in values.iter().enumerate() {
-        let (db, expire_at) = (i as u32 / 5, (i as u64 % 3) * 1_900_000_000_000);
+        let db = i as u32 / 5;
+        let expire_at = (i as u64 % 3) * 1_900_000_000_000;
         if i % 5 == 0 {
             writer.database(db, 5, 1).unwrap();
         }

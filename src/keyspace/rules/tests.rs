@@ -20,7 +20,8 @@ fn rules(users: &[(&str, &str)], settings: &[(&str, &str)]) -> Rules {
 
 /// A keyspace with these rules and one key in database `db`.
 fn keyspace(rules: &Rules, db: u32) -> Keyspace {
-    let (mut ks, mut fx) = (Keyspace::new(16, Seed::default()), Effects::default());
+    let mut ks = Keyspace::new(16, Seed::default());
+    let mut fx = Effects::default();
     rules.write(&mut ks, &mut fx).unwrap();
     let set = Mutation::StrSet {
         db,

@@ -131,7 +131,8 @@ impl Leaf {
 
     /// Adds `other`'s entries from `from` on at the end.
     fn extend(&mut self, other: &Leaf, from: usize) {
-        let (len, more) = (self.len(), other.len() - from);
+        let len = self.len();
+        let more = other.len() - from;
         self.scores[len..len + more].copy_from_slice(&other.scores[from..other.len()]);
         self.ids[len..len + more].copy_from_slice(&other.ids[from..other.len()]);
         self.len += more as u32;
@@ -139,7 +140,8 @@ impl Leaf {
 
     /// How many entries at the beginning satisfy `before`.
     fn partition(&self, mut before: impl FnMut(f64, u32) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = (low + high) / 2;
             if before(self.scores[middle], self.ids[middle]) {
@@ -381,7 +383,8 @@ impl CountedTree {
 
     /// How many entries satisfy `before`, which holds for all up to some entry and none after.
     pub fn partition(&self, mut before: impl FnMut(f64, u32) -> bool) -> usize {
-        let (mut node, mut rank) = (&self.root, 0);
+        let mut node = &self.root;
+        let mut rank = 0;
         loop {
             match node {
                 Node::Leaf(leaf) => return rank + leaf.partition(before),

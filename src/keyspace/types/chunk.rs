@@ -87,7 +87,8 @@ impl Chunk {
     /// Offset of the element that ends at offset `end`.
     #[inline]
     pub fn previous(&self, mut end: usize) -> usize {
-        let (mut size, mut shift) = (0usize, 0);
+        let mut size = 0usize;
+        let mut shift = 0;
         loop {
             end -= 1;
             let byte = self.buf[end];
@@ -194,7 +195,8 @@ impl Chunk {
 
     /// Makes the gap at the front at least `size` bytes, and as large as the elements if it may be.
     fn open(&mut self, size: usize) {
-        let (len, start) = (self.buf.len(), self.start());
+        let len = self.buf.len();
+        let start = self.start();
         let most = CHUNK_MAX.saturating_sub(self.bytes());
         let gap = (size + self.bytes()).min(most).max(size);
         reserve_class(&mut self.buf, gap - start);
@@ -215,7 +217,8 @@ impl Chunk {
 
 /// Writes an element, which takes the whole of `out`.
 fn put(out: &mut [u8], value: &[u8]) {
-    let (mut at, mut len) = (0, value.len());
+    let mut at = 0;
+    let mut len = value.len();
     while len >= 0x80 {
         out[at] = len as u8 | 0x80;
         len >>= 7;

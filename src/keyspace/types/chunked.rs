@@ -134,7 +134,8 @@ mod tests {
 
     #[test]
     fn behaves_as_a_vector() {
-        let (mut ours, mut model) = (Chunked::default(), Vec::new());
+        let mut ours = Chunked::default();
+        let mut model = Vec::new();
         for i in 0..5000usize {
             ours.push(i);
             model.push(i);

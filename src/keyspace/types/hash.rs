@@ -328,7 +328,8 @@ mod tests {
             (4, 5, false),
         ] {
             let mut rng = StdRng::seed_from_u64(seed);
-            let (mut hash, mut model) = (Hash::new(), Model::new());
+            let mut hash = Hash::new();
+            let mut model = Model::new();
             for step in 0..20_000 {
                 let field = format!("f{}", rng.random_range(0..fields)).into_bytes();
                 match rng.random_range(0..10) {
@@ -398,7 +399,9 @@ mod tests {
             for n in 0..len {
                 hash.set(format!("{n}").as_bytes(), b"v", &limits());
             }
-            let (mut seen, mut cursor, mut steps) = (HashSet::new(), 0, 0);
+            let mut seen = HashSet::new();
+            let mut cursor = 0;
+            let mut steps = 0;
             loop {
                 cursor = hash.scan(cursor, 10, |field, _| assert!(seen.insert(field.to_vec())));
                 steps += 1;

@@ -631,7 +631,8 @@ impl<T> Raw<T> {
         let mut id = self.directory[slot];
         loop {
             let bucket = self.buckets.at(id as usize);
-            let (prefix, depth) = (bucket.prefix, bucket.depth);
+            let prefix = bucket.prefix;
+            let depth = bucket.depth;
             if depth == 0 {
                 return;
             }
@@ -643,7 +644,8 @@ impl<T> Raw<T> {
             let mut gone = self.buckets.swap_remove(other as usize);
             if (other as usize) < self.buckets.len() {
                 let moved = self.buckets.at(other as usize);
-                let (prefix, depth) = (moved.prefix, moved.depth);
+                let prefix = moved.prefix;
+                let depth = moved.depth;
                 self.direct(prefix, depth, other);
             }
             if id as usize == self.buckets.len() {
@@ -657,7 +659,8 @@ impl<T> Raw<T> {
             bucket.tags.append(&mut gone.tags);
             bucket.prefix >>= 1;
             bucket.depth -= 1;
-            let (prefix, depth) = (bucket.prefix, bucket.depth);
+            let prefix = bucket.prefix;
+            let depth = bucket.depth;
             self.bytes = self.bytes + bucket.heap_bytes() - before;
             self.direct(prefix, depth, id);
             if depth + 1 == self.depth {

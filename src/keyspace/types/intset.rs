@@ -169,7 +169,8 @@ mod tests {
     fn behaves_as_a_sorted_set() {
         let mut rng = StdRng::seed_from_u64(1);
         for bits in [6, 15, 16, 31, 32, 63] {
-            let (mut ours, mut model) = (IntSet::default(), BTreeSet::new());
+            let mut ours = IntSet::default();
+            let mut model = BTreeSet::new();
             for step in 0..5000 {
                 // Wide values come late, so that every widening happens with values in place.
                 let shift = if step < 2000 {

@@ -29,7 +29,8 @@ pub fn get_len(buf: &[u8], mut at: usize) -> (u64, usize) {
     if first < 0x80 {
         return (u64::from(first), at + 1);
     }
-    let (mut len, mut shift) = (0u64, 0);
+    let mut len = 0u64;
+    let mut shift = 0;
     loop {
         let byte = buf[at];
         at += 1;
@@ -82,7 +83,8 @@ pub fn same(a: &[u8], b: &[u8]) -> bool {
 
 /// Replaces `start..end` by `bytes`; what follows moves.
 pub fn replace(buf: &mut Vec<u8>, start: usize, end: usize, bytes: &[u8]) {
-    let (old, new) = (end - start, bytes.len());
+    let old = end - start;
+    let new = bytes.len();
     let len = buf.len();
     if new > old {
         reserve_class(buf, new - old);

@@ -251,7 +251,8 @@ impl Set {
         if !fits {
             return self.enlarge(limits.seed);
         }
-        let (mut buf, len) = (Vec::new(), self.len());
+        let mut buf = Vec::new();
+        let len = self.len();
         for member in self.iter() {
             packed::put(&mut buf, &member);
         }
@@ -311,7 +312,8 @@ mod tests {
             (5, 0.5, 1000),
         ] {
             let mut rng = StdRng::seed_from_u64(seed);
-            let (mut set, mut model) = (Set::new(), BTreeSet::new());
+            let mut set = Set::new();
+            let mut model = BTreeSet::new();
             for step in 0..20_000 {
                 let n = rng.random_range(0..members);
                 let member = if rng.random_bool(ints) {
@@ -378,7 +380,9 @@ mod tests {
             for n in 0..len {
                 set.insert(n.to_string().as_bytes(), &limits());
             }
-            let (mut seen, mut cursor, mut steps) = (HashSet::new(), 0, 0);
+            let mut seen = HashSet::new();
+            let mut cursor = 0;
+            let mut steps = 0;
             loop {
                 cursor = set.scan(cursor, 10, |member| assert!(seen.insert(member.to_vec())));
                 steps += 1;

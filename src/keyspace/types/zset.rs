@@ -353,7 +353,8 @@ impl Large {
         self.bytes += slot.member.heap_bytes();
         self.slots.push(slot);
         self.order.insert(&self.slots, Key { score, member }, id);
-        let (slots, seed) = (&self.slots, &self.seed);
+        let slots = &self.slots;
+        let seed = &self.seed;
         self.index.insert(seed.hash(member), id, |id| {
             seed.hash(&slots.at(*id as usize).member)
         });

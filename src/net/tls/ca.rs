@@ -52,10 +52,8 @@ impl Issued {
     /// Writes `<name>.pem` and `<name>.key` (mode 0600) into `dir`; answers both paths. The key goes
     /// first: a reader that sees the new certificate finds its key.
     pub fn write(&self, dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), Error> {
-        let (cert, key) = (
-            dir.join(format!("{name}.pem")),
-            dir.join(format!("{name}.key")),
-        );
+        let cert = dir.join(format!("{name}.pem"));
+        let key = dir.join(format!("{name}.key"));
         // Both are written before either takes its place: a full disk leaves the pair that was there, which belongs together.
         let new_key = write_beside(&key, self.key_pem.as_bytes(), 0o600).map_err(at(&key))?;
         let new_cert = write_beside(&cert, self.cert_pem.as_bytes(), 0o644).map_err(at(&cert))?;
@@ -69,7 +67,8 @@ impl Authority {
     /// Makes a CA whose common name is `name` and writes its files into `dir`, which is made if
     /// needed. Fails if there is one already: everything it signed would become worthless.
     pub fn create(dir: &Path, name: &str) -> Result<Self, Error> {
-        let (cert_path, key_path) = (dir.join(CA_CERT), dir.join(CA_KEY));
+        let cert_path = dir.join(CA_CERT);
+        let key_path = dir.join(CA_KEY);
         std::fs::create_dir_all(dir).map_err(at(dir))?;
         if cert_path.exists() {
             let source = std::io::Error::new(

@@ -32,7 +32,8 @@ pub fn certificate(path: &Path) -> anyhow::Result<()> {
 /// Checks that both files can be read, and that the key belongs to the certificate.
 pub fn pair(pair: &Pair) -> anyhow::Result<()> {
     certificate(&pair.cert)?;
-    let (cert, key) = (pair.cert.display(), pair.key.display());
+    let cert = pair.cert.display();
+    let key = pair.key.display();
     match pair.load() {
         Ok(_) => Ok(()),
         Err(Error::Unusable {
@@ -57,7 +58,8 @@ pub fn validity(path: &Path) -> anyhow::Result<()> {
 
 fn validity_at(path: &Path, now: u64) -> anyhow::Result<()> {
     let (start, end) = period(&files::certificates(path).map_err(explain)?[0]);
-    let (path, at) = (path.display(), |seconds: u64| stamp(seconds * 1000));
+    let path = path.display();
+    let at = |seconds: u64| stamp(seconds * 1000);
     ensure!(now <= end, "{path} expired at {}; renew it", at(end));
     ensure!(
         now >= start,
@@ -74,7 +76,8 @@ pub fn peer_issuer(cert: &Path, ca: &Path) -> anyhow::Result<()> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?;
     let verified = verifier.verify_client_cert(&chain[0], &chain[1..], while_valid(&chain[0]));
     verified.map(drop).map_err(|error| {
-        let (cert, ca) = (cert.display(), ca.display());
+        let cert = cert.display();
+        let ca = ca.display();
         anyhow!("the CA {ca} does not accept {cert} ({error}); use a certificate that it issued")
     })
 }
@@ -153,7 +156,8 @@ mod tests {
         peer_issuer(&node.cert, &ca).unwrap();
         server_issuer(&server.cert, &ca, "[::1]").unwrap();
 
-        let (cert, key) = (server.cert.clone(), node.key.clone());
+        let cert = server.cert.clone();
+        let key = node.key.clone();
         refused(pair(&Pair { cert, key }), "node.key is not the private key");
         refused(certificate(&dir.path().join("missing.pem")), "cannot read");
         refused(certificate(&server.key), "no certificate found");

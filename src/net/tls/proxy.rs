@@ -206,7 +206,8 @@ mod tests {
     #[test]
     fn what_is_forged_changed_or_old_is_refused() {
         let key = Key::of(&[7; 32]);
-        let (from, to) = (addr("192.0.2.1:4711"), addr("10.0.0.9:6379"));
+        let from = addr("192.0.2.1:4711");
+        let to = addr("10.0.0.9:6379");
         let header = key.header_at(from, to, 1_000_000);
         let other = Key::of(&[8; 32]).header_at(from, to, 1_000_000);
         assert!(

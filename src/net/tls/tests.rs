@@ -293,7 +293,8 @@ async fn meet(
 #[tokio::test]
 async fn peers_know_each_other() {
     let cluster = Cluster::new();
-    let (one, two) = (cluster.node("c", 1), cluster.node("c", 2));
+    let one = cluster.node("c", 1);
+    let two = cluster.node("c", 2);
     assert_eq!(
         (one.own(), two.own()),
         (Identity::Node(1), Identity::Node(2))
@@ -315,7 +316,8 @@ async fn peers_know_each_other() {
 #[tokio::test]
 async fn strangers_are_refused() {
     let cluster = Cluster::new();
-    let (one, two) = (cluster.node("c", 1), cluster.node("c", 2));
+    let one = cluster.node("c", 1);
+    let two = cluster.node("c", 2);
 
     let (client, _) = meet(&one, 3, &two, ALPN_GRPC).await;
     assert!(client.is_err(), "another node than was meant");
@@ -417,9 +419,11 @@ async fn without_a_certificate_nobody_enters() {
 #[tokio::test]
 async fn a_nodes_certificate_is_renewed_and_stays_its_own() {
     let cluster = Cluster::new();
-    let (one, two) = (cluster.node("c", 1), cluster.node("c", 2));
+    let one = cluster.node("c", 1);
+    let two = cluster.node("c", 2);
     let (live, accepted) = meet(&one, 2, &two, ALPN_RELAY).await;
-    let (mut live, mut accepted) = (live.unwrap(), accepted.unwrap().stream);
+    let mut live = live.unwrap();
+    let mut accepted = accepted.unwrap().stream;
     let before = leaf(&live);
 
     cluster.files("c-2", cluster.authority.issue_node("c", 2).unwrap());
@@ -443,9 +447,12 @@ async fn a_nodes_certificate_is_renewed_and_stays_its_own() {
 
 #[tokio::test]
 async fn another_ca_takes_the_place_of_the_first_while_nodes_serve() {
-    let (cluster, next) = (Cluster::new(), Cluster::new());
-    let (one, two) = (cluster.node("c", 1), cluster.node("c", 2));
-    let (ca, old) = (cluster.authority.cert_path(), cluster.authority.cert_pem());
+    let cluster = Cluster::new();
+    let next = Cluster::new();
+    let one = cluster.node("c", 1);
+    let two = cluster.node("c", 2);
+    let ca = cluster.authority.cert_path();
+    let old = cluster.authority.cert_pem();
     let both = format!("{}{old}", next.authority.cert_pem());
     std::fs::write(&ca, both).unwrap();
     let key = |of: &Cluster| of.dir.path().join(super::ca::CA_KEY);

@@ -94,14 +94,16 @@ impl Access<'_> {
     pub async fn open(&self, source: &ArchiveSource) -> Result<Repository, Error> {
         let credentials = self.credentials(source).await?;
         let key = self.master_key(source).await?;
-        let (store, cluster) = (&source.store, &source.timeline);
+        let store = &source.store;
+        let cluster = &source.timeline;
         Ok(Repository::open_with(store, &credentials, &key, cluster, false).await?)
     }
 
     /// Deletes the archive of a timeline. Returns a warning if it has to be left in the store.
     pub async fn delete(&self, timeline: &Timeline) -> Result<Option<String>, Error> {
         let source = &timeline.source;
-        let (store, cluster) = (&source.store, &source.timeline);
+        let store = &source.store;
+        let cluster = &source.timeline;
         if timeline.is_inherited {
             return Ok(Some(format!(
                 "this cache no longer needs {store}/{cluster}; delete it from the store if the \

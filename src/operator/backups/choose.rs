@@ -107,7 +107,8 @@ pub fn choose(record: &Record, target: Target, shift_expiry: bool) -> Result<Res
     }
     let newest_first = record.restorable().rev().take(RANGES_LISTED_MAX);
     let ranges: Vec<String> = newest_first.map(|(_, w)| w.to_string()).collect();
-    let (cache, ranges) = (&record.cache, ranges.join(" and "));
+    let cache = &record.cache;
+    let ranges = ranges.join(" and ");
     Err(if ranges.is_empty() {
         format!("cache {cache} has no backups")
     } else if is_newest {

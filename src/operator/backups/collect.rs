@@ -58,7 +58,8 @@ pub async fn collect(ctx: Arc<Context>) {
         let decode = |secret: &Arc<Secret>| Stored::decode((**secret).clone()).ok();
         let records: Vec<Stored> = secrets.iter().filter_map(decode).collect();
         for stored @ Stored { secret, record } in &records {
-            let (now, namespace) = (now_ms(), secret.metadata.namespace.as_deref());
+            let now = now_ms();
+            let namespace = secret.metadata.namespace.as_deref();
             if live.contains(&record.uid)
                 || step(record, now).is_none()
                 || is_needed(&ctx, stored, &records)
@@ -108,7 +109,8 @@ fn is_needed(ctx: &Context, stored: &Stored, records: &[Stored]) -> bool {
 }
 
 async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), Error> {
-    let (name, namespace) = (watched.name_any(), watched.namespace().unwrap_or_default());
+    let name = watched.name_any();
+    let namespace = watched.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
     let failed = |error| Error::api(&format!("access the Secret {name}"), &error);
     let Some(secret) = secrets.get_opt(&name).await.map_err(failed)? else {
@@ -127,7 +129,8 @@ async fn act(ctx: &Context, watched: &Secret, records: &[Stored]) -> Result<(), 
         None => {}
         Some(Step::StartGrace) => {
             stored.record.gone_ms = Some(now);
-            let (secret, params) = (stored.encode()?, PostParams::default());
+            let secret = stored.encode()?;
+            let params = PostParams::default();
             let written = secrets.replace(&name, &params, &secret).await;
             written.map_err(failed)?;
             tracing::info!(

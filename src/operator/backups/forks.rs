@@ -35,7 +35,8 @@ struct Wait {
 
 /// Asks `source` to archive its log. Returns the outcome once there is one.
 pub fn ask(ctx: &Context, fork: &Cache, source: &Cache) -> Option<Result<(), String>> {
-    let (now, uid) = (now_ms(), fork.uid().unwrap_or_default());
+    let now = now_ms();
+    let uid = fork.uid().unwrap_or_default();
     let mut waits = WAITS.lock();
     waits.retain(|key, wait| {
         let is_outdated = *key == uid && wait.fork.spec.restore != fork.spec.restore;

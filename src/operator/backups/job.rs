@@ -76,7 +76,8 @@ fn answer(report: &mut Option<RequestReport>, request: &Option<String>, error: O
     if let Some(value) = request
         && report.as_ref().is_none_or(|report| report.value != *value)
     {
-        let (value, error) = (value.clone(), error.map(String::from));
+        let value = value.clone();
+        let error = error.map(String::from);
         *report = Some(RequestReport { value, error });
     }
 }
@@ -165,7 +166,8 @@ impl Job {
     /// Opens the archive that the spec names, and makes it the current timeline. `None` if it has
     /// another writer or another history.
     async fn open(&self) -> Result<Option<Target>, Error> {
-        let (work, id) = (&self.work, self.cluster.id.as_str());
+        let work = &self.work;
+        let id = self.cluster.id.as_str();
         let no_store = || Error::Other("spec.backup is not set".into());
         let source = destination(&work.cache, id).ok_or_else(no_store)?;
         let stored = work.update(|s| s.follow(&work.cache, Some(id))).await?;
@@ -179,7 +181,8 @@ impl Job {
             work.update(|s| s.record.forget(&source)).await?;
         }
         source.seen = known.map_or(0, |timeline| timeline.source.seen);
-        let (store, key_secret) = (&source.store, &source.master_key_secret);
+        let store = &source.store;
+        let key_secret = &source.master_key_secret;
         let open = |make| Repository::open_with(store, &credentials, &key, id, make);
 
         // A timeline is recorded before its archive is created, so an unknown one is somebody else's.
@@ -228,7 +231,8 @@ impl Job {
             && let Err(error) = repository.remove_unfinished(source.seen).await
         {
             // Pruning removes them once they are a day old.
-            let (cache, error) = (work.cache.name_any(), error.redacted());
+            let cache = work.cache.name_any();
+            let error = error.redacted();
             tracing::warn!(cache, error, "cannot remove unfinished backup files");
         }
         Ok(Some(Target { repository, source }))
@@ -286,7 +290,8 @@ impl Job {
         let committed = statuses.clone().map(|(_, s)| s.committed).max();
         let lag = |applied| committed.unwrap_or(0).saturating_sub(applied);
         let ranked = ranked_sources(statuses.map(|(id, s)| (id, s.role.as_str(), lag(s.applied))));
-        let (mut clients, mut failure) = (Vec::new(), "no data node is reachable".to_string());
+        let mut clients = Vec::new();
+        let mut failure = "no data node is reachable".to_string();
         for id in ranked {
             let addr = &topology.nodes[&id].address.peer;
             match grpc::connect(credentials, addr, Some(id), CONNECT_TIMEOUT).await {

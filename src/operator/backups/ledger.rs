@@ -45,7 +45,8 @@ pub struct Stored {
 
 impl Stored {
     fn new(cache: &Cache) -> Stored {
-        let (name, uid) = (cache.name_any(), cache.uid().unwrap_or_default());
+        let name = cache.name_any();
+        let uid = cache.uid().unwrap_or_default();
         let mut secret = Secret::default();
         secret.metadata.name = Some(secret_name(&name, &uid));
         secret.metadata.labels = Some(BTreeMap::from([
@@ -221,7 +222,8 @@ impl Ledger {
                 *self.known.lock() = Some(before.clone());
                 return Ok(before);
             }
-            let (secret, params) = (after.encode()?, PostParams::default());
+            let secret = after.encode()?;
+            let params = PostParams::default();
             let written = if exists {
                 api.replace(&name, &params, &secret).await
             } else {

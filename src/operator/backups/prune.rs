@@ -26,7 +26,8 @@ pub async fn prune(work: Work, _turn: SemaphorePermit<'static>) -> Result<(), Er
     let stored = work.update(expire).await?;
     if let Some(from) = stored.record.clone().expire(now) {
         work.shared.forget_manifests();
-        let (mut has_deleted, mut failure) = (false, None);
+        let mut has_deleted = false;
+        let mut failure = None;
         // A store that is no longer in use must not block the others.
         for timeline in stored.record.timelines.iter().rev() {
             match prune_timeline(&work, &stored, timeline, from).await {
@@ -58,7 +59,8 @@ async fn prune_timeline(
     timeline: &Timeline,
     from: u64,
 ) -> Result<bool, Error> {
-    let (access, source) = (work.access(stored), &timeline.source);
+    let access = work.access(stored);
+    let source = &timeline.source;
     if timeline.is_expired {
         let warning = access.delete(timeline).await?;
         work.update(|s| s.record.forget(source)).await?;
@@ -74,7 +76,8 @@ async fn prune_timeline(
 
     let repository = access.open(source).await?;
     let deleted = repository.prune(source.seen, from).await?;
-    let (chain, now) = (repository.chain(source.seen).await?, now_ms());
+    let chain = repository.chain(source.seen).await?;
+    let now = now_ms();
     let pruned = |s: &mut Stored| s.record.change(source, |t| t.absorb(&chain, now));
     work.update(pruned).await?;
     Ok(deleted > 0)

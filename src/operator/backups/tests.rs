@@ -116,7 +116,8 @@ fn the_schedule_takes_a_full_backup_at_once_then_the_log_then_one_daily() {
         change(&mut situation);
         schedule::due(&situation)
     };
-    let (started, log) = (Some(&timeline), Some(Base::IfNeeded));
+    let started = Some(&timeline);
+    let log = Some(Base::IfNeeded);
     assert_eq!(due(None, 0, |_| ()), log);
     assert_eq!(due(started, LOG_INTERVAL_MS - 1, |_| ()), None);
     assert_eq!(due(started, LOG_INTERVAL_MS, |_| ()), log);
@@ -149,7 +150,8 @@ fn a_failure_is_reported_once_and_a_transient_one_only_if_it_lasts() {
 
 #[test]
 fn a_request_is_answered_once() {
-    let (mut cache, mut record) = (cache(Value::Null), record());
+    let mut cache = cache(Value::Null);
+    let mut record = record();
     let mut annotate = |value: &str| {
         let annotations = cache.annotations_mut();
         annotations.insert(request::BACKUP.into(), value.into());
@@ -203,7 +205,8 @@ fn without_retention_the_error_names_the_plans() {
 
 #[test]
 fn a_restored_cluster_without_a_backup_repeats_its_restore() {
-    let (mut record, spec) = (record(), cache(Value::Null).spec);
+    let mut record = record();
+    let spec = cache(Value::Null).spec;
     prepare(&mut record, Index(20));
     // The restore failed, and the cache returned to its cluster.
     record.follow(&spec, Some("a"));
@@ -340,7 +343,8 @@ fn the_report_has_the_window_and_the_newest_files() {
 
 #[test]
 fn the_secret_keeps_its_key_and_a_newer_record_is_not_read() {
-    let (cache, mut stored) = (cache(Value::Null), stored(record()));
+    let cache = cache(Value::Null);
+    let mut stored = stored(record());
     stored.follow(&cache, Some("a"));
     let read = Stored::decode(stored.clone().encode().unwrap()).unwrap();
     assert_eq!(read.record, stored.record);

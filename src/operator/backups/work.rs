@@ -64,7 +64,8 @@ impl Work {
 
     /// A function that requests a pass over the cache.
     pub fn waker(&self) -> impl FnOnce() + Send + use<> {
-        let (ctx, cache) = (self.ctx.clone(), self.cache.clone());
+        let ctx = self.ctx.clone();
+        let cache = self.cache.clone();
         move || ctx.wake(&cache)
     }
 

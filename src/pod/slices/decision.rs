@@ -86,7 +86,8 @@ pub fn lists(slice: &EndpointSlice, pod: &Pod) -> bool {
 /// The slice as this pod must write it; `None` if it is up to date or not this pod's to write.
 pub fn decide(slice: &EndpointSlice, pod: &Pod, claim: &Claim) -> Option<EndpointSlice> {
     let published = term(slice, pod)?;
-    let (id, own) = (pod.launch.id.to_string(), Backend::of(pod).endpoint(pod));
+    let id = pod.launch.id.to_string();
+    let own = Backend::of(pod).endpoint(pod);
     let is_author = slice.annotations().get(PRIMARY) == Some(&id);
     let mut next = slice.clone();
     match claim {
@@ -157,7 +158,8 @@ pub mod tests {
 
     #[test]
     fn a_new_primary_takes_the_slice_and_writes_it_once() {
-        let (old, new) = (node(1), node(2));
+        let old = node(1);
+        let new = node(2);
         let slice = decide(&written_by(&old, 3), &new, &primary(&new, 4)).unwrap();
         assert!(lists(&slice, &new) && !lists(&slice, &old));
         assert_eq!(term(&slice, &new), Some(4));
@@ -169,7 +171,8 @@ pub mod tests {
 
     #[test]
     fn a_deposed_primary_does_not_take_the_slice_back() {
-        let (old, slice) = (node(1), written_by(&node(2), 10));
+        let old = node(1);
+        let slice = written_by(&node(2), 10);
         let restoring = Claim::Restoring { progress: None };
         for claim in [primary(&old, 9), Claim::OwnAddress, restoring] {
             assert_eq!(decide(&slice, &old, &claim), None, "{claim:?}");

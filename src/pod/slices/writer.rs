@@ -243,7 +243,8 @@ mod tests {
         tokio::spawn(pontoon_net::http::serve(listener, routes, 8));
 
         let client = kube::Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap();
-        let (api, pod) = (Api::namespaced(client, "prod"), Arc::new(node(1)));
+        let api = Api::namespaced(client, "prod");
+        let pod = Arc::new(node(1));
         let (claims, claimed) = watch::channel(Claim::Nothing);
         let (observer, mut observed) = watch::channel(None);
         tokio::spawn(Writer::new(api, "shop".into(), pod.clone(), observer).run(claimed));

@@ -83,7 +83,8 @@ pub(super) fn replay(
 
 /// Applying waits for nothing but room in the store's queue, so it needs no runtime.
 fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let (mut future, waker) = (pin!(future), unparks());
+    let mut future = pin!(future);
+    let waker = unparks();
     loop {
         match future.as_mut().poll(&mut task::Context::from_waker(&waker)) {
             Poll::Ready(done) => return done,

@@ -36,7 +36,8 @@ pub(super) fn after(
         time_ms: at.service_time_ms,
     });
     // The parts of an unfinished batch: how many there are, and their mutations.
-    let (mut parts, mut batch) = (0, Vec::new());
+    let mut parts = 0;
+    let mut batch = Vec::new();
     for next in entries {
         let EntryPayload::Normal(payload) = next?.payload else {
             continue;

@@ -452,7 +452,8 @@ fn a_voter_votes_while_it_loads_a_snapshot_and_who_sent_it_waits() {
         // To load it takes this lock.
         let core = group.engine.lock();
         assert_eq!(core.role, Role::Loading);
-        let (raft, last) = (group.raft.clone(), meta.last_log_id);
+        let raft = group.raft.clone();
+        let last = meta.last_log_id;
         let again = Snapshot {
             meta,
             snapshot: SnapshotDir::at(path),
@@ -774,7 +775,8 @@ fn a_survivor_whose_store_has_more_than_its_log_goes_on_behind_the_store() {
 fn a_version_is_in_force_once_every_member_knows_it_and_an_older_build_does_not_start_on_it() {
     let dir = TempDir::new().unwrap();
     let enforce = |group: &Group, value: &[u8]| {
-        let (table, name) = (Table::Vocabulary as u8, version::NAME);
+        let table = Table::Vocabulary as u8;
+        let name = version::NAME;
         let put = Mutation::SystemPut { table, name, value };
         group.engine.lock().ctx(0).apply(put).unwrap();
     };
@@ -799,7 +801,8 @@ fn a_version_is_in_force_once_every_member_knows_it_and_an_older_build_does_not_
     let options = store::Options::new(dir.path().join("store"));
     let (store, position) = Store::open(options, Box::new(|e| panic!("{e}"))).unwrap();
     let engine = Engine::new(Keyspace::new(16, Seed::default()), Settings::default());
-    let (store, snapshots) = (Arc::new(store), dir.path().join("snapshots"));
+    let store = Arc::new(store);
+    let snapshots = dir.path().join("snapshots");
     let opened = StateMachine::open(engine, store, position, &snapshots, 16, 1, false);
     let why = opened.err().expect("it is too old").to_string();
     assert!(why.contains("set by Pontoon 2.0.0"), "{why}");

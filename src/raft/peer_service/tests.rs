@@ -268,7 +268,8 @@ impl Two {
         let addr = tcp.local_addr().unwrap().to_string();
         let gate_clock = Manual::new(1, 1);
         let gate = gate(Clock::new(gate_clock.clone()));
-        let (raft, lease) = (Played::default(), lease(2));
+        let raft = Played::default();
+        let lease = lease(2);
         let (relayed, relays) = mpsc::channel(4);
         let (stop, stopped) = watch::channel(false);
         let credentials = Self::node(&dir, &authority, 2);
@@ -384,7 +385,8 @@ impl Two {
     async fn channel(&self, credentials: Arc<Credentials>) -> Channel {
         let addr = self.addr.clone();
         let connector = tower::service_fn(move |_| {
-            let (credentials, addr) = (credentials.clone(), addr.clone());
+            let credentials = credentials.clone();
+            let addr = addr.clone();
             async move {
                 let tcp = TcpStream::connect(addr).await?;
                 credentials

@@ -114,10 +114,8 @@ fn an_append_comes_back_and_bodies_are_not_copied() {
     let EntryPayload::Normal(Payload(body)) = &back.entries[1].payload else {
         panic!("kind")
     };
-    let (from, to) = (
-        bytes.as_ptr() as usize,
-        bytes.as_ptr() as usize + bytes.len(),
-    );
+    let from = bytes.as_ptr() as usize;
+    let to = bytes.as_ptr() as usize + bytes.len();
     assert!(
         (from..to).contains(&(body.as_ptr() as usize)),
         "the body was copied"

@@ -11,7 +11,8 @@ fn parse_pieces(
     authenticated: bool,
 ) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut parser = Parser::new();
-    let (mut from, mut to) = (0, 0);
+    let mut from = 0;
+    let mut to = 0;
     let mut requests = Vec::new();
     for bytes in input.chunks(piece.max(1)) {
         to += bytes.len();

@@ -84,7 +84,8 @@ impl<'a> Reader<'a> {
 
     /// The error of a token that is not what should be here.
     fn unexpected(&mut self, expected: &str) -> Error {
-        let (bytes, at) = (self.bytes, self.at);
+        let bytes = self.bytes;
+        let at = self.at;
         let rest = &bytes[at..];
         let found = match rest.first() {
             None => "T_END",
@@ -124,7 +125,8 @@ impl<'a> Reader<'a> {
     fn enter(&mut self) -> Result<()> {
         self.depth += 1;
         if self.depth > self.depth_max {
-            let (depth, at) = (self.depth, self.at + 1);
+            let depth = self.depth;
+            let at = self.at + 1;
             let text = format!("Found too many nested data structures ({depth}) at character {at}");
             return Err(error::text(self.lua, text));
         }

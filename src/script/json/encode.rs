@@ -93,7 +93,9 @@ impl Writer<'_> {
 
     /// The length of a table that is written as an array, or 0 for an object.
     fn array_len(&self, table: Table<'_>) -> Result<i64> {
-        let (lua, mut max, mut items) = (self.lua, 0, 0_i64);
+        let lua = self.lua;
+        let mut max = 0;
+        let mut items = 0_i64;
         let is_array = table.all(|key, _| {
             spend(lua, 1)?;
             let index = key.as_integer().unwrap_or(0);

@@ -246,7 +246,8 @@ impl<'a> Filter<'a> {
                 }
                 (option, _) => {
                     let stripped = option.strip_prefix(b"not-");
-                    let (name, negated) = (stripped.unwrap_or(option), stripped.is_some());
+                    let name = stripped.unwrap_or(option);
+                    let negated = stripped.is_some();
                     let test = Test::parse(x, name, negated, value)?.ok_or(unknown)?;
                     filter.tests.retain(|(old, was_negated)| {
                         discriminant(old) != discriminant(&test) || *was_negated != negated

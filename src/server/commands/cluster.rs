@@ -309,7 +309,8 @@ fn slot_of_number(n: i64, otherwise: CommandError) -> Result<u16, CommandError> 
 fn keys_of(x: &mut Exec<'_>, wanted: u16, max: usize) -> Vec<Vec<u8>> {
     let mut ctx = x.core.ctx(0);
     ctx.look_at_all();
-    let (now, wait) = (ctx.now, ctx.wait);
+    let now = ctx.now;
+    let wait = ctx.wait;
     let keys = ctx
         .ks
         .keys(0)
@@ -337,7 +338,8 @@ fn getkeysinslot(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     const INVALID: CommandError = CommandError::new("ERR Invalid slot or number of keys");
-    let (wanted, max) = (int(args[2])?, int(args[3])?);
+    let wanted = int(args[2])?;
+    let max = int(args[3])?;
     let wanted = slot_of_number(wanted, INVALID)?;
     let max = usize::try_from(max).map_err(|_| INVALID)?;
     let keys = keys_of(x, wanted, max);

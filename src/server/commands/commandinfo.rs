@@ -269,7 +269,8 @@ fn document(spec: &Spec, out: &mut ReplyBuffer) {
         .filter(|(flag, _)| spec.has(*flag))
         .map(|(_, mark)| mark)
         .collect();
-    let (list, subcommands) = (spec.arguments(), spec.subcommands());
+    let list = spec.arguments();
+    let subcommands = spec.subcommands();
     let more = [!marks.is_empty(), !list.is_empty(), !subcommands.is_empty()];
     out.map(3 + more.into_iter().filter(|there| *there).count());
     out.bulk(b"summary");

@@ -91,7 +91,8 @@ pub(crate) fn note_large(
     args_len: usize,
     reply_len: usize,
 ) {
-    let (requests, replies) = (&server.stats.large_requests, &server.stats.large_replies);
+    let requests = &server.stats.large_requests;
+    let replies = &server.stats.large_replies;
     // The upper bound spares ordinary requests the exact count. A script's calls are not requests.
     if requests.is_large(args_len + (args.len() + 1) * FRAMING_LEN_MAX) && !session.in_script {
         requests.add_if_large(session, spec, args, request_len(args));

@@ -193,7 +193,8 @@ fn rules(x: &mut Exec<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
     if !x.leading() {
         return Err(CommandError::new("TRYAGAIN this node is not the primary"));
     }
-    let (system, tables) = (&x.core.ks.system, [Table::Users, Table::Settings]);
+    let system = &x.core.ks.system;
+    let tables = [Table::Users, Table::Settings];
     if tables.iter().map(|t| system.size(*t).1).sum::<usize>() > RULES_LEN_MAX {
         return Err(CommandError::text(format!(
             "ERR users and settings exceed {RULES_LEN_MAX} bytes; shorten the users' rules"

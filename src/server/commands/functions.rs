@@ -209,7 +209,8 @@ fn flush(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), 
 }
 
 fn list(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (mut with_code, mut pattern) = (false, None);
+    let mut with_code = false;
+    let mut pattern = None;
     let mut rest = args[2..].iter();
     while let Some(arg) = rest.next() {
         if !with_code && is(arg, "withcode") {

@@ -161,7 +161,9 @@ fn one(x: &Exec<'_>, spec: &Spec, out: &mut ReplyBuffer) -> usize {
     out.int(histogram.len() as i64);
     out.bulk(b"histogram_usec");
     let begun = out.deferred();
-    let (mut rows, mut before, mut level) = (0, 0, 1024u64);
+    let mut rows = 0;
+    let mut before = 0;
+    let mut level = 1024u64;
     loop {
         let upto = histogram.highest_equivalent(level);
         let count = histogram.count_between(0, level);

@@ -78,7 +78,8 @@ struct Request<'a> {
 
 impl<'a> Request<'a> {
     fn parse(args: Args<'a>) -> Result<Request<'a>, CommandError> {
-        let (mut copy, mut replace) = (false, false);
+        let mut copy = false;
+        let mut replace = false;
         let (mut keys, mut auth): (Args<'_>, Args<'_>) = (&args[3..4], &[]);
         let mut options = Cursor::from(args, 6);
         while !options.is_empty() {
@@ -199,7 +200,8 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
     let mut ctx = exec.core.ctx(db);
     let mut items = Vec::new();
     for &key in request.keys {
-        let (now, until) = (ctx.now, ctx.expired_until());
+        let now = ctx.now;
+        let until = ctx.expired_until();
         let Some(entry) = ctx.lookup(key) else {
             continue;
         };
@@ -215,7 +217,8 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
             _ => None,
         };
         let value = live.as_ref().map_or(stored, ValueRef::Hash);
-        let (fingerprint, payload) = (value.fingerprint(), payload::encode(value, &limits));
+        let fingerprint = value.fingerprint();
+        let payload = payload::encode(value, &limits);
         let item = Item {
             key: Bytes::copy_from_slice(key),
             fingerprint,
@@ -255,11 +258,13 @@ fn migrate(exec: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result
         // A batch from now on: its commit also proves that this node led when the keys were read.
         batch: exec.core.want_mark(),
     };
-    let (parcel, mut reply) = (Arc::<ReplySlot>::default(), ReplyBuffer::new(out.proto()));
+    let parcel = Arc::<ReplySlot>::default();
+    let mut reply = ReplyBuffer::new(out.proto());
     exec.parcel = Some(parcel.clone());
     let args = blocking::own(args);
     tokio::spawn(async move {
-        let (started, era) = (Instant::now(), job.era);
+        let started = Instant::now();
+        let era = job.era;
         let (era, wait) = match job.run().await {
             Ok(batch) => {
                 reply.ok();
@@ -300,7 +305,8 @@ impl Job {
         }
         let mut replies = Replies::default();
         let sent = self.send(&mut replies).await;
-        let (taken, result) = (replies.taken, replies.refused.map_or(sent, Err));
+        let taken = replies.taken;
+        let result = replies.refused.map_or(sent, Err);
         if self.copy || taken.is_empty() {
             return result.map(|()| (0, 0));
         }
@@ -323,7 +329,8 @@ impl Job {
         }
         // Where AUTH or SELECT was refused, the keys went elsewhere if anywhere.
         let is_entered = replies.refused.is_none();
-        let (mut again, mut bytes) = (Vec::new(), Vec::new());
+        let mut again = Vec::new();
+        let mut bytes = Vec::new();
         for item in &self.items {
             match (self.read_error(&mut stream).await?, &item.expiring) {
                 _ if !is_entered => {}
@@ -400,7 +407,8 @@ impl Job {
                 changed = true;
                 continue;
             }
-            let (db, key) = (self.db, &item.key[..]);
+            let db = self.db;
+            let key = &item.key[..];
             ctx.apply(Mutation::Del { db, key })?;
             if ctx.record.on {
                 ctx.record.deleted(db, key, false, false);

@@ -35,10 +35,8 @@ fn publish(
     out: &mut ReplyBuffer,
     sharded: bool,
 ) -> Result<(), CommandError> {
-    let (channel, payload) = (
-        Bytes::copy_from_slice(args[1]),
-        Bytes::copy_from_slice(args[2]),
-    );
+    let channel = Bytes::copy_from_slice(args[1]);
+    let payload = Bytes::copy_from_slice(args[2]);
     out.int(x.server.hub.receivers(&channel, sharded) as i64);
     x.core.publish(Event::Publish {
         channel,

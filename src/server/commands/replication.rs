@@ -78,7 +78,8 @@ fn copy_from_memory(
             "ERR the data set is too large for a full sync, which blocks the service; use pontoon export",
         ));
     }
-    let (client, port) = (&x.session.client, x.session.listening_port);
+    let client = &x.session.client;
+    let port = x.session.listening_port;
     let announced = *client.announced.lock();
     let data = replicas::copy_for(x.core, x.session.only, announced);
     let data = data.map_err(|error| replicas::copy_failed(&error))?;
@@ -184,7 +185,8 @@ fn replicaof(x: &mut Exec<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
     if !x.leading() {
         return Err(CommandError::LOADING);
     }
-    let (table, name) = (Table::Settings as u8, replicaof::SETTING.as_bytes());
+    let table = Table::Settings as u8;
+    let name = replicaof::SETTING.as_bytes();
     if args::is(args[1], "no") && args::is(args[2], "one") {
         if x.core.settings.follows {
             x.change_system(Mutation::SystemDel { table, name })?;

@@ -193,7 +193,9 @@ fn acknowledged(
     aof: bool,
 ) {
     durability::require_commit(x.core);
-    let (era, applied, batch) = (x.core.era(), x.core.applied.0, x.core.gate.all());
+    let era = x.core.era();
+    let applied = x.core.applied.0;
+    let batch = x.core.gate.all();
     let (target, known) = match batch {
         0 => (Target::Index(applied), x.server.standbys_with(applied)),
         // By the time the reply leaves it is committed.

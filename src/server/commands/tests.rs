@@ -64,7 +64,8 @@ fn names_of_clients_are_bounded() {
 #[test]
 fn kill_chooses_by_all_filters() {
     let server = server(|_| {});
-    let (mut a, b) = (Shell::of(&server), Shell::of(&server));
+    let mut a = Shell::of(&server);
+    let b = Shell::of(&server);
     a.check(&[
         ("client kill 1.2.3.4:5", "-ERR No such client"),
         (
@@ -103,7 +104,8 @@ fn replies_can_be_turned_off() {
 #[test]
 fn a_pause_holds_back_what_writes() {
     let server = server(|_| {});
-    let (mut a, mut b) = (Shell::of(&server), Shell::of(&server));
+    let mut a = Shell::of(&server);
+    let mut b = Shell::of(&server);
     a.check(&[
         (
             "client pause x",
@@ -175,7 +177,8 @@ fn a_password_that_was_taken_away_is_not_valid_for_longer_than_the_data_loads() 
     let mut loaded = Keyspace::new(16, Seed::new(1, 2));
     for was_taken_away in [false, true] {
         let server = server(|o| o.password = b"old".to_vec());
-        let (mut early, mut admin) = (Shell::of(&server), Shell::of(&server));
+        let mut early = Shell::of(&server);
+        let mut admin = Shell::of(&server);
         admin.check(&[("auth old", "OK")]);
         server.engine.lock().begin_loading();
         early.check(&[
@@ -489,7 +492,8 @@ fn debug_protocol_in_both_versions() {
 #[test]
 fn a_sleep_holds_all_clients_without_the_lock() {
     let server = server(|_| {});
-    let (mut a, mut b) = (Shell::of(&server), Shell::of(&server));
+    let mut a = Shell::of(&server);
+    let mut b = Shell::of(&server);
     assert_eq!(a.run("debug sleep 0.5"), "(held)");
     assert_eq!(b.run("ping"), "(held)");
     let until = server.live.asleep().expect("asleep");
@@ -641,7 +645,8 @@ fn nodes_and_their_log_are_the_operators() {
 #[test]
 fn monitors_see_what_is_executed() {
     let server = server(|_| {});
-    let (mut a, mut b) = (Shell::of(&server), Shell::of(&server));
+    let mut a = Shell::of(&server);
+    let mut b = Shell::of(&server);
     a.check(&[("monitor", "OK")]);
     b.run("echo \"a\\x01\"");
     b.run("config get x");
@@ -693,12 +698,11 @@ fn restricted_commands_are_refused() {
 #[test]
 fn restricted_commands_are_refused_within_transactions_scripts_and_functions() {
     let server = server(|_| {});
-    let (mut operator, mut s) = (Shell::of(&server), Shell::of(&server));
+    let mut operator = Shell::of(&server);
+    let mut s = Shell::of(&server);
     let why = "User default has no permissions to run the 'lastsave' command";
-    let (refusal, in_script) = (
-        format!("-NOPERM {why}"),
-        format!("-ERR ACL failure in script: {why}"),
-    );
+    let refusal = format!("-NOPERM {why}");
+    let in_script = format!("-ERR ACL failure in script: {why}");
     s.check(&[
         (
             "function load \"#!lua name=l\\nredis.register_function('f', function() return redis.pcall('lastsave') end)\"",
@@ -829,7 +833,8 @@ fn each_policy_evicts_what_it_may() {
                 .filter(|i| s.run(&format!("exists {kind}:{i}")) == "1")
                 .count()
         };
-        let (stay, go) = (left("stays"), left("goes"));
+        let stay = left("stays");
+        let go = left("goes");
         match policy {
             "noeviction" => assert_eq!((more, stay, go, fits), (1, KEYS, KEYS, false)),
             _ => assert!(more == 30 && fits && stay + go < 2 * KEYS, "{policy}"),

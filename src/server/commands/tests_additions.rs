@@ -156,7 +156,8 @@ fn large_requests_and_replies_are_logged_from_their_thresholds() {
 #[test]
 fn the_reply_of_a_blocked_command_is_measured_when_it_is_served() {
     let server = server(|_| {});
-    let (mut waiter, mut giver) = (Shell::of(&server), Shell::of(&server));
+    let mut waiter = Shell::of(&server);
+    let mut giver = Shell::of(&server);
     giver.check(&[("config set commandlog-reply-larger-than 20", "OK")]);
     waiter.check(&[("blpop qqqq 0", "(blocked)")]);
     giver.check(&[("rpush qqqq 1234", "1")]);
@@ -275,7 +276,8 @@ fn a_rule_names_an_addition_only_once_every_node_knows_it() {
 #[test]
 fn replicas_get_the_string_additions_as_commands_of_redis_7_2() {
     let server = server(|_| {});
-    let (mut writer, mut replica) = (Shell::of(&server), Shell::of(&server));
+    let mut writer = Shell::of(&server);
+    let mut replica = Shell::of(&server);
     replica.run("sync");
     let mut sent = |request: &str| {
         writer.run(request);
@@ -283,7 +285,8 @@ fn replicas_get_the_string_additions_as_commands_of_redis_7_2() {
         while let Some(message) = replica.session.client.receive(Waker::noop()) {
             bytes.extend_from_slice(&message);
         }
-        let (mut commands, mut rest) = (Vec::new(), &bytes[..]);
+        let mut commands = Vec::new();
+        let mut rest = &bytes[..];
         while let Some((value, used)) = parse_value(rest).expect("commands") {
             let words = value.as_slice().expect("an array").iter();
             let words: Vec<&[u8]> = words.filter_map(Value::as_bytes).collect();

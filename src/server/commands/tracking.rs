@@ -27,7 +27,8 @@ const SWITCH_OPT: CommandError = CommandError::new(
 
 /// The options of CLIENT TRACKING; prefixes in the order in which they were given.
 fn parse<'a>(x: &Exec<'_>, args: Args<'a>) -> Result<(Options, Vec<&'a [u8]>), CommandError> {
-    let (mut options, mut prefixes) = (Options::default(), Vec::new());
+    let mut options = Options::default();
+    let mut prefixes = Vec::new();
     let mut c = Cursor::from(args, 3);
     while !c.is_empty() {
         let more = c.left() > 1;

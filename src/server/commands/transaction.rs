@@ -219,7 +219,8 @@ mod tests {
     #[test]
     fn what_will_not_run_is_no_reason_to_refuse_exec() {
         let server = server(|_| {});
-        let (mut s, mut other) = (Shell::of(&server), Shell::of(&server));
+        let mut s = Shell::of(&server);
+        let mut other = Shell::of(&server);
         s.check(&[("multi", "OK")]);
         assert!(s.run("nosuch").starts_with("-ERR unknown command"));
         s.check(&[("set a 1", "QUEUED")]);

@@ -57,7 +57,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             }
         }
         let mut core = EngineState::without_data(self.server.users.load().as_ref().clone());
-        let (mut at, mut ran) = (0, 0);
+        let mut at = 0;
+        let mut ran = 0;
         while ran < COMMANDS_PER_TURN_MAX && !self.session.closing {
             let next = self
                 .parser
@@ -74,7 +75,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             };
             let args = request.words(&self.input[at..]);
             if !args.is_empty() {
-                let (session, out) = (&mut self.session, &mut self.held.out);
+                let session = &mut self.session;
+                let out = &mut self.held.out;
                 if !busy::answer(&self.server, &mut core, session, &args, out) {
                     break;
                 }

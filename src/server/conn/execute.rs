@@ -153,7 +153,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Conn<S> {
             && self.held.unproven(run, core.batch())
             && !self.server.engine.lease_valid()
         {
-            let (era, batch) = (core.era(), core.want_mark());
+            let era = core.era();
+            let batch = core.want_mark();
             self.held.hold_back(run, era, batch);
         }
 

@@ -262,7 +262,8 @@ impl<S> Conn<S> {
             return Admission::Wait;
         }
         if backlog == Backlog::Replies && !self.held.ready.is_empty() {
-            let (id, addr) = (self.session.client.id, &self.session.client.addr);
+            let id = self.session.client.id;
+            let addr = &self.session.client.addr;
             tracing::warn!(
                 id,
                 addr,

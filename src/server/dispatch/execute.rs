@@ -49,7 +49,8 @@ pub fn execute(
         _ => session.begins.take().unwrap_or_else(Instant::now),
     };
     let errors = out.error_count();
-    let (mark, stats) = (core.mark(), core.stats.clone());
+    let mark = core.mark();
+    let stats = core.stats.clone();
     // What EXEC and scripts run is recorded by itself, in between.
     let record = core.begin_record();
     let nested = session.in_exec;
@@ -253,7 +254,8 @@ fn handle(
 
 /// The client may cache what it has read.
 fn remember(core: &mut EngineState, session: &Session, spec: &Spec, args: Args<'_>) {
-    let (id, caching) = (session.client.id, session.tracking.caching);
+    let id = session.client.id;
+    let caching = session.tracking.caching;
     core.tracking.read(id, caching, spec, args);
     core.tracking.bound(&mut core.rng);
 }
@@ -361,7 +363,8 @@ fn note_slow(
     args: Args<'_>,
     took: Duration,
 ) {
-    let (micros, ms) = (took.as_micros() as u64, took.as_millis() as u64);
+    let micros = took.as_micros() as u64;
+    let ms = took.as_millis() as u64;
     let threshold = core.settings.latency_monitor_ms;
     if threshold > 0 && ms >= threshold {
         let event = if spec.has(Flags::FAST) {

@@ -66,7 +66,8 @@ impl Follower {
 
     /// Follows until it is halted.
     pub fn run(mut self) {
-        let (mut failed_syncs, mut told) = (0u32, String::new());
+        let mut failed_syncs = 0u32;
+        let mut told = String::new();
         while !self.hold.halted() {
             let Err(error) = self.follow();
             let error = format!("{error:#}");
@@ -163,8 +164,10 @@ impl Follower {
 
     /// Applies what the source tells.
     fn stream(&mut self, source: &mut Source) -> anyhow::Result<Infallible> {
-        let (mut told, mut len) = (Vec::new(), 0);
-        let (mut kept, mut heard) = (0, Instant::now());
+        let mut told = Vec::new();
+        let mut len = 0;
+        let mut kept = 0;
+        let mut heard = Instant::now();
         let mut counted = source.place().offset;
         let mut received = 0;
         loop {
@@ -287,7 +290,8 @@ impl Follower {
         let start = core.mark();
         self.session.patient = Some(Instant::now() + SCRIPT_RUN_MAX);
         // What stays, and where the transaction or single change behind it begins.
-        let (mut count, mut unit) = (0, start);
+        let mut count = 0;
+        let mut unit = start;
         for (at, (one, _)) in told.iter().enumerate() {
             let before = core.bytes_since(&start);
             let (applied, ends) = match one {
@@ -457,7 +461,8 @@ mod tests {
         let mut follower = Follower::new(hold.clone(), PathBuf::new());
         let step = |line: &str, offset| {
             let words = line.split(' ').map(|word| word.into()).collect();
-            let (db, within) = (0, false);
+            let db = 0;
+            let within = false;
             (
                 ReplEvent::Change(Change { db, words, within }),
                 (offset, db),

@@ -63,7 +63,9 @@ impl Lease {
     /// The first number is the one that [`crate::keyspace::Keyspace::imports`] reads.
     fn encode(&self) -> String {
         let suspended_until = self.until_ms * u64::from(self.suspends_expiry);
-        let (until, id, unapplied) = (self.until_ms, self.id, self.unapplied);
+        let until = self.until_ms;
+        let id = self.id;
+        let unapplied = self.unapplied;
         format!("{suspended_until} {until} {id} {unapplied}")
     }
 }

@@ -81,7 +81,8 @@ fn remove_value_conditions(words: &mut Vec<Vec<u8>>) {
 
 /// The words of an XADD's IDMP or IDMPAUTO option, and the entry's ID.
 fn producer_option(words: &[Vec<u8>]) -> Option<(Range<usize>, &[u8])> {
-    let (mut at, mut option) = (2, None);
+    let mut at = 2;
+    let mut option = None;
     loop {
         let word = words.get(at)?;
         let is_any = |names: &[&str]| names.iter().any(|name| is(word, name));

@@ -115,8 +115,10 @@ impl<'a> Dump<'a> {
     }
 
     fn find_additions(&self, out: &mut dyn Output) -> io::Result<Additions> {
-        let (mut times, mut groups) = (Scan::new(self.checkpoint), Scan::new(self.checkpoint));
-        let (mut found, limits) = (Additions::default(), Limits::default());
+        let mut times = Scan::new(self.checkpoint);
+        let mut groups = Scan::new(self.checkpoint);
+        let mut found = Additions::default();
+        let limits = Limits::default();
         self.owners.each(|owner| {
             match self.key(&owner.row_key, &owner.row_value)?.kind {
                 Kind::Hash(generation) if !found.field_expiry => {
@@ -507,7 +509,8 @@ impl Elements<'_> {
         generation: u64,
         file: &mut Encoder<'_, '_>,
     ) -> io::Result<()> {
-        let (dialect, limits) = (file.format.dialect, file.format.limits);
+        let dialect = file.format.dialect;
+        let limits = file.format.limits;
         self.ahead.enter_elements(generation)?;
         let mut nodes = 0;
         read_stream(&mut self.ahead, file, |entries, _| {
@@ -515,7 +518,8 @@ impl Elements<'_> {
         })?;
         file.begin(key, stream::kind_as(dialect))?;
         put_len(&mut file.piece, nodes);
-        let (mut len, mut first) = (0, None::<Id>);
+        let mut len = 0;
+        let mut first = None::<Id>;
         let rest = read_stream(&mut self.rows, file, |entries, piece| {
             len += entries.len() as u64;
             first = first.or(entries.first());
@@ -533,7 +537,8 @@ fn read_stream(
     file: &mut Encoder<'_, '_>,
     mut take: impl FnMut(&Stream, &mut Vec<u8>),
 ) -> io::Result<Stream> {
-    let (mut stream, mut bytes) = (Stream::new(), 0);
+    let mut stream = Stream::new();
+    let mut bytes = 0;
     let mut growth = Growth::default();
     while let Some((name, value)) = rows.row() {
         // Groups follow the last entry, so none is dropped here.

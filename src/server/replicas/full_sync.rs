@@ -149,7 +149,8 @@ impl FullSync {
 
         let dialect = self.announced.dialect(dump.additions);
         format.dialect = dialect.map_err(io::Error::other)?;
-        let (addr, name) = (&self.replica.client.addr, format.dialect.name());
+        let addr = &self.replica.client.addr;
+        let name = format.dialect.name();
         tracing::info!(addr, keys = dump.keys(), format = name, "full sync started");
         if format.dialect == Dialect::Redis74 && !self.announced.pontoon {
             tracing::warn!(
@@ -202,7 +203,8 @@ impl FullSync {
     }
 
     fn wait_for_commit(&self, link: &mut Link<'_>) -> io::Result<()> {
-        let (engine, (era, batch)) = (&self.server.engine, self.batch);
+        let engine = &self.server.engine;
+        let (era, batch) = self.batch;
         loop {
             match engine.outcome(era, batch) {
                 Outcome::Committed => return Ok(()),

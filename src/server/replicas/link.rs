@@ -85,7 +85,8 @@ impl<'a> Link<'a> {
         scratch: &'a Scratch,
         timeout: Duration,
     ) -> Link<'a> {
-        let (commands, now) = (&server.counters.commands, Instant::now());
+        let commands = &server.counters.commands;
+        let now = Instant::now();
         Link {
             replica,
             commands,
@@ -157,7 +158,8 @@ impl<'a> Link<'a> {
 
     /// Waits until `is_done`, for as long as the replica reads or sends something.
     pub fn wait_for_replica(&mut self, is_done: impl Fn(&Link<'_>) -> bool) -> io::Result<()> {
-        let (mut seen, mut since) = (None, Instant::now());
+        let mut seen = None;
+        let mut since = Instant::now();
         while !is_done(self) {
             self.attend()?;
             let heard_ms = self.replica.client.about.lock().last_ms;

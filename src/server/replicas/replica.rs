@@ -207,7 +207,8 @@ impl fmt::Display for Described {
             State::SendBulk => "send_bulk",
             State::Online => "online",
         };
-        let (port, offset) = (self.port, self.offset);
+        let port = self.port;
+        let offset = self.offset;
         write!(f, "port={port},state={state},offset={offset},lag=0")?;
         if let Some((copied, backlog)) = self.syncing {
             write!(f, ",copied_bytes={copied},backlog_bytes={backlog}")?;

@@ -123,7 +123,8 @@ struct Primary {
 
 impl Primary {
     fn new() -> Primary {
-        let (server, dir) = (server(|_| {}), tempfile::tempdir().unwrap());
+        let server = server(|_| {});
+        let dir = tempfile::tempdir().unwrap();
         let store = Arc::<Mutex<Store>>::default();
         server.disk.set_room(u64::MAX);
         Replicas::serve_from(&server, Box::new(store.clone()), dir.path().into());
@@ -302,7 +303,8 @@ fn diskless(mut reply: &[u8]) -> (u64, &[u8]) {
 /// The keys of a file, and its libraries.
 fn load(file: &[u8]) -> (Keys, usize) {
     let mut reader = Reader::new(file, Limits::default()).unwrap();
-    let (mut keys, mut libraries) = (Keys::new(), 0);
+    let mut keys = Keys::new();
+    let mut libraries = 0;
     while let Some(item) = reader.next_item().unwrap() {
         match item {
             Item::Key(key) => {
@@ -446,7 +448,8 @@ fn the_stream_continues_exactly_where_the_copy_ends() {
     let mut replica = primary.replica(HANDSHAKE);
     // Recorded after the request, but committed before the checkpoint.
     primary.execute(&["incr n"]);
-    let (committed, batch) = (primary.keys(), primary.propose().unwrap());
+    let committed = primary.keys();
+    let batch = primary.propose().unwrap();
     // Executed before the checkpoint, but committed after it.
     primary.execute(&["incr n", "rpush l a"]);
     primary.apply(&batch);

@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn who_needs_no_password_any_more_is_not_answered_from_no_data() {
         let server = server(|o| o.password = b"secret".to_vec());
-        let (mut early, mut admin) = (Shell::of(&server), Shell::of(&server));
+        let mut early = Shell::of(&server);
+        let mut admin = Shell::of(&server);
         admin.check(&[
             ("auth secret", "OK"),
             ("acl setuser default nopass", "OK"),
@@ -124,7 +125,8 @@ mod tests {
     #[test]
     fn a_script_is_ended_by_who_may_end_it() {
         let server = server(|_| {});
-        let (mut guest, mut admin) = (Shell::of(&server), Shell::of(&server));
+        let mut guest = Shell::of(&server);
+        let mut admin = Shell::of(&server);
         admin.check(&[("acl setuser guest on nopass ~* +get", "OK")]);
         guest.check(&[("auth guest x", "OK")]);
         server.scripts.begin("a script", &[], false);

@@ -68,7 +68,8 @@ pub fn number_of_keys(
 
 /// Shows a command that calls a script to those who monitor: ahead of what the script calls, and whatever comes of it.
 pub fn announce(x: &mut Exec<'_>, command: Args<'_>) {
-    let (monitors, session) = (&x.server.monitors, &mut *x.session);
+    let monitors = &x.server.monitors;
+    let session = &mut *x.session;
     if session.progress.is_new() && monitors.watched() {
         monitors.tell(wall_us(), session.db, &session.client.addr, command);
     }
@@ -103,9 +104,12 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
         x.session.overran = true;
         return Ok(());
     }
-    let (server, started) = (x.server, Instant::now());
+    let server = x.server;
+    let started = Instant::now();
     let before = x.core.mark();
-    let (db, last_command, in_exec) = (x.session.db, x.session.last_command, x.session.in_exec);
+    let db = x.session.db;
+    let last_command = x.session.last_command;
+    let in_exec = x.session.in_exec;
     let memory = x.session.memory.args;
     server.engine.begin_script(x.session.patient.is_some());
     let until = match x.session.patient {
@@ -131,7 +135,8 @@ pub fn run(x: &mut Exec<'_>, plan: &Plan<'_>, out: &mut ReplyBuffer) -> Result<(
         }),
         x,
     };
-    let (from, errors) = (out.len(), out.error_count());
+    let from = out.len();
+    let errors = out.error_count();
     let machine = server.scripts.machine.lock();
     let (keys, args) = plan.command[3..].split_at(plan.keys);
     let run = Run {

@@ -63,7 +63,9 @@ fn main() -> anyhow::Result<()> {
     let mut value = [0u8; 100];
     let mut peak = 0;
     let mut report = |name: &str, count: u64, pick: &mut dyn FnMut(u64) -> u64| {
-        let (wall, cpu, bytes) = (Instant::now(), processor(), written());
+        let wall = Instant::now();
+        let cpu = processor();
+        let bytes = written();
         let mut rest = 0..count;
         while !rest.is_empty() {
             let mut rows = WriteBatch::new();
@@ -93,10 +95,8 @@ fn main() -> anyhow::Result<()> {
             }
         }
         runtime.block_on(store.flush()).map(|_| ())?;
-        let (wall, cpu) = (
-            wall.elapsed().as_secs_f64(),
-            (processor() - cpu).as_secs_f64(),
-        );
+        let wall = wall.elapsed().as_secs_f64();
+        let cpu = (processor() - cpu).as_secs_f64();
         println!(
             "{name}: {count} rows in {wall:.2} s = {:.0}/s; {cpu:.2} s of processor = {:.0}/s; written {} MiB; store {} MiB; resident {} MiB, peak {peak} MiB",
             count as f64 / wall,

@@ -4,7 +4,8 @@ use super::*;
 
 fn read(dir: &Path) -> Model {
     let reader = Reader::open(dir).unwrap();
-    let (mut cursor, mut rows) = (reader.cursor(), Model::new());
+    let mut cursor = reader.cursor();
+    let mut rows = Model::new();
     cursor.seek(&[]).unwrap();
     while let Some((key, value)) = cursor.row() {
         rows.insert(key.to_vec(), value.to_vec());

@@ -27,7 +27,8 @@ impl Container {
         let docker = self.docker.clone().with_timeout(COPY_TIMEOUT);
         let body = bollard::body_try_stream(stream);
         let sent = docker.upload_to_container(&self.name, Some(upload_to(VOLUME)), body);
-        let (sent, packed) = (sent.await, packing.await?);
+        let sent = sent.await;
+        let packed = packing.await?;
         // An engine that stops reading ends the packing too, and a file that cannot be read what is sent: the cause is the first.
         if let Err(error) = sent {
             let why = packed.err().map_or(String::new(), |e| format!(" ({e})"));

@@ -153,7 +153,8 @@ impl Fake {
 
 /// A cluster in `dir` that was not begun yet, and its engine, which has three names and the image `one`.
 pub fn cluster(dir: &Path, plan: Plan) -> (ClusterDir, Arc<Mutex<Fake>>) {
-    let (socket, file) = (dir.join("socket"), dir.join("engines.toml"));
+    let socket = dir.join("socket");
+    let file = dir.join("engines.toml");
     let engine = Arc::new(Mutex::new(Fake::default()));
     engine.lock().images.push("one".into());
     let state = engine.clone();
@@ -264,7 +265,8 @@ async fn restored_data_goes_into_a_volume_whole_and_is_the_nodes_own() {
     let top = tempfile::tempdir().unwrap();
     let (mut folder, engine) = cluster(top.path(), Plan::Startup);
     folder.set_formed(&[1]).unwrap();
-    let (dir, data) = (folder.dir.clone(), folder.node_dir(1).join("data"));
+    let dir = folder.dir.clone();
+    let data = folder.node_dir(1).join("data");
     std::fs::create_dir_all(data.join("store")).unwrap();
     for file in ["store/1.sst", "cluster"] {
         std::fs::write(data.join(file), file).unwrap();
@@ -352,7 +354,8 @@ async fn a_container_whose_engine_did_not_answer_at_the_stop_is_ended_by_the_nex
     let service = StatusFile::of(&folder, "", &BTreeMap::new(), &Topology::default(), 1, true);
     service.write(&dir).unwrap();
     drop(folder);
-    let (socket, away) = (top.path().join("socket"), top.path().join("away"));
+    let socket = top.path().join("socket");
+    let away = top.path().join("away");
     std::fs::rename(&socket, &away).unwrap();
     let may_run = || StatusFile::read(&dir).unwrap().nodes[0].left;
     Cluster::at(&dir).stop().await.unwrap();

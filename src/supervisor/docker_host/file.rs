@@ -101,7 +101,8 @@ impl File {
             let message = "no Docker host is listed; add an [[engine]] table";
             return Err(Invalid(0, message.into()));
         }
-        let (mut all, mut names) = (Vec::new(), BTreeSet::new());
+        let mut all = Vec::new();
+        let mut names = BTreeSet::new();
         for entry in &self.engine {
             let host = entry.host()?;
             if !names.insert(host.name.clone()) {

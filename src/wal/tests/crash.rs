@@ -21,7 +21,8 @@ impl Model {
     /// What can be printed of it.
     fn brief(&self) -> String {
         let first = self.entries.first().map(|e| e.id);
-        let (last, purged) = (self.last(), self.purged);
+        let last = self.last();
+        let purged = self.purged;
         let n = self.entries.len();
         format!(
             "{n} entries {first:?} to {last:?}, purged {purged:?}, vote {:?}",
@@ -124,7 +125,8 @@ fn life(dir: &Path, mut model: Model, rng: &mut StdRng) -> (Cut, Vec<Model>) {
     let reported = Arc::<AtomicU64>::default();
     let cut = Arc::<Mutex<Option<Cut>>>::default();
     {
-        let (reported, cut) = (reported.clone(), cut.clone());
+        let reported = reported.clone();
+        let cut = cut.clone();
         let at = disk.calls.load(Ordering::SeqCst) + rng.random_range(0..steps * 2);
         let mut rng = StdRng::seed_from_u64(rng.random());
         *disk.before.lock() = Some(Box::new(move |n, files| {

@@ -94,7 +94,8 @@ fn damaged<T>(result: Result<T, Error>) -> bool {
 fn a_tail_torn_at_any_byte_is_cut_or_refused_never_believed() {
     for len in [10, 470, 512, 3000] {
         let f = Fixture::new(&[100, 300, len]);
-        let (from, to) = (f.records[2], f.records[3]);
+        let from = f.records[2];
+        let to = f.records[3];
         let mut cut = 0;
         let loses_a_sector = |at: u32| {
             let head = &f.data[at as usize..(from + record::HEAD).max(at) as usize];
@@ -131,7 +132,8 @@ fn a_tail_torn_at_any_byte_is_cut_or_refused_never_believed() {
 fn any_sectors_of_the_last_batch_may_be_missing() {
     let batch: Vec<_> = (1..12).map(|i| entry(1, i, 200 * i as usize)).collect();
     let f = Fixture::of(vec![vec![entry(1, 0, 700)], batch]);
-    let (from, to) = (f.records[1], *f.records.last().unwrap());
+    let from = f.records[1];
+    let to = *f.records.last().unwrap();
     let sectors: Vec<_> = (from / record::SECTOR..=(to - 1) / record::SECTOR).collect();
     let mut seed = 1u64;
     for _ in 0..500 {
@@ -164,7 +166,8 @@ fn a_cut_tail_is_zeroed() {
         vec![entry(1, 0, 100)],
         (1..6).map(|i| entry(1, i, 900)).collect(),
     ]);
-    let (at, end) = (f.records[2], *f.records.last().unwrap());
+    let at = f.records[2];
+    let end = *f.records.last().unwrap();
     let mut data = f.data.clone();
     data[at as usize..at as usize + 40].fill(0);
     f.file.write_all_at(&data, 0).unwrap();

@@ -45,9 +45,11 @@ impl Faults {
             return;
         }
         let at = others[self.rng.random_range(0..2)];
-        let (id, witness) = (world.nodes[at].id, world.nodes[at].witness);
+        let id = world.nodes[at].id;
+        let witness = world.nodes[at].witness;
         world.nodes[at].crash(false);
-        let (dir, chance) = (world.nodes[at].dir.clone(), self.rng.random());
+        let dir = world.nodes[at].dir.clone();
+        let chance = self.rng.random();
         let what = match self.rng.random_range(0..3) {
             0 => "its machine is lost",
             1 if flip(store_files(&dir), chance) => "a bit of its store flips",

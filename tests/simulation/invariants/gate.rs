@@ -84,7 +84,8 @@ impl Gate {
             self.voters[0] = now;
         }
         let mut last = 0;
-        let (committed, voters) = (&mut self.committed, &self.voters);
+        let committed = &mut self.committed;
+        let voters = &self.voters;
         self.open.retain(|place, marks| {
             let at: BTreeSet<u64> = holders(nodes, *place).collect();
             let most = |part: &BTreeSet<u64>| 2 * part.intersection(&at).count() > part.len();

@@ -261,7 +261,8 @@ impl Drop for Feed {
 }
 
 fn listen(conn: &mut Conn, shared: &Shared) -> anyhow::Result<std::convert::Infallible> {
-    let (mut pinged, mut awaits_pong) = (Instant::now(), false);
+    let mut pinged = Instant::now();
+    let mut awaits_pong = false;
     loop {
         if !awaits_pong && pinged.elapsed() >= PING_INTERVAL {
             (pinged, awaits_pong) = (Instant::now(), true);
@@ -329,7 +330,8 @@ mod tests {
 
     #[test]
     fn a_full_set_stops_growing_and_says_so() {
-        let (mut set, key) = (KeySet::default(), vec![0; KEY_SET_BYTES_MAX / 2]);
+        let mut set = KeySet::default();
+        let key = vec![0; KEY_SET_BYTES_MAX / 2];
         set.insert(0, &key);
         set.insert(0, &key);
         assert!(!set.has_overflowed());

@@ -342,7 +342,8 @@ impl Step {
                 Next::More(Step::FieldExpiry(hash, fields))
             }
             Step::Entries(mut stream, from) => {
-                let (entries, mut next) = (reply.as_slice()?, Some(from));
+                let entries = reply.as_slice()?;
+                let mut next = Some(from);
                 for entry in entries {
                     let [id, fields] = entry.as_slice()? else {
                         return None;

@@ -143,7 +143,8 @@ fn load_snapshot<'a>(
     let open = || session.topology.args.service.open().map(Loader::new);
     let mut report = Report::new(String::new());
     // Both sides go on changing, so what is compared is chosen at the end.
-    let (mut unused, now) = (Samples::new(0), session.expired_before());
+    let mut unused = Samples::new(0);
+    let now = session.expired_before();
     let mut loader;
     if let Some(Spooled { file, .. }) = spooled {
         loader = open()?;
@@ -235,7 +236,8 @@ fn wait_for_clock(source: &mut Conn, service: &mut Conn) {
             .map(|part| pontoon_resp::number::parse_u64(part.as_bytes()?))
             .collect()
     };
-    let (goal, began) = (time(service), Instant::now());
+    let goal = time(service);
+    let began = Instant::now();
     while time(source).is_some_and(|now| Some(now) < goal) && began.elapsed() < CLOCK_SKEW_MAX {
         std::thread::sleep(TICK);
     }

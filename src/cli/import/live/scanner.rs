@@ -333,7 +333,8 @@ impl<'a> Scanner<'a> {
     /// Copies or deletes keys, which are ordered by database.
     fn copy(&mut self, mut names: Vec<Name>) -> anyhow::Result<()> {
         names.retain(|(db, key)| (*db, &key[..]) != (0, IMPORT));
-        let (shard, silent) = (&mut self.shard, &mut self.silent);
+        let shard = &mut self.shard;
+        let silent = &mut self.silent;
         let by_database = names.chunk_by(|a, b| a.0 == b.0);
         for names in by_database.flat_map(|names| names.chunks(SCAN_KEYS)) {
             ensure!(!shard.session.topology.is_stopped(), STOPPED);
@@ -366,7 +367,8 @@ impl<'a> Scanner<'a> {
         let Ok(libraries) = libraries else {
             return Ok(());
         };
-        let (loader, report) = (&mut self.shard.loader, &mut self.shard.report);
+        let loader = &mut self.shard.loader;
+        let report = &mut self.shard.report;
         let names: BTreeSet<String> = libraries.iter().map(|l| l.name.clone()).collect();
         for name in self.libraries.difference(&names) {
             // The reply is an error if another shard has already deleted it.

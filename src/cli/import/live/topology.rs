@@ -232,7 +232,8 @@ impl<'a> Topology<'a> {
     pub fn check(&self) -> anyhow::Result<()> {
         let advice = format!("if the import uses PSYNC: {HOW_TO_RESUME}");
         if let Some(Sentinel { uri, name }) = &self.sentinel {
-            let (mut sentinel, old) = (self.connect(uri)?, &self.nodes[0].uri);
+            let mut sentinel = self.connect(uri)?;
+            let old = &self.nodes[0].uri;
             let new = self.primary_of(&mut sentinel, name, old)?;
             ensure!(
                 new == *old,
@@ -326,7 +327,8 @@ impl<'a> Topology<'a> {
             None
         };
         let results: Vec<R> = std::thread::scope(|scope| {
-            let (run, mut threads) = (&run, Vec::new());
+            let run = &run;
+            let mut threads = Vec::new();
             for (index, item) in items.into_iter().enumerate() {
                 threads.push(scope.spawn(move || run(index, item)));
             }

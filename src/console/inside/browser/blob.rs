@@ -141,7 +141,8 @@ fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
 
 /// The reverse of [`escape`].
 pub fn unescape(text: &str) -> Result<Vec<u8>, String> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     while let [first, after @ ..] = rest {
         let next = match first {
             b'\\' => escaped_byte(after),
@@ -163,7 +164,8 @@ pub fn unescape(text: &str) -> Result<Vec<u8>, String> {
 /// A glob pattern in which the escapes of [`escape`] match the bytes that they stand for. Any other
 /// backslash keeps its meaning, so `\*` still matches an asterisk.
 pub fn glob(pattern: &str) -> Vec<u8> {
-    let (mut glob, mut rest) = (Vec::with_capacity(pattern.len()), pattern.as_bytes());
+    let mut glob = Vec::with_capacity(pattern.len());
+    let mut rest = pattern.as_bytes();
     while let [first, after @ ..] = rest {
         glob.push(*first);
         rest = after;

@@ -112,7 +112,8 @@ impl Database {
         glob: &[u8],
         count: usize,
     ) -> Result<(u64, Vec<Value>), Error> {
-        let (cursor, count) = (cursor.to_string(), count.to_string());
+        let cursor = cursor.to_string();
+        let count = count.to_string();
         let tail: [&[u8]; 5] = [
             cursor.as_bytes(),
             b"MATCH",
@@ -135,7 +136,9 @@ impl Database {
         glob: &[u8],
         (wanted, width): (usize, usize),
     ) -> Result<(Vec<Value>, Option<String>), Error> {
-        let (started, mut found, mut count) = (Instant::now(), Vec::new(), wanted);
+        let started = Instant::now();
+        let mut found = Vec::new();
+        let mut count = wanted;
         // A page of large values must not be overshot by much, even in a step that is discarded.
         let count_max = SCAN_COUNT_MAX.min(wanted * 10);
         loop {

@@ -230,7 +230,8 @@ impl KeyEdit {
     /// The command that stores a new element. With `creates`, it may create the key.
     fn insert(&self, kind: DataType, creates: bool) -> Result<Command, Refusal> {
         let key = self.key.0.as_slice();
-        let (name, value) = (required("name", &self.name), required("value", &self.value));
+        let name = required("name", &self.name);
+        let value = required("value", &self.value);
         Ok(match kind {
             DataType::String => command(&[b"SET", key, value?]),
             DataType::Hash => command(&[b"HSET", key, name?, value?]),
@@ -268,7 +269,8 @@ impl KeyEdit {
         let Some(expected) = &self.version else {
             return Ok(0..current.len());
         };
-        let (offset, total) = (self.offset.unwrap_or(0), current.len() as u64);
+        let offset = self.offset.unwrap_or(0);
+        let total = current.len() as u64;
         let end = self.length.map_or(total, |n| offset.saturating_add(n));
         let range = offset as usize..end as usize;
         let part = current.get(range.clone());
@@ -285,10 +287,8 @@ impl KeyEdit {
 
     /// `current` with the bytes that the edit refers to replaced by its value.
     fn spliced(&self, current: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let (range, value) = (
-            self.unchanged_range(current)?,
-            required("value", &self.value)?,
-        );
+        let range = self.unchanged_range(current)?;
+        let value = required("value", &self.value)?;
         if range.len() < current.len() {
             check_rewritable(current.len() as u64)?;
         }
@@ -396,7 +396,9 @@ impl Database {
             }
             (_, None, _) => Err(self.no_key(key).into()),
             (_, Some(found), Some(kind)) if found != kind => {
-                let (key, found, kind) = (quoted(key), found.name(), kind.name());
+                let key = quoted(key);
+                let found = found.name();
+                let kind = kind.name();
                 let message = format!("key {key} is a {found}, not a {kind}; nothing was changed");
                 Err(Refusal::at("kind", Error::Conflict(message)))
             }
@@ -497,7 +499,8 @@ impl Database {
         edit: &KeyEdit,
         kind: DataType,
     ) -> Result<Vec<Command>, Refusal> {
-        let (key, name) = (edit.key.0.as_slice(), required("name", &edit.name)?);
+        let key = edit.key.0.as_slice();
+        let name = required("name", &edit.name)?;
         let current = self.lookup(kind, key, name).await?;
         let current = current.ok_or_else(|| no_element(kind, name))?;
         let current = bytes(&current);
@@ -550,7 +553,8 @@ impl Database {
         if self.lookup(kind, key, name).await?.is_none() {
             return Ok(());
         }
-        let (element, name) = (kind.element(), quoted(name));
+        let element = kind.element();
+        let name = quoted(name);
         let message = format!("{element} {name} already exists; edit it instead");
         Err(Refusal::at(field, Error::Conflict(message)))
     }

@@ -128,7 +128,8 @@ impl Console {
         pattern: &str,
         cursor: &str,
     ) -> Result<KeyPage, Error> {
-        let (glob, cursor) = (checked_glob(pattern)?, position(cursor)?);
+        let glob = checked_glob(pattern)?;
+        let cursor = position(cursor)?;
         let mut database = Database::open(self, id, db).await?;
         let (mut names, cursor) = if glob::is_literal(&glob) {
             (vec![glob], None)
@@ -174,7 +175,8 @@ impl Database {
         if let Some(error) = replies.iter().find_map(|reply| reply.as_error()) {
             return Err(Error::Conflict(format!("cannot read the keys: {error}")));
         }
-        let (mut keys, mut lengths) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut lengths = Vec::new();
         for (name, replies) in names.iter().zip(replies.chunks_exact(3)) {
             let Some(kind) = DataType::of(bytes(&replies[0])) else {
                 continue;

@@ -105,7 +105,8 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, sampling: &Sampling, name: &[u8], memory_bytes: u64) {
-        let (start, separator) = (sampling.prefix.len(), sampling.separator.as_bytes());
+        let start = sampling.prefix.len();
+        let separator = sampling.separator.as_bytes();
         let head = &name[..name.len().min(PREFIX_LEN_MAX)];
         let mut windows = head.windows(separator.len()).skip(start);
         let found = windows.position(|window| window == separator);
@@ -162,8 +163,10 @@ impl Console {
             return Err(Error::Invalid(message.into()));
         }
         let mut database = Database::open(self, id, db).await?;
-        let (started, mut tally) = (Instant::now(), Tally::default());
-        let (mut cursor, mut keys_sampled) = (0, 0);
+        let started = Instant::now();
+        let mut tally = Tally::default();
+        let mut cursor = 0;
+        let mut keys_sampled = 0;
         loop {
             let step = Instant::now();
             // Without MATCH, the number of keys visited is known, and with it the sample's share.

@@ -257,7 +257,8 @@ impl Database {
             DataType::Stream => {
                 let entry = Element::entry(&found, Some(selection));
                 entry.filter(|e| !e.fields.is_empty()).ok_or_else(|| {
-                    let (entry, field) = (quoted(name), selection.field);
+                    let entry = quoted(name);
+                    let field = selection.field;
                     Error::Missing(format!("entry {entry} has no field at position {field}"))
                 })
             }
@@ -302,7 +303,8 @@ impl Database {
         key: &KeySummary,
         selection: &Selection,
     ) -> Result<(Vec<Element>, Option<String>), Error> {
-        let (kind, wanted) = (key.kind, page_len(key));
+        let kind = key.kind;
+        let wanted = page_len(key);
         let is_filtered = !selection.pattern.is_empty();
 
         match kind {
@@ -314,8 +316,10 @@ impl Database {
             DataType::List | DataType::Zset if !is_filtered => {
                 let start = position(&selection.cursor)?.min(key.length);
                 let end = start + wanted as u64;
-                let (first, last) = (start.to_string(), (end - 1).to_string());
-                let (first, last) = (first.as_bytes(), last.as_bytes());
+                let first = start.to_string();
+                let last = (end - 1).to_string();
+                let first = first.as_bytes();
+                let last = last.as_bytes();
                 let elements = if kind == DataType::Zset {
                     let words: [&[u8]; 5] = [b"ZRANGE", name, first, last, b"WITHSCORES"];
                     let found = items(self.ask(&words).await?);
@@ -335,10 +339,8 @@ impl Database {
                     DataType::Zset => (b"ZSCAN", 2),
                     _ => (b"HSCAN", 2),
                 };
-                let (glob, cursor) = (
-                    checked_glob(&selection.pattern)?,
-                    position(&selection.cursor)?,
-                );
+                let glob = checked_glob(&selection.pattern)?;
+                let cursor = position(&selection.cursor)?;
                 let scan = self
                     .scan(&[verb, name], cursor, &glob, (wanted, width))
                     .await;
@@ -431,7 +433,8 @@ mod tests {
 
     #[test]
     fn the_version_of_a_part_is_not_that_of_an_equal_value() {
-        let (part, whole) = (Excerpt::of(b"abcdef", 0, 3), Excerpt::of(b"abc", 0, 3));
+        let part = Excerpt::of(b"abcdef", 0, 3);
+        let whole = Excerpt::of(b"abc", 0, 3);
         assert_eq!(part.data, whole.data);
         assert_ne!(part.version, whole.version);
     }

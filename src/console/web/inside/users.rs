@@ -207,8 +207,10 @@ async fn render(
         Err(error) if once.is_none() && !state.is_refused() => return Err(error),
         users => users,
     };
-    let (may, path) = (person.desk.may(Role::Operator).is_ok(), Tab::Users.path(id));
-    let (add, rotate) = (state.of("add"), state.of("rotate"));
+    let may = person.desk.may(Role::Operator).is_ok();
+    let path = Tab::Users.path(id);
+    let add = state.of("add");
+    let rotate = state.of("rotate");
     let presets = Preset::ALL.map(|preset| (preset.name(), preset_label(preset)));
     let modes = UserDurability::ALL.map(|mode| (mode.name(), durability_label(mode)));
     let body = html! {
@@ -333,7 +335,8 @@ pub async fn submit(
 }
 
 async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
-    let (desk, name) = (&person.desk, input::trim(field(fields, "name")));
+    let desk = &person.desk;
+    let name = input::trim(field(fields, "name"));
     let result = match field(fields, "action") {
         "add" => {
             let presets = Preset::ALL.map(Preset::name);

@@ -240,7 +240,8 @@ pub async fn act(person: SessionUser, Form(fields): Form<Fields>) -> Answer {
 
 /// Returns the notice with the result.
 fn perform(person: &SessionUser, fields: &Fields) -> Result<Markup, FieldError> {
-    let (desk, action) = (&person.desk, field(fields, "action"));
+    let desk = &person.desk;
+    let action = field(fields, "action");
     let name = input::trim(field(fields, "name"));
     if action != "choose-password" {
         desk.may(Role::Admin)?;
@@ -265,7 +266,8 @@ fn perform(person: &SessionUser, fields: &Fields) -> Result<Markup, FieldError> 
             success(&format!("The member {name} was removed."))
         }
         "add-token" => {
-            let (role, days) = (role(fields).at("role")?, days(fields).at("days")?);
+            let role = role(fields).at("role")?;
+            let days = days(fields).at("days")?;
             checked_name(name).at("name")?;
             let (created, secret) = desk.add_token(name, role, days).at("days")?;
             Once(format!("API token {}.", created.name), secret).card()

@@ -55,7 +55,8 @@ pub fn draw(metrics: &Metrics, lines: impl Iterator<Item = Metric>) -> anyhow::R
     // The tolerance keeps a rounding error in a mean of 100% from adding a step.
     let top = (max / step - 1e-9).ceil() as i64 * STEP_HEIGHT;
     let levels = (0..=top).step_by(STEP_HEIGHT as usize).collect();
-    let (start_ms, end_ms) = (metrics.start_ms, metrics.start_ms + metrics.range.span_ms());
+    let start_ms = metrics.start_ms;
+    let end_ms = metrics.start_ms + metrics.range.span_ms();
 
     let mut svg = String::new();
     let (left, right) = {

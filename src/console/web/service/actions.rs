@@ -53,7 +53,8 @@ async fn show_again(
 }
 
 async fn perform(person: &SessionUser, id: &str, fields: &Fields) -> Result<Response, FieldError> {
-    let (desk, sent) = (&person.desk, |name: &str| field(fields, name));
+    let desk = &person.desk;
+    let sent = |name: &str| field(fields, name);
     let name = confirm::changeable(person, id)?.service.name;
     let (tab, result) = match sent("action") {
         "on" => {

@@ -37,7 +37,8 @@ pub fn card(person: &SessionUser, seen: &Overview, is_revealed: bool) -> Markup 
             }
         };
     };
-    let (id, ca_file) = (&seen.service.id, ca_file_name(&seen.service));
+    let id = &seen.service.id;
+    let ca_file = ca_file_name(&seen.service);
     let masked = masked(connection);
     let rows = parameters(connection).into_iter().zip(parameters(&masked));
     let examples = snippets::all(connection, &ca_file).into_iter();

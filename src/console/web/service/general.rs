@@ -13,8 +13,11 @@ use crate::web::user::SessionUser;
 
 /// The cards with these settings, for an operator.
 pub fn general_settings(person: &SessionUser, service: &Service, state: &FormState) -> Markup {
-    let (console, path) = (person.console(), Tab::Overview.path(&service.id));
-    let (rename, upgrade, window) = (state.of("rename"), state.of("upgrade"), state.of("window"));
+    let console = person.console();
+    let path = Tab::Overview.path(&service.id);
+    let rename = state.of("rename");
+    let upgrade = state.of("upgrade");
+    let window = state.of("window");
     let releases = console.catalog().releases.iter().map(|r| (&r.id, &r.name));
     let release = match service.next_release.as_str() {
         "" => &service.release,

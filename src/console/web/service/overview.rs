@@ -87,7 +87,8 @@ fn may_change(person: &SessionUser, seen: &Overview) -> bool {
 }
 
 fn summary(person: &SessionUser, seen: &Overview) -> Markup {
-    let (console, service) = (person.console(), &seen.service);
+    let console = person.console();
+    let service = &seen.service;
     let path = Tab::Overview.path(&service.id);
     let plan = console.catalog().plan(&service.plan);
     let primary = seen.nodes.iter().find(|node| node.role == "primary");

@@ -19,7 +19,8 @@ pub async fn show(person: SessionUser, Path(id): Path<String>) -> Response {
 
 pub fn render(person: &SessionUser, id: &str, form: &FormState) -> Result<Response, Error> {
     let seen = changeable(person, id)?;
-    let (console, path) = (person.console(), Tab::Overview.path(id));
+    let console = person.console();
+    let path = Tab::Overview.path(id);
     let picker = Picker::for_service(console, &seen);
     let body = html! {
         form.card method="post" action={ (path) "/resize" } {
@@ -60,11 +61,10 @@ async fn ask_or_apply(person: &SessionUser, id: &str, plan: &str) -> Result<Resp
     if !change.is_downgrade {
         return apply(person, id, plan).await;
     }
-    let (console, path) = (person.console(), Tab::Overview.path(id));
-    let (from, to) = (
-        plans::name(console, &service),
-        &console.catalog().chosen(plan)?.name,
-    );
+    let console = person.console();
+    let path = Tab::Overview.path(id);
+    let from = plans::name(console, &service);
+    let to = &console.catalog().chosen(plan)?.name;
     let card = Confirmation {
         title: &format!("Downgrade {} from {from} to {to}?", service.name),
         consequences: html! { ul { @for text in &change.consequences { li { (text) } } } },

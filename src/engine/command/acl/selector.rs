@@ -177,7 +177,8 @@ impl Selector {
             self.note(spec.full_name.as_bytes(), true);
             return Ok(());
         };
-        let (outer, inner) = (&name[..bar], &name[bar + 1..]);
+        let outer = &name[..bar];
+        let inner = &name[bar + 1..];
         let outer = table::by_full_name(outer).ok_or(RuleError::UnknownCommand)?;
         if outer.container.is_some() {
             return Err(RuleError::FirstArgOfSubcommand);
@@ -197,7 +198,8 @@ impl Selector {
     }
 
     fn bit(&mut self, spec: &Spec, allow: bool) {
-        let (word, bit) = (spec.id as usize / 64, 1 << (spec.id as usize % 64));
+        let word = spec.id as usize / 64;
+        let bit = 1 << (spec.id as usize % 64);
         if allow {
             self.allowed[word] |= bit;
             // As its rules read anew: what was denied and allowed again is in them no more.

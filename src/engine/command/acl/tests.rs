@@ -235,11 +235,9 @@ fn what_is_stored_reads_as_it_was() {
 
 #[test]
 fn the_configured_password_follows_the_configuration() {
-    let (one, two, none) = (
-        Operator::new(b"one"),
-        Operator::new(b"two"),
-        Operator::new(b""),
-    );
+    let one = Operator::new(b"one");
+    let two = Operator::new(b"two");
+    let none = Operator::new(b"");
     let mut user = User::default_user(&one);
     assert!(user.admits(b"one") && !user.admits(b"two") && user.unrestricted());
     user.set(b">own", false).unwrap();

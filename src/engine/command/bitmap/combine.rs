@@ -29,7 +29,8 @@ const BLOCK_LEN: usize = 4096;
 
 /// BITOP operation destination key [key ...]: replies the result's length in bytes.
 pub fn bitop(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (target, keys) = (args[2], &args[3..]);
+    let target = args[2];
+    let keys = &args[3..];
     let ops = [
         ("AND", Op::And),
         ("OR", Op::Or),
@@ -86,7 +87,8 @@ fn combine(ctx: &Ctx<'_>, op: Op, keys: Args<'_>) -> Vec<u8> {
         .map(|s| s.as_deref().unwrap_or(b""))
         .collect();
     let len = sources.iter().map(|s| s.len()).max().unwrap_or(0);
-    let (first, others) = (sources[0], &sources[1..]);
+    let first = sources[0];
+    let others = &sources[1..];
     let mut result = vec![0; len];
     match op {
         Op::And => {

@@ -23,7 +23,8 @@ pub fn bitcount(
     let range = match args.len() {
         2 => Some(0..bytes.len() * 8),
         4 | 5 => {
-            let (start, end) = (int(args[2])?, int(args[3])?);
+            let start = int(args[2])?;
+            let end = int(args[3])?;
             if start < 0 && end < 0 && start > end {
                 None
             } else {
@@ -102,7 +103,8 @@ fn bit_range(
 
 /// The bits of a range: its whole bytes, and those at its edges with other bits cleared.
 fn split(bytes: &[u8], range: Range<usize>) -> (u8, &[u8], u8) {
-    let (first, last) = (range.start / 8, (range.end - 1) / 8);
+    let first = range.start / 8;
+    let last = (range.end - 1) / 8;
     let head = 0xff >> (range.start % 8);
     let tail = 0xff << (7 - (range.end - 1) % 8);
     if first == last {
@@ -133,7 +135,8 @@ fn count(bytes: &[u8], range: Range<usize>) -> u64 {
 
 /// The first bit of a range that is not empty with this value.
 fn find(bytes: &[u8], range: Range<usize>, bit: bool) -> Option<usize> {
-    let (first, last) = (range.start / 8, (range.end - 1) / 8);
+    let first = range.start / 8;
+    let last = (range.end - 1) / 8;
     // Seen so that the bit looked for is a one.
     let seen = |byte: u8| if bit { byte } else { !byte };
     let none = if bit { 0 } else { u64::MAX };

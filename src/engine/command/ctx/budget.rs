@@ -43,7 +43,8 @@ impl Ctx<'_> {
         let Some(check_at) = self.turn.mutations.check_at else {
             return Ok(());
         };
-        let (held, cost) = (self.turn.bytes(), self.cost_of(m));
+        let held = self.turn.bytes();
+        let cost = self.cost_of(m);
         if held.saturating_add(cost) > check_at {
             self.ask_budget(m, held, cost)
         } else {
@@ -88,7 +89,8 @@ impl Ctx<'_> {
             self.turn.mutations.check_at = next_check;
             return Ok(());
         }
-        let (log, room) = (&mut self.turn.mutations, payload_len(m) + STEP);
+        let log = &mut self.turn.mutations;
+        let room = payload_len(m) + STEP;
         // A buffer that grows is copied, one at a time.
         let copied = log.copied_by(room).max(self.turn.effects.weight());
         // A mutation that is smaller than a step got here because many like it came before.

@@ -80,7 +80,8 @@ pub(super) fn swapdb(
             .filter(|&n| n < ctx.ks.selectable())
             .ok_or(CommandError::DB_INDEX)
     };
-    let (a, b) = (known(a)?, known(b)?);
+    let a = known(a)?;
+    let b = known(b)?;
     ctx.look_at_all();
     if a != b {
         ctx.apply(Mutation::SwapDb { a, b })?;

@@ -41,7 +41,8 @@ pub(super) fn dump(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (limits, until) = (ctx.ks.limits, ctx.expired_until());
+    let limits = ctx.ks.limits;
+    let until = ctx.expired_until();
     match ctx.lookup(args[1]) {
         // The payload, and its copy in the reply.
         Some(entry) if !pontoon_common::memory::fits_scratch(2 * entry.bytes() as usize) => {
@@ -97,7 +98,8 @@ pub fn used(
     freq: Option<u8>,
     ctx: &mut Ctx<'_>,
 ) {
-    let (now, settings) = (ctx.now, &ctx.settings.eviction);
+    let now = ctx.now;
+    let settings = &ctx.settings.eviction;
     let access = if settings.policy.is_lfu() {
         freq.map(|freq| evict::with_frequency(ctx.ks, freq, now, settings))
     } else {
@@ -114,7 +116,8 @@ pub(super) fn restore(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let options = Options::parse(args)?;
-    let (db, key) = (ctx.db, args[1]);
+    let db = ctx.db;
+    let key = args[1];
     let exists = ctx.lookup_write(key).is_some();
     if exists && !options.replace {
         return Err(BUSY_KEY);
@@ -161,7 +164,8 @@ pub(super) fn restore(
         return Ok(());
     }
     build((db, key), &value, expire_at, &mut |m| ctx.apply(m))?;
-    let (idle, freq) = (options.idle_seconds, options.freq);
+    let idle = options.idle_seconds;
+    let freq = options.freq;
     used((db, key), idle, freq, ctx);
     ctx.notify(notify::GENERIC, "restore", key);
     if ctx.record.on && (is_newer || rdb_version > rdb::VERSION) {

@@ -193,7 +193,8 @@ pub(super) fn persist(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key) = (ctx.db, args[1]);
+    let db = ctx.db;
+    let key = args[1];
     let expires = ctx.lookup_write(key).is_some_and(|e| e.expire_at != 0);
     if expires {
         ctx.apply(Mutation::Expire { db, key, at: 0 })?;

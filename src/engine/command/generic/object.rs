@@ -42,7 +42,8 @@ pub(super) fn freq(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (now, settings) = (ctx.now, ctx.settings.eviction);
+    let now = ctx.now;
+    let settings = ctx.settings.eviction;
     match entry(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
         Some(_) if !settings.policy.is_lfu() => return Err(NO_LFU),
@@ -56,7 +57,8 @@ pub(super) fn idletime(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (now, settings) = (ctx.now, ctx.settings.eviction);
+    let now = ctx.now;
+    let settings = ctx.settings.eviction;
     match entry(ctx, args[2]).map(|e| e.access) {
         None => out.null(),
         Some(_) if settings.policy.is_lfu() => return Err(LFU),

@@ -53,8 +53,11 @@ pub(super) fn copy(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key, to) = (ctx.db, args[1], args[2]);
-    let (mut to_db, mut replace) = (db, false);
+    let db = ctx.db;
+    let key = args[1];
+    let to = args[2];
+    let mut to_db = db;
+    let mut replace = false;
     let mut options = Cursor::from(args, 3);
     while !options.is_empty() {
         if options.keyword("replace") {
@@ -88,7 +91,8 @@ pub(super) fn move_key(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key) = (ctx.db, args[1]);
+    let db = ctx.db;
+    let key = args[1];
     let to_db = arg::database(args[2], ctx.ks.selectable())?;
     if db == to_db {
         return Err(CommandError::SAME_OBJECT);

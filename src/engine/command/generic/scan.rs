@@ -47,7 +47,9 @@ pub(super) fn scan(
     let options = ScanArgs::parse(Cursor::from(args, 2), true)?;
     ctx.look_at_all();
     let db = ctx.db;
-    let (mut names, mut expired, mut live) = (Vec::new(), Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut expired = Vec::new();
+    let mut live = 0;
     let next = ctx.ks.scan(db, cursor, options.count, |entry| {
         let key = entry.name();
         if !options.matches(key) {

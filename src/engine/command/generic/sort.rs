@@ -168,7 +168,8 @@ fn run(
             }
         });
     };
-    let (mut values, mut bytes) = (Vec::<Option<Element>>::new(), 0);
+    let mut values = Vec::<Option<Element>>::new();
+    let mut bytes = 0;
     each(ctx, &chosen, &options.gets, |value| {
         let before = bytes;
         bytes += size_of::<Option<Element>>() + value.map_or(0, <[u8]>::len);
@@ -352,7 +353,8 @@ fn seen<'a>(ctx: &'a Ctx<'_>, pattern: &[u8], element: &[u8]) -> Option<Cow<'a, 
 /// The key, and the field if there is one, that a pattern with a star names for an element.
 fn named<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [u8]>)> {
     let star = pattern.iter().position(|&b| b == b'*')?;
-    let (head, tail) = (&pattern[..star], &pattern[star + 1..]);
+    let head = &pattern[..star];
+    let tail = &pattern[star + 1..];
     let arrow = tail.windows(2).position(|w| w == b"->");
     // An arrow at the very end belongs to the name.
     let (tail, field) = match arrow.filter(|at| at + 2 < tail.len()) {

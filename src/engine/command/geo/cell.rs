@@ -40,7 +40,8 @@ impl Span {
 
     /// The part of this span that has that number among those of `step` bits.
     fn part(&self, index: u32, step: u32) -> Span {
-        let (scale, parts) = (self.max - self.min, (1u64 << step) as f64);
+        let scale = self.max - self.min;
+        let parts = (1u64 << step) as f64;
         let edge = |index: u32| self.min + (f64::from(index) / parts) * scale;
         Span {
             min: edge(index),

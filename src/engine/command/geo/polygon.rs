@@ -17,9 +17,12 @@ pub struct Polygon {
 
 impl Polygon {
     pub fn new(vertices: Vec<Position>) -> Polygon {
-        let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+        let mut x = 0.0;
+        let mut y = 0.0;
+        let mut z = 0.0;
         for vertex in &vertices {
-            let (longitude, latitude) = (vertex.longitude * DEGREE, vertex.latitude * DEGREE);
+            let longitude = vertex.longitude * DEGREE;
+            let latitude = vertex.latitude * DEGREE;
             x += latitude.cos() * longitude.cos();
             y += latitude.cos() * longitude.sin();
             z += latitude.sin();
@@ -36,7 +39,8 @@ impl Polygon {
         // A position is inside if a ray from it to the east crosses an odd number of edges.
         let previous = self.vertices.last().into_iter().chain(&self.vertices);
         let crossed = self.vertices.iter().zip(previous).filter(|(a, b)| {
-            let (across, up) = (b.longitude - a.longitude, b.latitude - a.latitude);
+            let across = b.longitude - a.longitude;
+            let up = b.latitude - a.latitude;
             (a.latitude > to.latitude) != (b.latitude > to.latitude)
                 && to.longitude < across * (to.latitude - a.latitude) / up + a.longitude
         });
@@ -45,7 +49,8 @@ impl Polygon {
 
     /// The cells to search, in order.
     pub fn cells(&self) -> Vec<Cell> {
-        let (longitudes, latitudes) = (self.span(|v| v.longitude), self.span(|v| v.latitude));
+        let longitudes = self.span(|v| v.longitude);
+        let latitudes = self.span(|v| v.latitude);
         let mut reach = 0.0;
         for longitude in [longitudes.min, longitudes.max] {
             for latitude in [latitudes.min, latitudes.max] {

@@ -160,7 +160,8 @@ impl<'a> Query<'a> {
         form: Form,
         name: &[u8],
     ) -> Result<(), CommandError> {
-        let (mut by_member, mut by_position) = (false, false);
+        let mut by_member = false;
+        let mut by_position = false;
         while !cursor.is_empty() {
             let left = cursor.left();
             let boxed = matches!(self.size, Some((Size::Box { .. }, _)));

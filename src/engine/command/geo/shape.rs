@@ -19,7 +19,8 @@ pub fn distance(a: Position, b: Position) -> f64 {
     if v == 0.0 {
         return along_meridian(a.latitude, b.latitude);
     }
-    let (from, to) = (a.latitude * DEGREE, b.latitude * DEGREE);
+    let from = a.latitude * DEGREE;
+    let to = b.latitude * DEGREE;
     let u = ((to - from) / 2.0).sin();
     let square = u * u + from.cos() * to.cos() * v * v;
     2.0 * EARTH_RADIUS * square.sqrt().asin()
@@ -80,7 +81,8 @@ impl Shape {
         let (half_width, half_height, reach) = match self.size {
             Size::Radius(radius) => (radius, radius, radius),
             Size::Box { width, height } => {
-                let (w, h) = (width / 2.0, height / 2.0);
+                let w = width / 2.0;
+                let h = height / 2.0;
                 (w, h, (w * w + h * h).sqrt())
             }
         };
@@ -97,7 +99,8 @@ impl Shape {
             min: middle - by,
             max: middle + by,
         };
-        let (across, along) = (around(longitude, aside), around(latitude, up));
+        let across = around(longitude, aside);
+        let along = around(latitude, up);
         cover(self.center, across, along, reach * self.unit)
     }
 }
@@ -105,7 +108,10 @@ impl Shape {
 /// The cell of `middle` and those of its neighbors that a bounding box needs. No part of the box is
 /// more than `reach` metres from `middle`.
 pub fn cover(middle: Position, across: Span, along: Span, reach: f64) -> Vec<Cell> {
-    let (west, east, south, north) = (across.min, across.max, along.min, along.max);
+    let west = across.min;
+    let east = across.max;
+    let south = along.min;
+    let north = along.max;
     let mut step = step_for(reach, middle.latitude);
     let mut center = Cell::around(middle, step);
     let beside = |east, north| center.neighbor(east, north).area();

@@ -32,7 +32,8 @@ pub(super) fn hgetdel(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, fields) = (args[1], fields::counted(&args[3..], 1, NUMFIELDS)?);
+    let key = args[1];
+    let fields = fields::counted(&args[3..], 1, NUMFIELDS)?;
     ctx.hash_write(key)?;
     ctx.propagate_changes();
     out.array(fields.len());
@@ -54,7 +55,8 @@ pub(super) fn hgetex(
 ) -> Result<(), CommandError> {
     let key = args[1];
     let (options, list) = fields::split(&args[2..])?;
-    let (mut options, mut lifetime) = (Cursor::from(options, 0), Lifetime::Unsaid);
+    let mut options = Cursor::from(options, 0);
+    let mut lifetime = Lifetime::Unsaid;
     while lifetime.take_for_get(&mut options)? {}
     options.end()?;
     let fields = fields::counted(list, 1, NUMFIELDS)?;
@@ -87,7 +89,9 @@ struct SetOptions<'a> {
 impl<'a> SetOptions<'a> {
     fn parse(options: Args<'a>) -> Result<Self, CommandError> {
         let mut options = Cursor::from(options, 0);
-        let (mut key_exists, mut fields_exist, mut lifetime) = (None, None, Lifetime::Unsaid);
+        let mut key_exists = None;
+        let mut fields_exist = None;
+        let mut lifetime = Lifetime::Unsaid;
         while !options.is_empty() {
             let (condition, exists) = if lifetime.take_for_set(&mut options)? {
                 continue;

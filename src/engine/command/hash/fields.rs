@@ -24,7 +24,8 @@ pub(super) fn counted(
     width: i64,
     mismatch: CommandError,
 ) -> Result<Args<'_>, CommandError> {
-    let (count, items) = (int(list[0])?, &list[1..]);
+    let count = int(list[0])?;
+    let items = &list[1..];
     if count <= 0 || count.checked_mul(width) != Some(items.len() as i64) {
         return Err(mismatch);
     }

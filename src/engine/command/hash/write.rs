@@ -28,7 +28,8 @@ pub(super) fn set_field(
         (Expiry::Keep, Some((_, at))) => at,
         _ => 0,
     };
-    let (new, same) = (was.is_none(), was == Some((value, at)));
+    let new = was.is_none();
+    let same = was == Some((value, at));
     if same {
         ctx.touched(db, key);
         return Ok(false);
@@ -51,7 +52,8 @@ pub(super) fn delete_field(
     key: &[u8],
     field: &[u8],
 ) -> Result<bool, CommandError> {
-    let (db, exists) = (ctx.db, ctx.field(key, field).is_some());
+    let db = ctx.db;
+    let exists = ctx.field(key, field).is_some();
     if exists {
         ctx.apply(Mutation::HashDel { db, key, field })?;
     }
@@ -114,7 +116,9 @@ pub(super) fn hsetnx(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, field, value) = (args[1], args[2], args[3]);
+    let key = args[1];
+    let field = args[2];
+    let value = args[3];
     ctx.hash_for_update(key, [field])?;
     if ctx.field(key, field).is_some() {
         out.int(0);
@@ -131,7 +135,8 @@ pub(super) fn hincrby(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, field) = (args[1], args[2]);
+    let key = args[1];
+    let field = args[2];
     let increment = arg::int(args[3])?;
     ctx.hash_for_update(key, [field])?;
     let was = match ctx.field(key, field) {
@@ -152,7 +157,8 @@ pub(super) fn hincrbyfloat(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, field) = (args[1], args[2]);
+    let key = args[1];
+    let field = args[2];
     let increment = LongDouble::parse(args[3]).ok_or(CommandError::NOT_FLOAT)?;
     if increment.is_infinite() {
         return Err(CommandError::new("ERR value is NaN or Infinity"));

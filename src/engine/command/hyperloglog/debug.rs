@@ -21,7 +21,8 @@ pub fn pfdebug(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (what, key) = (args[1], args[2]);
+    let what = args[1];
+    let key = args[2];
     let old = load(bytes_of(ctx.find_write(key))?)?.ok_or(CommandError::HLL_NO_KEY)?;
     if is(what, "GETREG") {
         let dense = to_dense(ctx, key, &old)?;

@@ -81,7 +81,8 @@ pub fn runs(bytes: &[u8], mut f: impl FnMut(u8, usize)) -> Result<(), Corrupt> {
         }
         return Ok(());
     }
-    let (mut count, mut end) = (0, 0);
+    let mut count = 0;
+    let mut end = 0;
     for op in sparse::ops(registers) {
         count += op.len;
         end = op.at + op.width;

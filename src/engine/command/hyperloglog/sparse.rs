@@ -107,7 +107,8 @@ pub fn raise(
         return Ok(Raised::Not);
     }
     let mut replacement = Vec::with_capacity(5);
-    let (left, right) = (register - first, first + op.len - 1 - register);
+    let left = register - first;
+    let right = first + op.len - 1 - register;
     if op.value == 0 {
         push_zeros(&mut replacement, left);
         push_value(&mut replacement, value, 1);
@@ -132,7 +133,8 @@ fn bytes_of(op: Op) -> Range<usize> {
 
 /// The opcode of a register, where the one before it is, and the first register it stands for.
 fn find(opcodes: &[u8], register: usize) -> Option<(Option<usize>, Op, usize)> {
-    let (mut first, mut before) = (0, None);
+    let mut first = 0;
+    let mut before = None;
     for op in ops(opcodes) {
         if register < first + op.len {
             return Some((before, op, first));

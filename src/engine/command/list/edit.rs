@@ -54,7 +54,8 @@ pub fn lset(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 }
 
 pub fn ltrim(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (start, stop) = (args::int(args[2])?, args::int(args[3])?);
+    let start = args::int(args[2])?;
+    let stop = args::int(args[3])?;
     let key = args[1];
     if let Some(list) = ctx.list_write(key)? {
         let len = list.len();
@@ -122,17 +123,21 @@ fn remove(ctx: &mut Ctx<'_>, key: &[u8], len: usize, places: &[usize]) -> Result
     let tail = places.iter().rev().zip((0..len).rev());
     let tail = tail.take_while(|(place, i)| **place == *i).count();
     cut(ctx, key, End::Right, tail)?;
-    let (len, places) = (len - tail, &places[..places.len() - tail]);
+    let len = len - tail;
+    let places = &places[..places.len() - tail];
     let head = places.iter().zip(0..).take_while(|(p, i)| **p == *i);
     let head = head.count();
     cut(ctx, key, End::Left, head)?;
-    let (len, places) = (len - head, &places[head..]);
+    let len = len - head;
+    let places = &places[head..];
     let (Some(first), Some(last)) = (places.first(), places.last()) else {
         return Ok(());
     };
     // The first and the last element stay, so the key lives on whichever end is taken off.
-    let (first, last) = (first - head, last - head);
-    let (front, back) = (last + 1, len - first);
+    let first = first - head;
+    let last = last - head;
+    let front = last + 1;
+    let back = len - first;
     let moves: usize = places
         .iter()
         .map(|p| (p - head).min(len - (p - head)))

@@ -181,7 +181,8 @@ fn reply_moved(
 }
 
 pub fn lmove(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (from, to) = (End::parse(args[3])?, End::parse(args[4])?);
+    let from = End::parse(args[3])?;
+    let to = End::parse(args[4])?;
     reply_moved(ctx, (args[1], from), (args[2], to), out)
 }
 

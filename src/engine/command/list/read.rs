@@ -29,7 +29,8 @@ pub fn lrange(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (start, stop) = (args::int(args[2])?, args::int(args[3])?);
+    let start = args::int(args[2])?;
+    let stop = args::int(args[3])?;
     let Some(list) = ctx.list(args[1])? else {
         out.array(0);
         return Ok(());
@@ -55,7 +56,9 @@ struct Search {
 
 impl Search {
     fn parse(mut args: Cursor<'_>) -> Result<Search, CommandError> {
-        let (mut rank, mut count, mut len_max) = (1, None, 0);
+        let mut rank = 1;
+        let mut count = None;
+        let mut len_max = 0;
         while !args.is_empty() {
             if args.left() < 2 {
                 return Err(CommandError::SYNTAX);

@@ -72,7 +72,8 @@ pub(super) fn blmove(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (from, to) = (End::parse(args[3])?, End::parse(args[4])?);
+    let from = End::parse(args[3])?;
+    let to = End::parse(args[4])?;
     move_or_wait(ctx, (args[1], from), (args[2], to), (args, 5), out)
 }
 
@@ -81,7 +82,8 @@ pub(super) fn brpoplpush(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (from, to) = ((args[1], End::Right), (args[2], End::Left));
+    let from = (args[1], End::Right);
+    let to = (args[2], End::Left);
     move_or_wait(ctx, from, to, (args, 3), out)
 }
 

@@ -157,7 +157,8 @@ fn reply(
     let begun = out.deferred();
     let mut count = 0;
     // Redis first makes a set of a union or a difference: integers ahead of all else are sorted there.
-    let (mut ints, mut leads) = (Vec::new(), !matches!(op, Op::Inter));
+    let mut ints = Vec::new();
+    let mut leads = !matches!(op, Op::Inter);
     op.visit(&sets, |member| {
         count += 1;
         if leads {
@@ -185,7 +186,8 @@ fn store(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key) = (ctx.db, args[1]);
+    let db = ctx.db;
+    let key = args[1];
     let mut result = ScratchVec::new();
     op.visit(&sources(ctx, &args[2..])?, |member| {
         result.push_copy(&member, |copy| copy)

@@ -81,7 +81,9 @@ pub(super) fn smove(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (from, to, member) = (args[1], args[2], args[3]);
+    let from = args[1];
+    let to = args[2];
+    let member = args[3];
     ctx.lookup_write(from);
     ctx.lookup_write(to);
     // The destination's type matters only where there is a source.

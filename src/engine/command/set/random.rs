@@ -71,7 +71,8 @@ pub(super) fn spop(
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
     let mut rng = SmallRng::from_rng(&mut *ctx.rng);
-    let (db, key) = (ctx.db, args[1]);
+    let db = ctx.db;
+    let key = args[1];
     let count = match args.len() {
         2 => None,
         3 => Some(

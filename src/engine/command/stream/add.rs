@@ -62,8 +62,12 @@ struct Options {
 impl Options {
     fn read(ctx: &mut Ctx<'_>, args: Args<'_>, add: bool) -> Result<Options, CommandError> {
         let mut cur = Cursor::from(args, 2);
-        let (mut bound, mut approx, mut limit) = (None, false, None);
-        let (mut no_mkstream, mut id, mut policy) = (false, None, None);
+        let mut bound = None;
+        let mut approx = false;
+        let mut limit = None;
+        let mut no_mkstream = false;
+        let mut id = None;
+        let mut policy = None;
         while let Some(arg) = cur.peek() {
             let more = cur.left() > 1;
             if add && arg == b"*" {
@@ -292,8 +296,10 @@ pub fn xsetid(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, last) = (args[1], id::exact(args[2], 0)?);
-    let (mut added, mut max_deleted) = (None, 0);
+    let key = args[1];
+    let last = id::exact(args[2], 0)?;
+    let mut added = None;
+    let mut max_deleted = 0;
     let mut options = Cursor::from(args, 3);
     while !options.is_empty() {
         let more = options.left() > 1;

@@ -102,7 +102,8 @@ impl<'a> Deletion<'a> {
     }
 
     fn delete(&mut self, ctx: &mut Ctx<'_>, id: Id) -> Result<Outcome, CommandError> {
-        let (db, key) = (ctx.db, self.key);
+        let db = ctx.db;
+        let key = self.key;
         let stream = ctx.peek_stream(key)?.ok_or(CommandError::NO_KEY)?;
         let exists = stream.get(id).is_some();
         match self.policy {
@@ -151,7 +152,8 @@ pub fn xdel(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<
 
 /// Reads the policy and the IDS block, which may come in either order.
 fn options(mut cursor: Cursor<'_>) -> Result<(Policy, Args<'_>), CommandError> {
-    let (mut policy, mut ids) = (None, None);
+    let mut policy = None;
+    let mut ids = None;
     while !cursor.is_empty() {
         if cursor.left() > 1 && cursor.keyword("ids") {
             ids = Some(id::counted(&mut cursor, ID_COUNT, TOO_FEW_IDS)?);
@@ -189,7 +191,8 @@ pub fn xackdel(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, group) = (args[1], args[2]);
+    let key = args[1];
+    let group = args[2];
     let exists = ctx.stream(key)?.and_then(|s| s.group(group)).is_some();
     let (policy, ids) = options(Cursor::from(args, 3))?;
     out.array(ids.len());

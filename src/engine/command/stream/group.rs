@@ -17,7 +17,8 @@ const NEGATIVE_READ: CommandError =
 /// Reads the options of CREATE and SETID: whether the stream is to be made, and the entries read.
 fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandError> {
     let mut options = Cursor::from(args, 5);
-    let (mut make, mut read) = (false, None);
+    let mut make = false;
+    let mut read = None;
     while !options.is_empty() {
         if create && options.keyword("mkstream") {
             make = true;
@@ -35,7 +36,8 @@ fn options(args: Args<'_>, create: bool) -> Result<(bool, Option<u64>), CommandE
 
 /// Looks at the key and the group, both of which must be there.
 fn look(ctx: &mut Ctx<'_>, args: Args<'_>) -> Result<(), CommandError> {
-    let (key, group) = (args[2], args[3]);
+    let key = args[2];
+    let group = args[3];
     let stream = ctx.stream_write(key)?.ok_or(NO_STREAM)?;
     match stream.group(group) {
         Some(_) => Ok(()),
@@ -48,7 +50,9 @@ pub fn create(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key, group) = (ctx.db, args[2], args[3]);
+    let db = ctx.db;
+    let key = args[2];
+    let group = args[3];
     let (make, read) = options(args, true)?;
     let known = ctx.stream_write(key)?;
     if known.is_none() && !make {
@@ -87,7 +91,8 @@ pub fn create(
 }
 
 pub fn setid(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (key, group) = (args[2], args[3]);
+    let key = args[2];
+    let group = args[3];
     let (_, read) = options(args, false)?;
     look(ctx, args)?;
     if !matches!(args.len(), 5 | 7) {
@@ -114,7 +119,9 @@ pub fn destroy(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key, group) = (ctx.db, args[2], args[3]);
+    let db = ctx.db;
+    let key = args[2];
+    let group = args[3];
     let stream = ctx.stream_write(key)?.ok_or(NO_STREAM)?;
     let present = stream.group(group).is_some();
     if present {
@@ -130,7 +137,9 @@ pub fn createconsumer(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, group, name) = (args[2], args[3], args[4]);
+    let key = args[2];
+    let group = args[3];
+    let name = args[4];
     look(ctx, args)?;
     let known = peek_group(ctx, key, group)?.1.consumers.contains_key(name);
     if !known {
@@ -145,7 +154,10 @@ pub fn delconsumer(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (db, key, group, consumer) = (ctx.db, args[2], args[3], args[4]);
+    let db = ctx.db;
+    let key = args[2];
+    let group = args[3];
+    let consumer = args[4];
     look(ctx, args)?;
     let known = peek_group(ctx, key, group)?.1.consumers.get(consumer);
     let pending = known.map(|c| c.pending.len());

@@ -172,7 +172,9 @@ pub fn consumers(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (now, key, name) = (ctx.now, args[2], args[3]);
+    let now = ctx.now;
+    let key = args[2];
+    let name = args[3];
     let stream = ctx.stream(key)?.ok_or(CommandError::NO_KEY)?;
     let group = stream.group(name).ok_or_else(|| no_group(key, name))?;
     out.array(group.consumers.len());

@@ -37,7 +37,8 @@ pub fn acknowledge(
 }
 
 pub fn xack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (key, group) = (args[1], args[2]);
+    let key = args[1];
+    let group = args[2];
     let stream = ctx.stream(key)?;
     if stream.and_then(|s| s.group(group)).is_none() {
         out.int(0);
@@ -65,7 +66,8 @@ struct Asked<'a> {
 
 impl<'a> Asked<'a> {
     fn read(args: Args<'a>) -> Result<Self, CommandError> {
-        let (mut first, mut min_idle) = (3, 0);
+        let mut first = 3;
+        let mut min_idle = 0;
         if arguments::is(args[3], "idle") {
             min_idle = arguments::int(args[4])?;
             if args.len() < 8 {
@@ -105,7 +107,8 @@ pub fn xpending(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, group) = (args[1], args[2]);
+    let key = args[1];
+    let group = args[2];
     let asked = match args.len() {
         3 => None,
         6..=9 => Some(Asked::read(args)?),
@@ -224,7 +227,9 @@ impl Claim<'_> {
         } else {
             redelivered(delivered)
         };
-        let (key, group, consumer) = (self.key, self.group, self.consumer);
+        let key = self.key;
+        let group = self.group;
+        let consumer = self.consumer;
         ctx.apply(Mutation::StreamPending {
             db: ctx.db,
             key,
@@ -258,7 +263,9 @@ pub fn xclaim(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, group, consumer) = (args[1], args[2], args[3]);
+    let key = args[1];
+    let group = args[2];
+    let consumer = args[3];
     look(ctx, key, group)?;
     let now = ctx.now;
     let number = |arg, what: &str| number_of(arg, what, "XCLAIM");
@@ -339,11 +346,14 @@ pub fn xautoclaim(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, group, consumer) = (args[1], args[2], args[3]);
+    let key = args[1];
+    let group = args[2];
+    let consumer = args[3];
     // A key of another type is found only behind all errors of syntax.
     let min_idle = number_of(args[4], "min-idle-time", "XAUTOCLAIM")?;
     let start = id::start(args[5])?;
-    let (mut room, mut just_id) = (CLAIMED, false);
+    let mut room = CLAIMED;
+    let mut just_id = false;
     let mut options = Cursor::from(args, 6);
     while !options.is_empty() {
         if options.left() > 1 && options.keyword("count") {
@@ -372,7 +382,8 @@ pub fn xautoclaim(
     };
     claim.ensure_consumer(ctx)?;
     let mut attempts = room.saturating_mul(SCANNED_PER_CLAIM);
-    let (mut gone, mut n) = (Vec::new(), 0);
+    let mut gone = Vec::new();
+    let mut n = 0;
     let mut next = Some(start);
     // The reply begins with where the next call is to go on, which is known last.
     let mut claimed = ReplyBuffer::new(out.proto());

@@ -18,7 +18,8 @@ pub fn range(
     reverse: bool,
 ) -> Result<(), CommandError> {
     let (first, last) = if reverse { (3, 2) } else { (2, 3) };
-    let (from, to) = (id::start(args[first])?, id::end(args[last])?);
+    let from = id::start(args[first])?;
+    let to = id::end(args[last])?;
     let mut options = Cursor::from(args, 4);
     let mut count = usize::MAX;
     while !options.is_empty() {

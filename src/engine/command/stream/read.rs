@@ -62,7 +62,10 @@ struct Request<'a> {
 impl<'a> Request<'a> {
     fn read(args: Args<'a>, grouped: bool) -> Result<Self, CommandError> {
         let mut cur = Cursor::new(args);
-        let (mut block, mut count, mut group, mut no_ack) = (None, usize::MAX, None, false);
+        let mut block = None;
+        let mut count = usize::MAX;
+        let mut group = None;
+        let mut no_ack = false;
         let mut claim = None;
         let streams = loop {
             if cur.is_empty() {
@@ -253,7 +256,8 @@ fn of_group(
         history(ctx, out, key, group, consumer, start, request.count)?;
         return Ok(true);
     }
-    let (db, time) = (ctx.db, ctx.now);
+    let db = ctx.db;
+    let time = ctx.now;
     let (stream, g) = peek_group(ctx, key, group)?;
     let has_new = stream.top().is_some_and(|top| top > g.last);
     let claimable = request.claim.into_iter();
@@ -351,7 +355,8 @@ fn history(
         }
     }
     out.end_array(array, n);
-    let (db, time) = (ctx.db, ctx.now);
+    let db = ctx.db;
+    let time = ctx.now;
     for (id, count) in again {
         ctx.apply(Mutation::StreamPending {
             db,

@@ -47,7 +47,8 @@ impl Request {
         } else {
             return Err(MODE);
         };
-        let (mut force, mut ids) = (false, None);
+        let mut force = false;
+        let mut ids = None;
         while let Some(option) = cursor.peek() {
             let more = cursor.left() > 1;
             if more && cursor.keyword("ids") {
@@ -70,7 +71,9 @@ impl Request {
 
 /// XNACK key group SILENT | FAIL | FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]
 pub fn xnack(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(), CommandError> {
-    let (db, key, group) = (ctx.db, args[1], args[2]);
+    let db = ctx.db;
+    let key = args[1];
+    let group = args[2];
     if ctx
         .stream_write(key)?
         .and_then(|s| s.group(group))

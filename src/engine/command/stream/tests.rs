@@ -248,7 +248,8 @@ fn random(rng: &mut SmallRng) -> String {
     let key = ["s", "t"][rng.random_range(0..2)];
     let group = ["g", "h"][rng.random_range(0..2)];
     let consumer = ["c", "d", "e"][rng.random_range(0..3)];
-    let (id, other) = (rng.random_range(0..30), rng.random_range(0..30));
+    let id = rng.random_range(0..30);
+    let other = rng.random_range(0..30);
     let n = rng.random_range(0..6);
     let policy = ["keepref", "delref", "acked"][rng.random_range(0..3)];
     match rng.random_range(0..27) {

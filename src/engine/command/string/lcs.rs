@@ -63,7 +63,8 @@ pub fn lcs(ctx: &mut Ctx<'_>, args: Args<'_>, out: &mut ReplyBuffer) -> Result<(
             .and_then(|e| Value::as_str(&e.value))
             .map(Str::as_bytes)
     });
-    let (a, b) = (a.as_deref().unwrap_or(b""), b.as_deref().unwrap_or(b""));
+    let a = a.as_deref().unwrap_or(b"");
+    let b = b.as_deref().unwrap_or(b"");
     let table = Table::new(a, b, ctx.settings.bulk_len_max)?;
     if options.len {
         out.len_int(table.len());
@@ -154,7 +155,8 @@ impl<'a> Table<'a> {
 
     /// The positions that are common, the last ones first.
     fn pairs(&self) -> impl Iterator<Item = (usize, usize)> + '_ {
-        let (mut i, mut j) = (self.a.len(), self.b.len());
+        let mut i = self.a.len();
+        let mut j = self.b.len();
         std::iter::from_fn(move || {
             while i > 0 && j > 0 {
                 if self.a[i - 1] == self.b[j - 1] {

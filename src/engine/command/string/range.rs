@@ -17,7 +17,8 @@ pub fn byte_range(start: i64, end: i64, len: usize) -> Option<Range<usize>> {
         let at = if at < 0 { at + len as i64 } else { at };
         usize::try_from(at).unwrap_or(0)
     };
-    let (start, end) = (from_front(start), from_front(end).min(len.checked_sub(1)?));
+    let start = from_front(start);
+    let end = from_front(end).min(len.checked_sub(1)?);
     (start <= end).then_some(start..end + 1)
 }
 
@@ -33,7 +34,8 @@ pub fn getrange(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (start, end) = (int(args[2])?, int(args[3])?);
+    let start = int(args[2])?;
+    let end = int(args[3])?;
     let Some(string) = bytes_of(ctx.find(args[1]))? else {
         out.bulk(b"");
         return Ok(());
@@ -53,7 +55,8 @@ pub fn setrange(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, value) = (args[1], args[3]);
+    let key = args[1];
+    let value = args[3];
     let offset = usize::try_from(int(args[2])?).map_err(|_| CommandError::OFFSET_OUT_OF_RANGE)?;
     let len = ctx.string_write(key)?.map_or(0, Str::len);
     if value.is_empty() {
@@ -73,7 +76,8 @@ pub fn append(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (key, value) = (args[1], args[2]);
+    let key = args[1];
+    let value = args[2];
     let len = match ctx.string_write(key)?.map(Str::len) {
         // A new key is as SET makes it, so that a number is stored as one.
         None => {

@@ -218,7 +218,8 @@ pub fn msetex(
         .map_err(|_| CommandError::new("ERR invalid numkeys value or out of range"))?;
     let end = 2 + 2 * count as usize;
     let pairs = args.get(2..end).ok_or(CommandError::SYNTAX)?;
-    let (mut when, mut lifetime) = (When::Always, Lifetime::Unsaid);
+    let mut when = When::Always;
+    let mut lifetime = Lifetime::Unsaid;
     let mut cursor = Cursor::from(args, end);
     while !cursor.is_empty() {
         if !when.take_presence(&mut cursor)? && !lifetime.take_for_set(&mut cursor)? {

@@ -30,7 +30,8 @@ static INDEX: [u16; SLOTS] = {
 
 /// The longest command name, bytes.
 const NAME_LEN_MAX: usize = {
-    let (mut max, mut i) = (0, 0);
+    let mut max = 0;
+    let mut i = 0;
     while i < COUNT {
         if TABLE[i].container.is_none() && TABLE[i].full_name.len() > max {
             max = TABLE[i].full_name.len();

@@ -139,7 +139,9 @@ pub fn add(
     pairs: &[(f64, &[u8])],
     out: &mut ReplyBuffer,
 ) -> Result<(), CommandError> {
-    let (mut added, mut updated, mut result) = (0, 0, None);
+    let mut added = 0;
+    let mut updated = 0;
+    let mut result = None;
     // Most commands have one member: it is found by the look at the key.
     let zset = ctx.zset_write(key)?;
     let first = pairs.first().and_then(|(_, member)| zset?.score(member));

@@ -46,7 +46,9 @@ impl<'a> Query<'a> {
         mut rev: Option<bool>,
         store: bool,
     ) -> Result<Self, CommandError> {
-        let (mut with_scores, mut offset, mut count) = (false, 0, -1);
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut count = -1;
         let mut cursor = Cursor::from(args, at + 3);
         while !cursor.is_empty() {
             if !store && cursor.keyword("withscores") {
@@ -64,7 +66,8 @@ impl<'a> Query<'a> {
                 return Err(CommandError::SYNTAX);
             }
         }
-        let (by, rev) = (by.unwrap_or(By::Rank), rev.unwrap_or(false));
+        let by = by.unwrap_or(By::Rank);
+        let rev = rev.unwrap_or(false);
         if count != -1 && by == By::Rank {
             return Err(CommandError::new(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",

@@ -27,7 +27,8 @@ pub fn zrandmember(
         out.array(0);
         return Ok(());
     };
-    let (len, shape) = (zset.len(), Shape::scores(with_scores, out));
+    let len = zset.len();
+    let shape = Shape::scores(with_scores, out);
     match count {
         // Redis walks from the highest member down.
         Count::Distinct(count) if count >= len => {

@@ -95,11 +95,13 @@ impl<'a> Range<'a> {
         match *self {
             Range::Rank { start, stop } => {
                 let from_end = |rank: i64| if rank < 0 { rank + len as i64 } else { rank };
-                let (start, stop) = (from_end(start).max(0), from_end(stop));
+                let start = from_end(start).max(0);
+                let stop = from_end(stop);
                 if start > stop || start >= len as i64 {
                     return 0..0;
                 }
-                let (start, end) = (start as usize, (stop as usize).min(len - 1) + 1);
+                let start = start as usize;
+                let end = (stop as usize).min(len - 1) + 1;
                 if rev {
                     len - end..len - start
                 } else {

@@ -109,7 +109,8 @@ fn every_form_of_a_hash_with_expiring_fields_is_read() {
 
 #[test]
 fn field_times_are_written_in_each_dialect_that_has_them() {
-    let (value, limits) = (expiring_hash(), Limits::default());
+    let value = expiring_hash();
+    let limits = Limits::default();
     let dumped = payload::encode(value.view(), &limits);
     assert_eq!(dumped, payload::seal_as(80, join(&[HASHES[0].1])));
     for dialect in [Dialect::Redis72, Dialect::Redis74, Dialect::Redis88] {
@@ -124,7 +125,8 @@ fn field_times_are_written_in_each_dialect_that_has_them() {
 
 #[test]
 fn a_time_beyond_the_range_of_redis_becomes_its_latest() {
-    let (mut hash, limits) = (Hash::new(), Limits::default());
+    let mut hash = Hash::new();
+    let limits = Limits::default();
     hash.set(b"f", b"v", &limits);
     hash.set_expiry(b"f", i64::MAX as u64);
     let written = payload::encode_as(Dialect::Redis74, ValueRef::Hash(&hash), &limits);
@@ -148,8 +150,10 @@ fn due_fields_are_removed_on_request() {
 
 #[test]
 fn released_entries_are_kept_by_redis_8_and_get_an_owner_elsewhere() {
-    let (stream, limits) = (released_stream(), Limits::default());
-    let (value, id) = (ValueRef::Stream(&stream), 1 << 64 | 1);
+    let stream = released_stream();
+    let limits = Limits::default();
+    let value = ValueRef::Stream(&stream);
+    let id = 1 << 64 | 1;
     assert!(stream.is_released(b"g", id));
     let dumped = payload::encode(value, &limits);
     assert_eq!((dumped[0], dumped[dumped.len() - 10]), (kind::STREAM_5, 14));
@@ -280,7 +284,8 @@ fn payloads_are_converted_to_the_dialect_of_a_file() {
 
 #[test]
 fn a_list_element_of_an_ambiguous_size_gets_a_plain_node() {
-    let (mut list, limits) = (List::new(), Limits::default());
+    let mut list = List::new();
+    let limits = Limits::default();
     list.push_back(&[b'x'; 16_378], &limits);
     list.push_back(b"y", &limits);
     let dumped = payload::encode(ValueRef::List(&list), &limits);

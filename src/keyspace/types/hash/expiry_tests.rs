@@ -39,7 +39,8 @@ fn times_agree_with_a_model_while_the_hash_grows_and_shrinks() {
     // The number of fields and the length of a name: a length from 128 on takes two bytes.
     for (fields, width) in [(3, 0), (100, 1), (200, 1), (3000, 1), (300, 130)] {
         let mut rng = StdRng::seed_from_u64(fields);
-        let (mut hash, mut model) = (Hash::new(), Model::new());
+        let mut hash = Hash::new();
+        let mut model = Model::new();
         for step in 0..fields * 30 + 2000 {
             let field = match rng.random_range(0..fields) {
                 0 => Vec::new(),
@@ -86,7 +87,8 @@ fn filled(len: u64) -> Hash {
 
 #[test]
 fn fields_become_due_in_the_order_of_their_times() {
-    let (mut hash, mut order) = (filled(5000), BTreeSet::new());
+    let mut hash = filled(5000);
+    let mut order = BTreeSet::new();
     for n in 0..5000 {
         let at = NOW + n * 7919 % 5000;
         hash.set_expiry(&name(n), at);
@@ -110,7 +112,8 @@ fn a_hash_without_expiring_fields_pays_nothing_for_expiry() {
     assert_eq!(filled(5).heap_bytes(), 128);
     for len in [5, 1000] {
         let mut hash = filled(len);
-        let (bytes, encoding) = (hash.heap_bytes(), hash.encoding());
+        let bytes = hash.heap_bytes();
+        let encoding = hash.encoding();
         for at in [NOW, 0] {
             for n in 0..len {
                 hash.set_expiry(&name(n), at);

@@ -111,7 +111,9 @@ fn a_scan_meets_all_that_stays() {
         for key in &stay {
             table.insert(SEED.hash(key), Item(key.clone(), 0), &SEED);
         }
-        let (mut met, mut extra, mut next) = (HashSet::new(), Vec::new(), 1_000_000 * round);
+        let mut met = HashSet::new();
+        let mut extra = Vec::new();
+        let mut next = 1_000_000 * round;
         let mut cursor = 0;
         loop {
             let mut seen = 0;
@@ -155,7 +157,9 @@ fn a_scan_survives_a_collapse_and_a_rise() {
         for n in initially {
             table.insert(SEED.hash(&key(n)), Item(key(n), 0), &SEED);
         }
-        let (mut met, mut cursor, mut steps) = (HashSet::new(), 0, 0);
+        let mut met = HashSet::new();
+        let mut cursor = 0;
+        let mut steps = 0;
         loop {
             cursor = table.scan(&SEED, cursor, 7, |item| {
                 met.insert(item.0.clone());
@@ -186,7 +190,8 @@ fn a_scan_goes_on_at_a_replica() {
         one.insert(SEED.hash(&key(n)), Item(key(n), 0), &SEED);
         two.insert(SEED.hash(&key(999 - n)), Item(key(999 - n), 0), &SEED);
     }
-    let (mut a, mut b) = (Vec::new(), Vec::new());
+    let mut a = Vec::new();
+    let mut b = Vec::new();
     let cursor = one.scan(&SEED, 0, 500, |item| a.push(item.0.clone()));
     assert_eq!(
         two.scan(&SEED, 0, 500, |item| b.push(item.0.clone())),

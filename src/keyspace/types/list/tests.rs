@@ -32,7 +32,8 @@ impl List {
                 "{}",
                 chunk.end()
             );
-            let (mut at, mut count) = (chunk.start(), 0);
+            let mut at = chunk.start();
+            let mut count = 0;
             while at < chunk.end() {
                 let (_, next) = chunk.get(at);
                 assert_eq!(chunk.previous(next), at);
@@ -72,7 +73,8 @@ fn same(list: &List, model: &VecDeque<Vec<u8>>, rng: &mut StdRng) {
 fn behaves_as_a_deque() {
     for (seed, longest) in [(1, 10), (2, 300), (3, 3000), (4, 20_000)] {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut list, mut model) = (List::new(), VecDeque::new());
+        let mut list = List::new();
+        let mut model = VecDeque::new();
         for step in 0..6000u32 {
             let len = if rng.random_bool(0.1) {
                 rng.random_range(0..longest)
@@ -96,7 +98,8 @@ fn behaves_as_a_deque() {
                     model.push_back(value);
                 }
                 4..8 => {
-                    let (first, front) = (list.first_pos(), i < model.len() / 2);
+                    let first = list.first_pos();
+                    let front = i < model.len() / 2;
                     let shift = list.insert(i, &value, &limits());
                     assert_eq!(shift, if front { Shift::Front } else { Shift::Back });
                     assert_eq!(list.first_pos(), first - i64::from(front));
@@ -123,7 +126,8 @@ fn behaves_as_a_deque() {
                     assert_eq!(list.first_pos(), first);
                 }
                 _ => {
-                    let (first, front) = (list.first_pos(), i < model.len() / 2);
+                    let first = list.first_pos();
+                    let front = i < model.len() / 2;
                     match list.remove(i, &limits()) {
                         Some((value, shift)) => {
                             assert_eq!(shift, if front { Shift::Front } else { Shift::Back });

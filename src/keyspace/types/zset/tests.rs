@@ -33,7 +33,8 @@ fn same(zset: &ZSet, model: &BTreeMap<Vec<u8>, f64>, rng: &mut StdRng) {
     down.reverse();
     assert_eq!(down, expected);
     for _ in 0..20 {
-        let (start, count) = (rng.random_range(0..n + 2), rng.random_range(0..n + 2));
+        let start = rng.random_range(0..n + 2);
+        let count = rng.random_range(0..n + 2);
         let up: Pairs = expected.iter().skip(start).take(count).cloned().collect();
         assert_eq!(pairs(zset.range_by_rank(start, count, false)), up);
         if start < n {
@@ -76,7 +77,8 @@ fn behaves_as_a_sorted_vector() {
         (6, 100, 1_000_000),
     ] {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (mut zset, mut model) = (ZSet::new(), BTreeMap::new());
+        let mut zset = ZSet::new();
+        let mut model = BTreeMap::new();
         for step in 0..40_000u32 {
             let member = format!("{:x}", rng.random_range(0..members)).into_bytes();
             let grow = step / 10_000 % 2 == 0;
@@ -236,7 +238,9 @@ fn a_scan_meets_all_that_stays() {
     for n in 0..3000 {
         zset.insert(format!("stay:{n}").as_bytes(), f64::from(n), &limits());
     }
-    let (mut met, mut cursor, mut step) = (HashSet::new(), 0, 0);
+    let mut met = HashSet::new();
+    let mut cursor = 0;
+    let mut step = 0;
     loop {
         cursor = zset.scan(cursor, 10, |member, score| {
             if let Some(n) = member.strip_prefix(b"stay:") {

@@ -141,7 +141,8 @@ async fn a_snapshot_ends_once_the_disk_is_full() {
     std::fs::write(from.path().join("1.sst"), vec![1; 64 << 20]).unwrap();
     let (mut factory, _) = two.factory();
     let mut client = factory.new_snapshot_client(2, &member).await;
-    let (vote, never) = (Vote::new_committed(2, 1), std::future::pending());
+    let vote = Vote::new_committed(2, 1);
+    let never = std::future::pending();
     let answer = client
         .full_snapshot(vote, snapshot_of(from.path()), never, option())
         .await;

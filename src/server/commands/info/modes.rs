@@ -8,7 +8,8 @@ use crate::replicaof::{Unapplied, lease::Lease};
 use super::field;
 
 pub fn fields(x: &Exec<'_>, text: &mut String) {
-    let (core, settings) = (&*x.core, &x.core.settings);
+    let core = &*x.core;
+    let settings = &x.core.settings;
     let lease = Lease::read(core);
     let pause_ms = settings.paused_until.saturating_sub(core.now_ms());
     let modes = [

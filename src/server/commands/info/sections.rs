@@ -28,7 +28,9 @@ fn zeros(text: &mut String, names: &[&str]) {
 /// How many values are at most each power of two, as `le_512=3,le_2048=7`. A power that adds no
 /// value is left out, as in LATENCY HISTOGRAM.
 fn cumulative_counts(histogram: &Histogram<u64>) -> String {
-    let (mut rows, mut below, mut bound) = (Vec::new(), 0, 1u64);
+    let mut rows = Vec::new();
+    let mut below = 0;
+    let mut bound = 1u64;
     while below < histogram.len() && bound <= histogram.high().saturating_mul(2) {
         let count = histogram.count_between(0, bound);
         if count > below {
@@ -192,7 +194,8 @@ const STALE_SAMPLES: usize = 200;
 /// Of the keys that expire, how many percent have and are still there: an estimate, as Redis's.
 fn stale(x: &Exec<'_>) -> f64 {
     let now = x.core.now_ms();
-    let (mut late, mut all) = (0_u32, 0_u32);
+    let mut late = 0_u32;
+    let mut all = 0_u32;
     for i in 0..x.core.ks.databases() {
         for at in x.core.ks.sample_expiries(i, STALE_SAMPLES) {
             late += u32::from(at <= now);
@@ -372,7 +375,8 @@ pub fn replication(x: &Exec<'_>, text: &mut String) {
 fn source(x: &Exec<'_>, text: &mut String, host: &str, port: u16) {
     let link = x.server.follow.link();
     let ago = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
-    let (up, syncs) = (link.state == State::Connected, link.state == State::Sync);
+    let up = link.state == State::Connected;
+    let syncs = link.state == State::Sync;
     field(text, "role", "slave");
     field(text, "master_host", host);
     field(text, "master_port", port);

@@ -118,7 +118,8 @@ pub fn add_form(person: &SessionUser, at: &Address, kind: DataType, form: &FormS
 
 fn new_element(kind: DataType, form: &FormState) -> Markup {
     let pair = |n: usize| {
-        let (name, value) = (format!("field-{n}"), format!("value-{n}"));
+        let name = format!("field-{n}");
+        let value = format!("value-{n}");
         let labels = (format!("Field {n}"), format!("Value {n}"));
         html! {
             div.fields.pair {

@@ -39,7 +39,8 @@ pub async fn read_element(
     at: &Address,
     query: &Fields,
 ) -> Result<(KeySummary, Element), Error> {
-    let (key, selection) = (at.key()?, selection(at, query)?);
+    let key = at.key()?;
+    let selection = selection(at, query)?;
     let read = person.desk.read_key(&at.service, at.db, &key.0, &selection);
     let mut contents = read.await?;
     Ok((contents.key, contents.elements.pop().unwrap_or_default()))
@@ -65,8 +66,10 @@ pub async fn view(
     query: &Fields,
     form: &FormState,
 ) -> Result<Markup, Error> {
-    let (name, selection) = (at.key()?, selection(at, query)?);
-    let (desk, id) = (&person.desk, &at.service);
+    let name = at.key()?;
+    let selection = selection(at, query)?;
+    let desk = &person.desk;
+    let id = &at.service;
     let (key, value) = match desk.read_key(id, at.db, &name.0, &selection).await {
         Ok(contents) => {
             let value = match contents.elements.first() {
@@ -135,7 +138,8 @@ fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Mark
         }
         tbody { @for element in &contents.elements { (row(at, kind, element, shows_expiry)) } }
     };
-    let (pattern, next) = (selection.pattern.as_str(), contents.cursor.as_deref());
+    let pattern = selection.pattern.as_str();
+    let next = contents.cursor.as_deref();
     let is_one_page = next.is_none() && selection.cursor.is_empty() && pattern.is_empty();
     html! {
         @if !is_one_page && !matches!(kind, DataType::List | DataType::Stream) {
@@ -164,10 +168,8 @@ fn elements(at: &Address, contents: &KeyContents, selection: &Selection) -> Mark
 }
 
 fn row(at: &Address, kind: DataType, element: &Element, shows_expiry: bool) -> Markup {
-    let (name, there) = (
-        preview(&element.name.0),
-        at.with_element(Some(&element.name)),
-    );
+    let name = preview(&element.name.0);
+    let there = at.with_element(Some(&element.name));
     let open = if kind == DataType::Stream {
         "View"
     } else {
@@ -325,7 +327,8 @@ fn parts(at: &Address, value: &Excerpt, position: usize) -> Markup {
         return html! {};
     }
     let page = if at.element.is_some() { "/edit" } else { "" };
-    let (end, position) = (value.offset + value.length, position.to_string());
+    let end = value.offset + value.length;
+    let position = position.to_string();
     let link = |offset: u64| {
         at.url(
             page,

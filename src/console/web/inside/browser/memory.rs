@@ -72,10 +72,8 @@ async fn sample(
     query: &Fields,
     separator: &str,
 ) -> Result<Markup, Error> {
-    let (at, long) = (
-        Address::parse(id, query)?.with_key(None),
-        field(query, "long"),
-    );
+    let at = Address::parse(id, query)?.with_key(None);
+    let long = field(query, "long");
     let sampling = Sampling {
         prefix: unescape(field(query, "prefix")).map_err(Error::Invalid)?,
         separator: separator.into(),

@@ -112,7 +112,8 @@ impl Submission<'_> {
     }
 
     fn edit(&self) -> Result<KeyEdit, Rejection> {
-        let (fields, at) = (self.fields, &self.at);
+        let fields = self.fields;
+        let at = &self.at;
         let mut edit = if self.action == EditAction::Create {
             let db = number(fields, "db").map_err(|error| Rejection("db".into(), error))?;
             KeyEdit::new(self.action, db, self.bytes("key")?.unwrap_or_default())
@@ -179,7 +180,8 @@ impl Submission<'_> {
 
     /// The form again, with what was typed and with the error at its field.
     async fn refused(&self, person: &SessionUser, rejection: Rejection) -> Response {
-        let (at, kind) = (&self.at, self.kind.unwrap_or(DataType::String));
+        let at = &self.at;
+        let kind = self.kind.unwrap_or(DataType::String);
         let Rejection(at_fault, error) = rejection;
         let is_stale = at_fault == "version" && self.action == EditAction::Update;
         let is_hidden = matches!(
