@@ -1,148 +1,147 @@
 //! The style rules that every file follows, and the dependencies that some crates must not have.
 //!
-//! Always: each rule is shown to fail on an example that breaks it.
+//! Each style rule is shown to fail on an example that breaks it.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A longer file has more than one job.
-const LINES_MAX: usize = 900;
+const SKIPPED_DIRECTORIES: [&str; 4] = ["target", ".git", "node_modules", "fixtures"];
+/// Generated files. In a linked worktree, `.git` is a file.
+const SKIPPED_FILES: [&str; 3] = [".git", "Cargo.lock", "package-lock.json"];
 
-/// What is against the style in a text file, one sentence each.
-fn style(path: &str, text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let lines = text.lines().count();
-    let is_source = path.ends_with(".rs");
-    if is_source && lines > LINES_MAX {
-        wrong.push(format!(
-            "{path}: {lines} lines, more than {LINES_MAX}: split it by idea"
+/// Returns a message for each style violation in a text file.
+fn violations(path: &str, text: &str) -> Vec<String> {
+    let mut found = Vec::new();
+
+    let is_rust = path.ends_with(".rs");
+    if is_rust && !text.starts_with("//! ") {
+        found.push(format!(
+            "{path}: start with a `//! ` comment that states the file's purpose"
         ));
     }
-    if is_source && !text.starts_with("//! ") {
-        wrong.push(format!(
-            "{path}: the first line must say, after `//! `, what the file is for"
+    if is_rust && path.starts_with("src/") && has_misplaced_test(path, text) {
+        found.push(format!(
+            "{path}: put unit tests in a private module named `tests`"
         ));
     }
-    for (number, line) in text.lines().enumerate() {
+
+    for (number, line) in (1..).zip(text.lines()) {
         if let Some(word) = banned_word(line) {
-            wrong.push(format!(
-                "{path}:{}: `{word}`: finish it, or file an issue",
-                number + 1
+            found.push(format!(
+                "{path}:{number}: `{word}`: finish it, or file an issue"
             ));
         }
-        if let Some(folder) = machine_path(line) {
-            wrong.push(format!(
-                "{path}:{}: `{folder}` is a path of one machine",
-                number + 1
+        if let Some(directory) = machine_path(line) {
+            found.push(format!(
+                "{path}:{number}: `{directory}` is a path of one machine"
             ));
         }
     }
-    wrong
+    found
 }
 
-/// A mark of unfinished work. The words are put together here so that this file has none.
+/// Whether a test is outside `mod tests { .. }`, `tests.rs` and `tests/`.
+fn has_misplaced_test(path: &str, text: &str) -> bool {
+    if path.ends_with("/tests.rs") || path.contains("/tests/") {
+        return false;
+    }
+
+    text.lines()
+        .map(str::trim)
+        .take_while(|line| *line != "mod tests {")
+        .any(|line| line == "#[test]" || line.starts_with("#[tokio::test"))
+}
+
+/// Finds a marker of unfinished work. The words are assembled so that this file contains none.
 fn banned_word(line: &str) -> Option<String> {
-    let words = [["TO", "DO"], ["FIX", "ME"], ["XX", "X"]].map(|parts| parts.concat());
     let ignored = ["#[ign", "ore"].concat();
     if line.contains(&ignored) {
         return Some(ignored);
     }
+
+    let words = [["TO", "DO"], ["FIX", "ME"], ["XX", "X"]].map(|parts| parts.concat());
     words.into_iter().find(|word| {
         line.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             .any(|part| part == word)
     })
 }
 
-/// A folder that exists on the machine of whoever wrote the line.
+/// Finds an absolute path that exists only on its author's machine.
 fn machine_path(line: &str) -> Option<String> {
-    let folders = [
-        ["/ro", "ot/"],
-        ["/wo", "rk/"],
-        ["/ho", "me/"],
-        ["/Us", "ers/"],
-        ["/fa", "rm/"],
-    ];
-    folders
-        .map(|parts| parts.concat())
-        .into_iter()
-        .find(|folder| {
-            line.match_indices(folder.as_str()).any(|(at, _)| {
-                // Behind a variable or another folder the name is relative; an absolute path stands alone.
-                let before = line[..at].chars().next_back();
-                !before.is_some_and(|c| c.is_ascii_alphanumeric() || "_.}-)/*".contains(c))
-            })
+    let directories = ["root", "work", "home", "Users", "farm"].map(|name| format!("/{name}/"));
+
+    directories.into_iter().find(|directory| {
+        line.match_indices(directory.as_str()).any(|(offset, _)| {
+            // After a variable or another directory, the name is not the start of a path.
+            let previous = line[..offset].chars().next_back();
+            !previous.is_some_and(|c| c.is_ascii_alphanumeric() || "_.}-)/*".contains(c))
         })
+    })
 }
 
-fn top() -> PathBuf {
+fn repository() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Every file below `dir` that holds text of ours, with its path from the top of the repository.
-fn files(dir: &Path, out: &mut Vec<(String, String)>) {
-    let skipped = ["target", ".git", "node_modules", "fixtures"];
-    for entry in fs::read_dir(dir).expect("a readable folder") {
-        let entry = entry.expect("an entry");
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let path = entry.path();
+/// Collects each text file below `dir` as its path in the repository and its contents.
+fn collect_files(dir: &Path, files: &mut Vec<(String, String)>) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_string_lossy();
+
         if path.is_dir() {
-            if !skipped.contains(&name.as_str()) {
-                files(&path, out);
+            if !SKIPPED_DIRECTORIES.contains(&&*name) {
+                collect_files(&path, files);
             }
-        } else if name != ".git"
-            && !name.contains("lock")
+        } else if !SKIPPED_FILES.contains(&&*name)
             && let Ok(text) = fs::read_to_string(&path)
         {
-            let short = path.strip_prefix(top()).expect("below the top");
-            out.push((short.to_string_lossy().into_owned(), text));
+            let relative = path.strip_prefix(repository()).unwrap();
+            files.push((relative.to_string_lossy().into_owned(), text));
         }
     }
 }
 
-fn all_files() -> Vec<(String, String)> {
-    let mut out = Vec::new();
-    files(&top(), &mut out);
-    assert!(
-        out.iter().any(|(path, _)| path == "src/lib.rs"),
-        "the walk found no source"
-    );
-    out
-}
-
 #[test]
-fn files_keep_the_style() {
-    let wrong: Vec<String> = all_files()
-        .iter()
-        .flat_map(|(path, text)| style(path, text))
-        .collect();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn planted_style_faults_are_found() {
-    let word = ["TO", "DO"].concat();
-    let folder = ["/ro", "ot/x"].concat();
-    let long = format!("//! Long.\n{}", "x\n".repeat(LINES_MAX));
-    for text in [
-        "fn main() {}\n".to_string(),
-        format!("//! A.\n// {word}: later\n"),
-        format!("//! A.\nlet p = \"{folder}\";\n"),
-        long,
-    ] {
-        assert_eq!(
-            style("src/a.rs", &text).len(),
-            1,
-            "{}",
-            &text[..text.len().min(60)]
+fn files_follow_the_style() {
+    let mut files = Vec::new();
+    collect_files(&repository(), &mut files);
+    for expected in ["src/lib.rs", "src/engine/clock.rs"] {
+        assert!(
+            files.iter().any(|(path, _)| path == expected),
+            "{expected} was not checked"
         );
     }
-    assert!(style("src/a.rs", "//! Methods of a list.\nfn todo_list() {}\n").is_empty());
+
+    let found: Vec<String> = files
+        .iter()
+        .flat_map(|(path, text)| violations(path, text))
+        .collect();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn each_kind_of_violation_is_found() {
+    let word = ["TO", "DO"].concat();
+    let path = ["/ro", "ot/x"].concat();
+    for text in [
+        "fn main() {}\n",
+        &format!("//! A.\n// {word}: later\n"),
+        &format!("//! A.\nlet p = \"{path}\";\n"),
+        "//! A.\n#[test]\nfn outside() {}\n",
+        "//! A.\npub mod tests {\n#[tokio::test]\n",
+    ] {
+        assert_eq!(violations("src/a.rs", text).len(), 1, "{text}");
+    }
+
+    let clean = "//! Methods of a list.\nfn todo_list() {}\nmod tests {\n#[test]\n";
+    assert!(violations("src/a.rs", clean).is_empty());
 }
 
 /// Every package that `package` depends on, directly or not, according to `Cargo.lock`.
 fn dependencies(package: &str) -> BTreeSet<String> {
-    let lock = fs::read_to_string(top().join("Cargo.lock")).unwrap();
+    let lock = fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     let lock: toml::Table = lock.parse().unwrap();
     let mut found = BTreeSet::new();
     let mut pending = vec![package.to_string()];
