@@ -31,6 +31,7 @@ pytestmark = [pytest.mark.heavy, pytest.mark.downloads, pytest.mark.step(name="b
 HOSTILE = "'\"></textarea></title><img/src=x/onerror=alert(1)>&amp;"
 SCREENSHOTS = os.environ.get("PONTOON_SCREENSHOTS")
 LOOKS = list(itertools.product((DESKTOP, PHONE), ("light", "dark")))
+SHORT_AUDIT = {"new", "overview", "refused-form"}
 # Prices are shown only for regions that are not local. No test creates a service in these.
 DOCKER_HOSTS = 'image = "pontoon"\n[[engine]]\nname = "a"\nurl = "unix://{}"\naddress = "127.0.0.1"'
 DOCKER_REGIONS = """
@@ -377,9 +378,11 @@ def fill_with_hostile_text(console, service_id):
     return token["id"], deleted
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
-def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, console, premium):
+def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(
+    me, console, premium, pytestconfig
+):
+    """Without --long, the slow accessibility checks are limited to the pages in SHORT_AUDIT."""
     one, text = f"/services/{premium}", urllib.parse.quote(HOSTILE, safe="")
     token, deleted = fill_with_hostile_text(console, premium)
     problems = []
@@ -392,13 +395,17 @@ def test_every_page_fits_a_phone_is_accessible_and_keeps_text_as_text(me, consol
             found.append(f"a user's text is missing from {hostile_in}")
         for width, scheme in LOOKS if SCREENSHOTS else ():
             me.save_screenshot(Path(SCREENSHOTS, f"{name}-{width}-{scheme}.png"), width, scheme)
+
+        is_thorough = pytestconfig.getoption("--long") or name in SHORT_AUDIT
         # Colors do not depend on the width, so two of the four looks cover both.
         for width, scheme in ((PHONE, "dark"), (DESKTOP, "light")):
             me.emulate(width, scheme)
             if me.width() > width:
                 found.append(f"{me.width()} pixels wide on a screen of {width}")
-            found += [f"{width}, {scheme}: {why}" for why in me.accessibility_violations()]
-        found += [f"no visible focus by keyboard: {e}" for e in me.unreachable_controls()]
+            if is_thorough:
+                found += [f"{width}, {scheme}: {why}" for why in me.accessibility_violations()]
+        if is_thorough:
+            found += [f"no visible focus by keyboard: {e}" for e in me.unreachable_controls()]
         print(name, *found, sep="\n  ", flush=True)
         problems.extend(f"{name}: {problem}" for problem in found)
 
