@@ -7,10 +7,11 @@ import os
 import pytest
 
 from harness import Cluster, Console, Peer, pontoon
+from inputs import MISSING_INPUT
 from leftovers import no_leftovers
 from ports import STEADY
 
-pytest_plugins = ["lanes"]
+pytest_plugins = ["failure_logs", "lanes"]
 
 AREAS = {"backup", "console", "docker", "kubernetes", "node", "upgrade"}
 
@@ -42,10 +43,11 @@ def pytest_runtest_setup(item):
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport():
-    """In CI every test must run, so a skip is a failure."""
+def pytest_runtest_makereport(item):
+    """In CI a skip is a failure, except that of a long test whose outside input is missing."""
     report = yield
-    if report.skipped and os.environ.get("CI") == "true":
+    is_optional = item.get_closest_marker("long") and MISSING_INPUT in str(report.longrepr)
+    if report.skipped and not is_optional and os.environ.get("CI") == "true":
         report.outcome, report.longrepr = "failed", f"CI allows no skips: {report.longrepr}"
     return report
 

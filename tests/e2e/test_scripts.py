@@ -11,10 +11,13 @@ import shlex
 import shutil
 import signal
 import subprocess
+import tempfile
 
 import pytest
 
+from failure_logs import linked_logs
 from harness import REPOSITORY, peer_binary
+from inputs import REDIS_CHECKOUT, needs_redis_checkout
 from leftovers import no_leftovers
 
 TESTS = REPOSITORY / "tests"
@@ -65,6 +68,7 @@ SCRIPTS = [
         for case in ("hobbyist", "premium", "forks", "killed")
     ),
     script("backup", "e2e/backup/backup"),
+    script("stores", "e2e/backup/stores --short", "heavy downloads"),
     script("stores", "e2e/backup/stores", "heavy downloads long"),
     script("carry", "e2e/backup/carry"),
     script("compose", "e2e/docker/compose_test", "downloads", minutes=25),
@@ -82,23 +86,26 @@ SCRIPTS = [
     script("storm", "chaos/run storm --minutes 1 --business", "alone long root"),
 ]
 
-# Redis's suite is not part of this repository.
-if checkout := os.environ.get("REDIS_CHECKOUT"):
-    suite = f"compat/redis-suite {shlex.quote(checkout)} --profile"
-    SCRIPTS += [script("suite", f"{suite} {p}", "alone long", 90) for p in ("full", "managed")]
+
+@pytest.fixture
+def scratch():
+    """A script's TMPDIR. Unlike tmp_path, it is short enough for sockets and open to all users."""
+    with tempfile.TemporaryDirectory(prefix="e2e", ignore_cleanup_errors=True) as directory:
+        os.chmod(directory, 0o1777)
+        yield directory
 
 
 @pytest.fixture
-def run(tmp_path, request):
+def run(tmp_path, scratch, request):
     """run(*command) runs a program to its end, and prints the end of its output."""
     log = tmp_path / "output.log"
 
     def run_program(*command):
-        with no_leftovers(), log.open("wb") as output:
+        with linked_logs(scratch, tmp_path / "logs"), no_leftovers(), log.open("wb") as output:
             process = subprocess.Popen(
                 command,
                 cwd=REPOSITORY,
-                env={**os.environ, "PYTHONUNBUFFERED": "1"},
+                env={**os.environ, "PYTHONUNBUFFERED": "1", "TMPDIR": scratch},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -159,6 +166,17 @@ def test(command, run):
 def test_differential_with_a_later_server(peer, run):
     path, *args = shlex.split(f"{DIFFERENTIAL} 15000 --seconds 90")
     run(TESTS / path, *args, "--redis-server", peer_binary(peer))
+
+
+@needs_redis_checkout
+@pytest.mark.compat
+@pytest.mark.step(name="suite")
+@pytest.mark.alone
+@pytest.mark.long
+@pytest.mark.timeout(90 * 60)
+@pytest.mark.parametrize("profile", ["full", "managed"])
+def test_redis_suite(profile, run):
+    run(TESTS / "compat/redis-suite", REDIS_CHECKOUT, "--profile", profile)
 
 
 @pytest.mark.chaos

@@ -4,7 +4,6 @@ The directory is $PONTOON_RDB_CORPUS, searched recursively for *.rdb. It is mean
 of RDB parser projects, which are not part of this repository.
 """
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -14,12 +13,12 @@ import redis
 
 from datasets import assert_same, snapshot
 from harness import Peer, pontoon, wait_for
+from inputs import RDB_CORPUS, needs_rdb_corpus
 
-CORPUS = os.environ.get("PONTOON_RDB_CORPUS")
 # The first of these that loads a file is its reference.
 SERVERS = ["redis-8.8", "valkey-9.1", "redis-7.4", "redis-7.2", "redis-6.2"]
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, needs_rdb_corpus]
 
 
 class Loader(Peer):
@@ -57,7 +56,7 @@ def reference(path, directory):
 
 @pytest.mark.timeout(1800)
 def test_each_file_that_a_server_loads_is_imported_equal(new_cluster, tmp_path, record_property):
-    files = sorted(Path(CORPUS).rglob("*.rdb"))
+    files = sorted(Path(RDB_CORPUS).rglob("*.rdb"))
     distinct = {path.read_bytes(): path for path in files}.values()
     service = new_cluster("hobbyist", "--unrestricted")
     loaded, failures = 0, []
@@ -77,7 +76,3 @@ def test_each_file_that_a_server_loads_is_imported_equal(new_cluster, tmp_path, 
     counts = f"{len(files)} files, {len(distinct)} distinct, {loaded} loaded by a real server"
     record_property("figure", f"{counts}, {loaded - len(failures)} equal")
     assert loaded and not failures, "\n".join(failures)
-
-
-# Without a corpus the test is not collected, because CI treats a skip as a failure.
-test_each_file_that_a_server_loads_is_imported_equal.__test__ = bool(CORPUS)

@@ -12,6 +12,7 @@ from kube.operator import Operator
 
 # Includes the start of the cluster, and on first use the installation of its programs.
 TIMEOUT = 900
+KEPT_LOG_LINES = 10_000
 
 
 def pytest_itemcollected(item):
@@ -27,6 +28,10 @@ def pytest_runtest_makereport(item, call):
         if namespace := item.funcargs.get("bare_namespace"):
             report.sections.append((f"namespace {namespace.name}", namespace.dump()))
             report.sections.append(("operator", pod_logs(Operator(namespace.cluster).api)))
+
+            # support/failure_logs.py collects it from there.
+            directory = item.funcargs["tmp_path_factory"].mktemp("pods")
+            (directory / "pods.log").write_text(pod_logs(namespace, KEPT_LOG_LINES))
     return report
 
 

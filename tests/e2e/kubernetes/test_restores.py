@@ -1,13 +1,13 @@
 """Backups in an S3 emulator, and restores that must equal a client's model."""
 
 import math
-import os
 import time
 from datetime import UTC, datetime
 
 import pytest
 
 from harness import REPOSITORY
+from inputs import OLD_BIN, needs_second_release
 from kube import images
 from kube.api import wait_for
 from kube.caches import column, is_backup_record
@@ -148,35 +148,26 @@ def test_what_a_restore_replaces_stays_restorable_on_hobbyist(operator, namespac
     assert cache.command("GET", "key") == "only on the volume"
 
 
-# The repository holds no binaries.
-if OLD_BIN := os.environ.get("PONTOON_OLD_BIN"):
+@needs_second_release
+@pytest.mark.long
+def test_a_time_before_an_upgrade_is_restored_whole(kube, operator, namespace, tmp_path, figure):
+    def install(chart, tag):
+        kube.kubectl("apply", "--server-side", "--force-conflicts", "-f", chart / "crds")
+        operator.install(tag, chart=chart)
 
-    @pytest.mark.long
-    def test_a_time_before_an_upgrade_is_restored_whole(
-        kube, operator, namespace, tmp_path, figure
-    ):
-        if kube.run(OLD_BIN, "operator", "--help", check=False).returncode != 0:
-            pytest.skip("PONTOON_OLD_BIN has no operator; use release 6c20397")
+    kube.run("sh", "-c", 'git archive 6c20397 cluster | tar -x -C "$0"', tmp_path, cwd=REPOSITORY)
+    kube.load(images.save_pontoon, OLD_BIN, ["old"])
+    try:
+        install(tmp_path / CHART.relative_to(REPOSITORY), "old")
+        cache = namespace.new_cache("cache", "premium", backup=namespace.backup_store())
+        writer = cache.writer()
+        assert column(cache.wait_ready(), "version") == ["old"] * 3
+        second, model = write_around_a_second(cache, writer)
+    finally:
+        install(CHART, TAGS[0])
 
-        def install(chart, tag):
-            kube.kubectl("apply", "--server-side", "--force-conflicts", "-f", chart / "crds")
-            operator.install(tag, chart=chart)
-
-        kube.run(
-            "sh", "-c", 'git archive 6c20397 cluster | tar -x -C "$0"', tmp_path, cwd=REPOSITORY
-        )
-        kube.load(images.save_pontoon, OLD_BIN, ["old"])
-        try:
-            install(tmp_path / CHART.relative_to(REPOSITORY), "old")
-            cache = namespace.new_cache("cache", "premium", backup=namespace.backup_store())
-            writer = cache.writer()
-            assert column(cache.wait_ready(), "version") == ["old"] * 3
-            second, model = write_around_a_second(cache, writer)
-        finally:
-            install(CHART, TAGS[0])
-
-        cache.wait_ready(lambda status: column(status, "version") == [TAGS[0]] * 3)
-        figure(f"{writer.verify()} writes survived the upgrade; {len(model)} keys before it")
-        assert cache.back_up()["store"] == cache.resource()["spec"]["backup"]["store"]
-        cache.restore(time=second)
-        assert writer.contents() == model
+    cache.wait_ready(lambda status: column(status, "version") == [TAGS[0]] * 3)
+    figure(f"{writer.verify()} writes survived the upgrade; {len(model)} keys before it")
+    assert cache.back_up()["store"] == cache.resource()["spec"]["backup"]["store"]
+    cache.restore(time=second)
+    assert writer.contents() == model

@@ -1,13 +1,10 @@
-"""A rolling upgrade from release 382cf59 loses no acknowledged write. It can be reversed, and
+"""A rolling upgrade from release 0.1.0 loses no acknowledged write. It can be reversed, and
 expiring hash fields are refused, until the last node is upgraded.
-
-The repository holds no binaries, so these tests exist only if PONTOON_OLD_BIN names that one.
 """
 
 import contextlib
 import itertools
 import json
-import os
 import subprocess
 import threading
 from pathlib import Path
@@ -16,13 +13,13 @@ import pytest
 import redis
 
 from harness import BIN, Service, pontoon, stop_process, wait_for
+from inputs import OLD_BIN, needs_first_release
 from ports import STEADY, free_port
 from release_data import MASTER_KEY, read_data, write_data
 
-OLD_BIN = os.environ.get("PONTOON_OLD_BIN")
 NEWEST_VERSION = 3
 REFUSAL = "this command needs a newer cluster version"
-# What release 382cf59 says about data of a later cluster version.
+# What release 0.1.0 says about data of a later cluster version.
 TOO_OLD = f"version {NEWEST_VERSION} of the mutations is in force in this service"
 
 
@@ -121,94 +118,92 @@ def old_service(directory, plan, *more_flags):
         yield service
 
 
-def is_first_release(program):
-    """Only release 382cf59 has no Kubernetes operator."""
-    return subprocess.run([program, "operator", "--help"], capture_output=True).returncode != 0
+@pytest.mark.alone
+@needs_first_release
+@pytest.mark.long
+@pytest.mark.parametrize("plan", ["premium", "business"])
+def test_a_rolling_upgrade_loses_nothing(plan, tmp_path):
+    with old_service(tmp_path / "cluster", plan) as service, contextlib.ExitStack() as stack:
+        writer = Writer(service.client(db=1))
+        writer.start()
+        stack.callback(writer.stop)
+
+        # Node 3 is the witness of a business plan.
+        roll(service, plan, writer, BIN, [3, 1])
+        wait_for_refusal(service, old_node=2)
+        write_data(service, "new")
+        roll(service, plan, writer, OLD_BIN, [1, 3])
+        roll(service, plan, writer, BIN, [1, 2])
+        wait_for_refusal(service, old_node=3)
+        assert writer.expiring == []
+        assert any(error.startswith(REFUSAL) for error in writer.errors)
+
+        roll(service, plan, writer, BIN, [3])
+        wait_for("expiring fields", lambda: len(writer.expiring) >= 200)
+        assert service.admin("status")["vocabulary"] == NEWEST_VERSION
+        service.switch_over(service.standby())
+        writer.wait_for_writes()
+        writer.stop()
+
+        # An old primary does not know the command. The last two come from switchovers.
+        expected = (REFUSAL, "unknown command 'HEXPIRE'", "CLUSTERDOWN", "UNKNOWNOUTCOME")
+        assert [error for error in writer.errors if not error.startswith(expected)] == []
+        pipeline = service.client(db=1).pipeline(transaction=False)
+        for number in writer.acknowledged:
+            pipeline.hget(f"key:{number}", "field")
+        assert pipeline.execute() == [b"%d" % number for number in writer.acknowledged]
+        for number in writer.expiring:
+            pipeline.httl(f"key:{number}", "field")
+        assert all(0 < left <= 3600 for [left] in pipeline.execute())
+        # It exits with 3 if the nodes' digests differ.
+        service.admin("digest")
+        print(f"{len(writer.acknowledged)} writes, {len(writer.expiring)} expiring, none lost")
 
 
-if OLD_BIN and is_first_release(OLD_BIN):
+@needs_first_release
+@pytest.mark.long
+def test_an_old_learner_holds_the_version_back(tmp_path):
+    with old_service(tmp_path / "cluster", "hobbyist") as service:
+        learner, add = add_node(service)
+        pontoon(*add)
+        use_program(service, "hobbyist", BIN)
+        pontoon("cluster", "restart-node", "--dir", service.dir, "--node", 1)
+        wait_for_refusal(service, old_node=learner)
 
-    @pytest.mark.alone
-    @pytest.mark.long
-    @pytest.mark.parametrize("plan", ["premium", "business"])
-    def test_a_rolling_upgrade_loses_nothing(plan, tmp_path):
-        with old_service(tmp_path / "cluster", plan) as service, contextlib.ExitStack() as stack:
-            writer = Writer(service.client(db=1))
-            writer.start()
-            stack.callback(writer.stop)
+        service.admin("remove", "--id", learner)
+        wait_for("HEXPIRE", lambda: service.client().hexpire("probe", 3600, "field") == [1])
 
-            # Node 3 is the witness of a business plan.
-            roll(service, plan, writer, BIN, [3, 1])
-            wait_for_refusal(service, old_node=2)
-            write_data(service, "new")
-            roll(service, plan, writer, OLD_BIN, [1, 3])
-            roll(service, plan, writer, BIN, [1, 2])
-            wait_for_refusal(service, old_node=3)
-            assert writer.expiring == []
-            assert any(error.startswith(REFUSAL) for error in writer.errors)
+        use_program(service, "hobbyist", OLD_BIN)
+        late, add = add_node(service)
+        # A node that does not answer yet could be added.
+        log = service.dir / f"node-{late}/log/node.log"
+        wait_for("the node to start", lambda: "the node serves" in log.read_text())
+        assert "supports cluster version 1, but" in pontoon(*add, check=False).stderr
 
-            roll(service, plan, writer, BIN, [3])
-            wait_for("expiring fields", lambda: len(writer.expiring) >= 200)
-            assert service.admin("status")["vocabulary"] == NEWEST_VERSION
-            service.switch_over(service.standby())
-            writer.wait_for_writes()
-            writer.stop()
 
-            # An old primary does not know the command. The last two come from switchovers.
-            expected = (REFUSAL, "unknown command 'HEXPIRE'", "CLUSTERDOWN", "UNKNOWNOUTCOME")
-            assert [error for error in writer.errors if not error.startswith(expected)] == []
-            pipeline = service.client(db=1).pipeline(transaction=False)
-            for number in writer.acknowledged:
-                pipeline.hget(f"key:{number}", "field")
-            assert pipeline.execute() == [b"%d" % number for number in writer.acknowledged]
-            for number in writer.expiring:
-                pipeline.httl(f"key:{number}", "field")
-            assert all(0 < left <= 3600 for [left] in pipeline.execute())
-            # It exits with 3 if the nodes' digests differ.
-            service.admin("digest")
-            print(f"{len(writer.acknowledged)} writes, {len(writer.expiring)} expiring, none lost")
+@needs_first_release
+@pytest.mark.long
+def test_the_old_release_refuses_newer_data(new_cluster, tmp_path):
+    cluster = new_cluster("premium")
+    cluster.client().hsetex("hash", "field", "value", ex=3600)
+    data = read_data(cluster)
 
-    @pytest.mark.long
-    def test_an_old_learner_holds_the_version_back(tmp_path):
-        with old_service(tmp_path / "cluster", "hobbyist") as service:
-            learner, add = add_node(service)
-            pontoon(*add)
-            use_program(service, "hobbyist", BIN)
-            pontoon("cluster", "restart-node", "--dir", service.dir, "--node", 1)
-            wait_for_refusal(service, old_node=learner)
+    key = tmp_path / "master.key"
+    key.write_text(MASTER_KEY)
+    archive = ["--store", tmp_path / "archive", "--master-key", key]
+    pontoon("backup", "take", "--dir", cluster.dir, *archive)
+    prove = [OLD_BIN, "backup", "prove", *archive, "--service", cluster.status()["cluster_id"]]
+    done = subprocess.run(prove, capture_output=True, text=True, check=False)
+    assert done.returncode != 0 and TOO_OLD in done.stdout + done.stderr
 
-            service.admin("remove", "--id", learner)
-            wait_for("HEXPIRE", lambda: service.client().hexpire("probe", 3600, "field") == [1])
+    use_program(cluster, "premium", OLD_BIN)
+    standby = cluster.standby()
+    pontoon("cluster", "restart-node", "--dir", cluster.dir, "--node", standby["id"])
+    log = Path(standby["dir"]) / "log/node.log"
+    wait_for("the old release to refuse the data", lambda: TOO_OLD in log.read_text())
 
-            use_program(service, "hobbyist", OLD_BIN)
-            late, add = add_node(service)
-            # A node that does not answer yet could be added.
-            log = service.dir / f"node-{late}/log/node.log"
-            wait_for("the node to start", lambda: "the node serves" in log.read_text())
-            assert "supports cluster version 1, but" in pontoon(*add, check=False).stderr
-
-    @pytest.mark.long
-    def test_the_old_release_refuses_newer_data(new_cluster, tmp_path):
-        cluster = new_cluster("premium")
-        cluster.client().hsetex("hash", "field", "value", ex=3600)
-        data = read_data(cluster)
-
-        key = tmp_path / "master.key"
-        key.write_text(MASTER_KEY)
-        archive = ["--store", tmp_path / "archive", "--master-key", key]
-        pontoon("backup", "take", "--dir", cluster.dir, *archive)
-        prove = [OLD_BIN, "backup", "prove", *archive, "--service", cluster.status()["cluster_id"]]
-        done = subprocess.run(prove, capture_output=True, text=True, check=False)
-        assert done.returncode != 0 and TOO_OLD in done.stdout + done.stderr
-
-        use_program(cluster, "premium", OLD_BIN)
-        standby = cluster.standby()
-        pontoon("cluster", "restart-node", "--dir", cluster.dir, "--node", standby["id"])
-        log = Path(standby["dir"]) / "log/node.log"
-        wait_for("the old release to refuse the data", lambda: TOO_OLD in log.read_text())
-
-        use_program(cluster, "premium", BIN)
-        cluster.switch_over(restart_with(cluster, standby["id"], BIN))
-        assert read_data(cluster) == data
-        assert cluster.client().httl("hash", "field")[0] > 0
-        cluster.admin("digest")
+    use_program(cluster, "premium", BIN)
+    cluster.switch_over(restart_with(cluster, standby["id"], BIN))
+    assert read_data(cluster) == data
+    assert cluster.client().httl("hash", "field")[0] > 0
+    cluster.admin("digest")

@@ -1,6 +1,5 @@
 """A rolling upgrade of a full service under load loses and evicts nothing.
 
-The test exists only if PONTOON_OLD_BIN names the binary of release 6c20397 or a later one.
 PONTOON_FULL_MIB is the plan's memory.
 """
 
@@ -11,16 +10,10 @@ import pytest
 
 from cache_load import SHAPES, Load, batches, key, login, send, template, value
 from harness import BIN, wait_for
+from inputs import needs_second_release
 from release_data import READERS, edit_long_values, read_data, write_data, write_expiring_fields
 from resp import encode
-from test_rolling import (
-    NEWEST_VERSION,
-    OLD_BIN,
-    is_first_release,
-    old_service,
-    restart_with,
-    use_program,
-)
+from test_rolling import NEWEST_VERSION, old_service, restart_with, use_program
 
 PLAN_MIB = int(os.environ.get("PONTOON_FULL_MIB", 256))
 FILLER_DB = 10
@@ -70,46 +63,45 @@ def check_overwrites(service, rounds):
     assert found == [value(rounds - 1 + n, 224) for n in range(HOT_KEYS)]
 
 
-if OLD_BIN and not is_first_release(OLD_BIN):
+@pytest.mark.alone
+@needs_second_release
+@pytest.mark.long
+@pytest.mark.timeout(4 * max(PLAN_MIB, 256))
+@pytest.mark.parametrize("shape", SHAPES)
+def test_a_full_service_is_upgraded(shape, tmp_path, record_property):
+    flags = [f"--memory={PLAN_MIB}", "--set=maxmemory_policy=allkeys-lru"]
+    with old_service(tmp_path / "cluster", "premium", *flags) as service:
+        write_data(service, "old")
+        write_expiring_fields(service, "old")
+        service.client(db=LOAD_DB).setbit("rounds", ROUNDS_MAX, 0)
 
-    @pytest.mark.alone
-    @pytest.mark.long
-    @pytest.mark.timeout(4 * max(PLAN_MIB, 256))
-    @pytest.mark.parametrize("shape", SHAPES)
-    def test_a_full_service_is_upgraded(shape, tmp_path, record_property):
-        flags = [f"--memory={PLAN_MIB}", "--set=maxmemory_policy=allkeys-lru"]
-        with old_service(tmp_path / "cluster", "premium", *flags) as service:
-            write_data(service, "old")
-            write_expiring_fields(service, "old")
-            service.client(db=LOAD_DB).setbit("rounds", ROUNDS_MAX, 0)
+        with Load(service, overwrites(), LOAD_DB) as load:
+            load.wait_for_writes()
+            used_before = fill(service, SHAPES[shape])
+            names = service.client(db=FILLER_DB).scan(count=SAMPLED_KEYS)[1]
+            filler = read_filler(service, names)
 
-            with Load(service, overwrites(), LOAD_DB) as load:
-                load.wait_for_writes()
-                used_before = fill(service, SHAPES[shape])
-                names = service.client(db=FILLER_DB).scan(count=SAMPLED_KEYS)[1]
-                filler = read_filler(service, names)
+            use_program(service, "premium", BIN, PLAN_MIB)
+            nodes = service.nodes("standby") + service.nodes("primary")
+            # The fourth restart loads rows that were written under the new cluster version.
+            for step, node in enumerate([*nodes, nodes[0]]):
+                if step == len(nodes):
+                    wait_for("the new cluster version", lambda: has_newest_version(service))
+                edit_long_values(service, "old", step + 2)
+                data = read_data(service, databases=FILLER_DB)
 
-                use_program(service, "premium", BIN, PLAN_MIB)
-                nodes = service.nodes("standby") + service.nodes("primary")
-                # The fourth restart loads rows that were written under the new cluster version.
-                for step, node in enumerate([*nodes, nodes[0]]):
-                    if step == len(nodes):
-                        wait_for("the new cluster version", lambda: has_newest_version(service))
-                    edit_long_values(service, "old", step + 2)
-                    data = read_data(service, databases=FILLER_DB)
+                # The upgraded node becomes the primary, which decides what is evicted.
+                service.switch_over(restart_with(service, node["id"], BIN))
+                load.forgive_failover()
+                assert read_filler(service, names) == filler
+                assert read_data(service, databases=FILLER_DB) == data
 
-                    # The upgraded node becomes the primary, which decides what is evicted.
-                    service.switch_over(restart_with(service, node["id"], BIN))
-                    load.forgive_failover()
-                    assert read_filler(service, names) == filler
-                    assert read_data(service, databases=FILLER_DB) == data
-
-            assert not load.errors
-            check_overwrites(service, load.acknowledged)
-            wait_for("equal digests", lambda: service.admin("digest"))
-            used = service.client().info("memory")["used_memory"]
-            record_property(
-                "figure",
-                f"kept {filler[0]} keys and {load.acknowledged * HOT_KEYS} writes; "
-                f"used_memory went from {used_before >> 20} to {used >> 20} MiB",
-            )
+        assert not load.errors
+        check_overwrites(service, load.acknowledged)
+        wait_for("equal digests", lambda: service.admin("digest"))
+        used = service.client().info("memory")["used_memory"]
+        record_property(
+            "figure",
+            f"kept {filler[0]} keys and {load.acknowledged * HOT_KEYS} writes; "
+            f"used_memory went from {used_before >> 20} to {used >> 20} MiB",
+        )

@@ -126,14 +126,14 @@ def event_time(event):
     return event.get("eventTime") or event.get("lastTimestamp") or ""
 
 
-def pod_logs(api):
+def pod_logs(api, lines_max=LOG_LINES):
     """The ends of the logs of a namespace's pods, also from before a restart."""
     lines = []
     with contextlib.suppress(*TRANSIENT):
         for name in map(name_of, api.list("pods")[:DUMPED_MAX]):
             for previous in ("true", "false"):
                 with contextlib.suppress(*TRANSIENT):
-                    if log := api.log(name, previous=previous, tailLines=LOG_LINES):
+                    if log := api.log(name, previous=previous, tailLines=lines_max):
                         lines += [f"--- log of {name} (previous: {previous})", log]
     return "\n".join(lines)
 
