@@ -15,13 +15,13 @@ use tokio::task::JoinError;
 /// The nice value of threads whose work is not urgent.
 pub const NICENESS: i32 = 10;
 
-/// How long such work runs between two yields.
+/// The limits on a turn, which is how long background work runs between two yields.
 const TURN_MIN: Duration = Duration::from_micros(150);
 const TURN_MAX: Duration = Duration::from_millis(10);
 /// Within those limits, a turn lasts as long as the preceding yield divided by this.
 const YIELD_RATIO: u32 = 4;
-/// Steps of such work between two readings of the clock.
-const STEPS: u32 = 32;
+/// Calls of [`step`] between two readings of the clock.
+const STEPS_PER_CLOCK_READ: u32 = 32;
 
 /// Permanently lowers the priority of this thread, and of the threads that it starts later.
 pub fn lower_priority(niceness: i32) {
@@ -38,7 +38,7 @@ pub fn step() {
     thread_local!(static COUNT: Cell<u32> = const { Cell::new(0) });
     let count = COUNT.get().wrapping_add(1);
     COUNT.set(count);
-    if count.is_multiple_of(STEPS) {
+    if count.is_multiple_of(STEPS_PER_CLOCK_READ) {
         maybe_yield();
     }
 }
@@ -50,7 +50,7 @@ pub fn maybe_yield() {
     if yielded >= TURN_END.get() {
         #[expect(
             clippy::disallowed_methods,
-            reason = "it has work, and waits for nothing"
+            reason = "this thread has work to do, and is not spinning on an event"
         )]
         std::thread::yield_now();
         let resumed = Instant::now();
@@ -64,19 +64,20 @@ fn turn_after(waited: Duration) -> Duration {
     (waited / YIELD_RATIO).clamp(TURN_MIN, TURN_MAX)
 }
 
-/// Where there are no threads: what log and store do on theirs is done by tasks, and this says how long each turn
-/// takes on the simulated disk.
+/// Returns the duration of one disk operation in the simulation, where the log and the store run as
+/// tasks instead of threads.
 pub type SimulatedLatency = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Whether the runtime that this is called in has one thread for everything.
+/// Whether the current runtime is single-threaded, as in the simulation.
 pub fn one_thread() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
-/// Runs `f` where it may block, and returns what it returned. `f` must not wait for another task.
+/// Runs `f` on the blocking thread pool, and returns its result. `f` must not wait for another
+/// task, because it runs inline in the simulation.
 ///
 /// # Errors
-/// It panicked.
+/// If `f` panics.
 pub async fn blocking<T: Send + 'static>(
     f: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
@@ -86,14 +87,15 @@ pub async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(f).await
 }
 
-/// The same for what takes long and nobody waits for: on a thread of its own, which yields where others want a core.
+/// Like [`blocking`], but on a new low-priority thread, for long work that is not urgent.
 ///
 /// # Errors
-/// It panicked, or no thread could be made.
+/// If `f` panics, or the thread cannot be started.
 pub async fn lower<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     if one_thread() {
         return Ok(f());
     }
+
     let (done, result) = tokio::sync::oneshot::channel();
     std::thread::Builder::new()
         .name("lower".into())
@@ -106,7 +108,8 @@ pub async fn lower<T: Send + 'static>(f: impl FnOnce() -> T + Send + 'static) ->
         .map_err(|_| io::Error::other("the work panicked"))
 }
 
-/// Runs `f`, which may block, on this thread, whose other tasks, if it has any, go elsewhere if they can.
+/// Runs the blocking function `f` on this thread. A multi-threaded runtime first moves the thread's
+/// other tasks elsewhere.
 pub fn in_place<T>(f: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(f),

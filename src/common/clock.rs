@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Where a [`Clock`] reads.
+/// The time source of a [`Clock`].
 pub trait Source: Send + Sync + 'static {
     /// Microseconds since the machine started, suspension included. Never goes back.
     fn boottime_us(&self) -> u64;
@@ -73,14 +73,14 @@ impl Source for System {
     }
 
     fn wall_us(&self) -> u64 {
-        // Before 1970 is a clock that was never set; 0 is as good as any other wrong answer.
+        // A time before 1970 means that the clock was never set, so 0 is no worse.
         SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |d| d.as_micros() as u64)
     }
 }
 
-/// A clock that moves only when told to.
+/// A clock that tests advance explicitly.
 #[derive(Debug, Default)]
 pub struct Manual {
     boot: AtomicU64,
@@ -88,7 +88,6 @@ pub struct Manual {
 }
 
 impl Manual {
-    /// Starts both clocks at these values, milliseconds.
     pub fn new(boottime_ms: u64, wall_ms: u64) -> Arc<Self> {
         Arc::new(Self {
             boot: boottime_ms.into(),
@@ -102,7 +101,7 @@ impl Manual {
         self.wall.fetch_add(ms, Ordering::SeqCst);
     }
 
-    /// Sets the wall clock, backwards too.
+    /// Sets the wall clock, possibly to an earlier time.
     pub fn set_wall_ms(&self, ms: u64) {
         self.wall.store(ms, Ordering::SeqCst);
     }
@@ -118,7 +117,7 @@ impl Source for Manual {
     }
 }
 
-/// What tells this boot of the machine from others (random(4)); boot time goes on within one.
+/// The kernel's boot ID (see random(4)). Boot times are comparable only if it is unchanged.
 pub fn boot() -> Option<String> {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     Some(id.trim().to_string())
@@ -139,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manual_clock_moves_when_told() {
+    fn a_manual_clock_can_be_advanced_and_set() {
         let source = Manual::new(10, 100);
         let clock = Clock::new(source.clone());
         source.advance(5);

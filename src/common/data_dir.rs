@@ -1,6 +1,6 @@
 //! The marker files in a node's data directory, which both the node and its supervisor use.
 //!
-//! Always: a data directory names the cluster that it belongs to, and a node of another cluster
+//! Invariant: a data directory names the cluster that it belongs to, and a node of another cluster
 //! does not start on it.
 
 use std::io::ErrorKind;
@@ -50,8 +50,8 @@ pub fn is_claimed(data_dir: &Path, cluster: &str) -> anyhow::Result<bool> {
 /// Records that the directory belongs to `cluster`.
 pub fn mark(data_dir: &Path, cluster: &str) -> anyhow::Result<()> {
     let path = data_dir.join(CLUSTER);
-    let done = fs::replace(&path, format!("{cluster}\n").as_bytes(), 0o644);
-    done.with_context(|| path.display().to_string())
+    let result = fs::replace(&path, format!("{cluster}\n").as_bytes(), 0o644);
+    result.with_context(|| path.display().to_string())
 }
 
 /// Creates the directory durably, so that a power failure cannot lose it with the writes in it.
@@ -64,9 +64,9 @@ pub fn make_folder(data_dir: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     std::fs::create_dir_all(data_dir)?;
-    // An ancestor that cannot be opened existed before.
-    for above in data_dir.ancestors().skip(1) {
-        let _ = fs::sync_dir(above);
+    // Ignore errors: an ancestor that cannot be opened was not created by this call.
+    for ancestor in data_dir.ancestors().skip(1) {
+        let _ = fs::sync_dir(ancestor);
     }
     Ok(())
 }
@@ -80,7 +80,7 @@ pub fn make_new(data_dir: &Path) -> std::io::Result<()> {
     std::fs::write(data_dir.join(NEW), "")
 }
 
-/// Whether the directory was created for a new node. True at one start at most.
+/// Removes the [`NEW`] marker and returns whether it existed, which is true for at most one start.
 pub fn take_new(data_dir: &Path) -> bool {
     std::fs::remove_file(data_dir.join(NEW)).is_ok()
 }

@@ -20,19 +20,20 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::limits;
 
-/// What is given back at once, bytes.
-const STEP: u64 = 4 * 1024 * 1024;
-/// The pause after each step: with it, at most 200 MB/s are given back.
+/// The bytes that one truncation frees.
+const STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// The pause after each step, which limits the rate to 200 MiB/s.
 const STEP_DELAY: Duration = Duration::from_millis(20);
 
-/// Opens `path` if it is large enough for its removal to be felt. Given to [`give_back`] once its name is gone.
+/// Opens `path` if it is large enough to need gradual deletion. Pass the handle to [`give_back`]
+/// after unlinking the file.
 pub fn hold(path: &Path) -> Option<File> {
     let file = File::options().write(true).open(path).ok()?;
     let meta = file.metadata().ok()?;
-    (meta.is_file() && meta.len() > STEP).then_some(file)
+    (meta.is_file() && meta.len() > STEP_BYTES).then_some(file)
 }
 
-/// Whether a file has no name any more.
+/// Whether the file has been unlinked and has no other hard link.
 pub fn is_nameless(file: &File) -> bool {
     file.metadata().is_ok_and(|meta| meta.nlink() == 0)
 }
@@ -45,12 +46,13 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the directory `dir` with all that is in it.
+/// Removes the directory `dir` and its contents.
 pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
     let held: Vec<File> = match fs::read_dir(dir) {
         Ok(entries) => entries
             .flatten()
-            // Most files of a checkpoint stay in the store, and would crowd out the others.
+            // Most files of a checkpoint are still linked in the store, and must not use up the
+            // limit.
             .filter(|entry| entry.metadata().is_ok_and(|meta| meta.nlink() == 1))
             .filter_map(|entry| hold(&entry.path()))
             .take(limits::REMAINS_MAX)
@@ -62,30 +64,32 @@ pub fn remove_dir_all(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives back what `file` takes, unless it still has a name. Soon, but not on return.
+/// Frees the file's disk space gradually in the background, unless it still has a hard link.
 pub fn give_back(file: File) {
     static THREAD: OnceLock<Option<SyncSender<File>>> = OnceLock::new();
     if Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::CurrentThread) {
         return;
     }
+
     let thread = THREAD.get_or_init(|| {
-        let (files, taken) = sync_channel::<File>(limits::REMAINS_MAX);
+        let (sender, receiver) = sync_channel::<File>(limits::REMAINS_MAX);
         let thread = std::thread::Builder::new().name("remains".into());
-        let run = move || taken.iter().for_each(|file| shorten(&file));
-        thread.spawn(run).ok().map(|_| files)
+        let run = move || receiver.iter().for_each(|file| truncate_gradually(&file));
+        thread.spawn(run).ok().map(|_| sender)
     });
-    if let Some(files) = thread {
-        // Where too many wait, this one is freed at once, as it would be without us.
-        let _ = files.try_send(file);
+
+    if let Some(sender) = thread {
+        // If the queue is full, the handle is dropped and the file is freed in one step.
+        let _ = sender.try_send(file);
     }
 }
 
-/// As far as it goes: what fails here is freed when the file is closed.
-fn shorten(file: &File) {
+/// Truncates an unlinked file in steps. After an error, closing the file frees the rest.
+fn truncate_gradually(file: &File) {
     let Ok(meta) = file.metadata() else { return };
     let mut len = meta.len();
     while len > 0 && is_nameless(file) {
-        len = len.saturating_sub(STEP);
+        len = len.saturating_sub(STEP_BYTES);
         if file.set_len(len).and_then(|()| file.sync_data()).is_err() {
             return;
         }
@@ -98,30 +102,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_a_name_is_left_as_it_is() {
+    fn a_file_with_another_link_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let a = dir.path().join("a");
         let b = dir.path().join("b");
-        fs::write(&a, vec![1; 2 * STEP as usize]).unwrap();
+        fs::write(&a, vec![1; 2 * STEP_BYTES as usize]).unwrap();
         fs::hard_link(&a, &b).unwrap();
+
         let file = hold(&a).unwrap();
         remove_file(&a).unwrap();
         assert!(!a.exists() && !is_nameless(&file));
-        shorten(&file);
-        assert_eq!(fs::metadata(&b).unwrap().len(), 2 * STEP);
+        truncate_gradually(&file);
+        assert_eq!(fs::metadata(&b).unwrap().len(), 2 * STEP_BYTES);
+
         remove_file(&b).unwrap();
         assert!(is_nameless(&file));
-        shorten(&file);
+        truncate_gradually(&file);
         assert_eq!(file.metadata().unwrap().len(), 0);
     }
 
     #[test]
-    fn small_files_and_missing_ones() {
+    fn small_files_are_removed_directly_and_missing_ones_fail() {
         let dir = tempfile::tempdir().unwrap();
         let inner = dir.path().join("inner");
         fs::create_dir_all(inner.join("deep")).unwrap();
         fs::write(inner.join("small"), b"x").unwrap();
         assert!(hold(&inner.join("small")).is_none());
+
         remove_dir_all(&inner).unwrap();
         assert!(!inner.exists());
         assert_eq!(

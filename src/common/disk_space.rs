@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 /// Whether the disk has room for data to grow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Space {
-    /// It has.
+    /// There is enough free space.
     Ok,
-    /// Commands that grow must be refused; deletes, votes and compaction still have room, at the last that of the ballast.
+    /// Commands that add data are refused. Deletes, votes and compaction can continue, if necessary
+    /// in the space reserved by the ballast file.
     Low,
-    /// The ballast is nearly used up too: nothing that can be refused may be written.
+    /// The reserve is nearly used up too. Every write that can be refused must be.
     Full,
 }
 
@@ -23,28 +24,30 @@ impl From<u8> for Space {
     }
 }
 
-/// The space as of the last look.
+/// The result of the latest check of free space.
 #[derive(Debug, Default)]
 pub struct DiskSpace {
-    own: AtomicU8,
-    /// At a leader: what a majority has.
-    others: AtomicU8,
+    local: AtomicU8,
+    /// On a leader, the state of the followers' disks that a majority depends on.
+    followers: AtomicU8,
     room: AtomicU64,
 }
 
 impl DiskSpace {
-    /// What the last look at this node's disk found.
+    /// The state of this node's disk.
     pub fn get(&self) -> Space {
-        self.own.load(Ordering::Relaxed).into()
+        self.local.load(Ordering::Relaxed).into()
     }
 
-    /// What there is for a command: the disks of a majority have to take what it writes. For those that look at each command.
+    /// The state that decides whether a command may write. It includes the followers, because a
+    /// write must fit on a majority of disks.
     pub fn for_commands(&self) -> Space {
-        let others = self.others.load(Ordering::Relaxed).into();
-        self.get().max(others)
+        let followers = self.followers.load(Ordering::Relaxed).into();
+        self.get().max(followers)
     }
 
-    /// Free bytes of this node's disk above the mark below which data may not grow; 0 while they may not.
+    /// The free bytes on this node's disk above the low-space threshold. 0 unless the state is
+    /// `Ok`.
     pub fn room(&self) -> u64 {
         match self.get() {
             Space::Ok => self.room.load(Ordering::Relaxed),
@@ -52,18 +55,18 @@ impl DiskSpace {
         }
     }
 
-    /// Writes down how much is free above the mark, bytes.
+    /// Records the free bytes above the low-space threshold.
     pub fn set_room(&self, room: u64) {
         self.room.store(room, Ordering::Relaxed);
     }
 
-    /// Writes down what was found.
+    /// Records the state of this node's disk.
     pub fn set(&self, space: Space) {
-        self.own.store(space as u8, Ordering::Relaxed);
+        self.local.store(space as u8, Ordering::Relaxed);
     }
 
-    /// Writes down what the leader's followers said, as far as a majority needs them.
+    /// Records the state of the followers' disks that a majority depends on.
     pub fn set_others(&self, space: Space) {
-        self.others.store(space as u8, Ordering::Relaxed);
+        self.followers.store(space as u8, Ordering::Relaxed);
     }
 }

@@ -4,31 +4,31 @@
 //! Both are compiled in only by a feature that no shipped build enables, and selected at run time
 //! by `PONTOON_PLANTED_BUG` and `PONTOON_STAGED_MISHAP`.
 
-/// Whether this bug is planted.
+/// Whether the injected bug of this name is enabled.
 #[cfg(feature = "planted-bugs")]
 pub fn is(name: &str) -> bool {
-    chosen().as_deref() == Some(name)
+    selected_bug().as_deref() == Some(name)
 }
 
-/// Whether this mishap is staged. Nothing may go wrong under it.
+/// Whether the failpoint of this name is enabled.
 #[cfg(feature = "planted-bugs")]
 pub fn staged(name: &str) -> bool {
-    static CHOSEN: std::sync::LazyLock<Option<String>> =
+    static SELECTED: std::sync::LazyLock<Option<String>> =
         std::sync::LazyLock::new(|| std::env::var("PONTOON_STAGED_MISHAP").ok());
-    CHOSEN.as_deref() == Some(name)
+    SELECTED.as_deref() == Some(name)
 }
 
-/// Whether any bug is planted.
+/// Whether any injected bug is enabled.
 #[cfg(feature = "planted-bugs")]
 pub fn any() -> bool {
-    chosen().is_some()
+    selected_bug().is_some()
 }
 
 #[cfg(feature = "planted-bugs")]
-fn chosen() -> &'static Option<String> {
-    static CHOSEN: std::sync::LazyLock<Option<String>> =
+fn selected_bug() -> &'static Option<String> {
+    static SELECTED: std::sync::LazyLock<Option<String>> =
         std::sync::LazyLock::new(|| std::env::var("PONTOON_PLANTED_BUG").ok());
-    &CHOSEN
+    &SELECTED
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 /// Makes the creation, renaming or deletion of a file in `dir` durable.
 ///
 /// # Errors
-/// When it cannot be opened or synced.
+/// If the directory cannot be opened or synced.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    // What stands before a bare name is empty, and means the working directory.
+    // The parent of a bare file name is the empty path, which means the working directory.
     let dir = if dir.as_os_str().is_empty() {
         Path::new(".")
     } else {
@@ -22,75 +22,79 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The same for the directory `dir` and its own name: both may be new.
+/// Syncs `dir` and its parent, for a directory that may have just been created.
 ///
 /// # Errors
-/// The same.
+/// If either directory cannot be opened or synced.
 pub fn sync_dir_and_name(dir: &Path) -> io::Result<()> {
     sync_dir(dir)?;
     sync_name(dir)
 }
 
-/// Makes the name of `path` itself durable.
+/// Makes the directory entry of `path` durable, by syncing its parent.
 ///
 /// # Errors
-/// When the directory that it is in cannot be opened or synced.
+/// If the parent cannot be opened or synced.
 pub fn sync_name(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Replaces a file whole: whatever happens, it has the old content or the new. The new one has these permissions.
+/// Replaces a file atomically and durably. The new file has the permissions `mode`.
 ///
 /// # Errors
-/// When it cannot be written.
+/// If the file cannot be written, renamed or synced.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     put(&write_beside(path, content, mode)?, path)
 }
 
-/// The same for readers alone: a power cut may leave a part of it, or nothing. Nobody waits for the disk.
+/// Like [`replace`], but without syncing. Readers see the change atomically, but a power failure
+/// may leave the file incomplete or empty.
 ///
 /// # Errors
-/// The same.
+/// If the file cannot be written or renamed.
 pub fn replace_unsynced(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let (beside, _) = beside(path, content, mode)?;
-    fs::rename(beside, path)
+    let (temp_path, _) = write_temp_file(path, content, mode)?;
+    fs::rename(temp_path, path)
 }
 
-/// The first half of [`replace`]: writes what is to take a file's place, and answers where it is.
+/// The first half of [`replace`]: writes and syncs a temporary file next to `path`, and returns its
+/// path.
 ///
 /// # Errors
-/// The same.
+/// If the file cannot be written or synced.
 pub fn write_beside(path: &Path, content: &[u8], mode: u32) -> io::Result<PathBuf> {
-    let (beside, file) = beside(path, content, mode)?;
+    let (temp_path, file) = write_temp_file(path, content, mode)?;
     file.sync_all()?;
-    Ok(beside)
+    Ok(temp_path)
 }
 
-/// The second half: gives what was written beside a file the file's place.
+/// The second half of [`replace`]: durably renames the temporary file to `path`.
 ///
 /// # Errors
-/// The same.
-pub fn put(beside: &Path, path: &Path) -> io::Result<()> {
-    fs::rename(beside, path)?;
+/// If the rename or the sync fails.
+pub fn put(temp_path: &Path, path: &Path) -> io::Result<()> {
+    fs::rename(temp_path, path)?;
     sync_name(path)
 }
 
-fn beside(path: &Path, content: &[u8], mode: u32) -> io::Result<(PathBuf, File)> {
+fn write_temp_file(path: &Path, content: &[u8], mode: u32) -> io::Result<(PathBuf, File)> {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
-    let beside = PathBuf::from(name);
-    // One left by a crash would keep its permissions.
-    match fs::remove_file(&beside) {
+    let temp_path = PathBuf::from(name);
+
+    // Remove a file left by a crash, because reusing it would keep its permissions.
+    match fs::remove_file(&temp_path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         _ => {}
     }
+
     let mut file = File::options()
         .write(true)
         .create_new(true)
         .mode(mode)
-        .open(&beside)?;
+        .open(&temp_path)?;
     file.write_all(content)?;
-    Ok((beside, file))
+    Ok((temp_path, file))
 }
 
 #[cfg(test)]
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_with_its_permissions_whatever_a_crash_left() {
+    fn replace_sets_permissions_despite_a_leftover_temp_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         fs::write(dir.path().join("key.new"), "a part").unwrap();

@@ -9,27 +9,28 @@ use std::io::{self, Write};
 /// Writes into a file, and syncs it a little at a time.
 pub struct IncrementalSyncWriter {
     file: File,
-    every: u64,
+    interval_bytes: u64,
     unsynced: u64,
 }
 
 impl IncrementalSyncWriter {
-    /// Syncs after so many bytes each time.
-    pub fn new(file: File, every: u64) -> IncrementalSyncWriter {
+    /// Creates a writer that syncs after every `interval_bytes` bytes.
+    pub fn new(file: File, interval_bytes: u64) -> IncrementalSyncWriter {
         IncrementalSyncWriter {
             file,
-            every,
+            interval_bytes,
             unsynced: 0,
         }
     }
 
-    /// So many bytes were written, by this value or by whoever else writes the file. Whether it was synced now.
+    /// Counts bytes written to the file, also through another handle, and syncs if that is due.
+    /// Returns whether it synced.
     ///
     /// # Errors
-    /// When it cannot be synced.
+    /// If the sync fails.
     pub fn wrote(&mut self, bytes: usize) -> io::Result<bool> {
         self.unsynced += bytes as u64;
-        let due = self.unsynced >= self.every;
+        let due = self.unsynced >= self.interval_bytes;
         if due {
             self.file.sync_data()?;
             self.unsynced = 0;
@@ -37,10 +38,10 @@ impl IncrementalSyncWriter {
         Ok(due)
     }
 
-    /// All that was written is on the disk, and the file's length too.
+    /// Syncs the file's data and metadata.
     ///
     /// # Errors
-    /// When it cannot be synced.
+    /// If the sync fails.
     pub fn sync_all(&self) -> io::Result<()> {
         self.file.sync_all()
     }

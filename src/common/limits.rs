@@ -2,34 +2,37 @@
 //! limit is in the `limits.rs` of the crate that enforces it.
 
 /// The largest bulk string that a client may send or build, in bytes (Redis's proto-max-bulk-len).
-/// Beyond: "ERR Protocol error: invalid bulk length", or "ERR string exceeds maximum allowed size".
+/// A larger one fails with "ERR Protocol error: invalid bulk length" or "ERR string exceeds maximum
+/// allowed size".
 pub const BULK_LEN_MAX: usize = 512 * 1024 * 1024;
-/// The most arguments of one command. Redis 7 accepts 2^31 - 1, whatever memory they need. Beyond:
-/// "ERR Protocol error: invalid multibulk length".
+/// The maximum number of arguments of a command; Redis 7 accepts 2^31 - 1. More fail with "ERR
+/// Protocol error: invalid multibulk length".
 pub const ARGS_MAX: usize = 1024 * 1024;
-/// Log entries larger than this are split into parts, bytes.
+/// The largest log entry, in bytes. A larger batch is split into parts.
 pub const ENTRY_LEN_MAX: usize = 8 * 1024 * 1024;
-/// The largest batch, in bytes. Beyond: the command is rolled back and refused.
+/// The largest batch, in bytes. A command that exceeds it is rolled back and refused.
 pub const BATCH_LEN_MAX: usize = 1024 * 1024 * 1024;
-/// Bytes executed but not yet proposed. Beyond: requests wait until the batch is proposed. Plans
-/// below 2 GiB have a lower limit; `memory` has the limits that depend on the plan.
+/// The maximum bytes of changes that are executed but not yet proposed. Further requests wait until
+/// the batch is proposed. Plans below 2 GiB have a lower limit; see `memory::turn_len_max`.
 pub const TURN_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The highest value of `databases`, in the configuration or as a setting.
 pub const DATABASES_MAX: u32 = 16384;
 /// Bytes that an empty node counts as used: its tables and the first client's buffers.
 pub const MEMORY_BASE: u64 = 512 << 10;
-/// Bytes of one reply, or of all replies of an EXEC, unless it is a single string: MGET can name
-/// one key a million times. Beyond: the command fails and changes nothing.
+/// The maximum bytes of one reply, or of all replies of an EXEC, except for a single string. MGET,
+/// for example, can repeat a key a million times. A command that exceeds it fails and changes
+/// nothing.
 pub const REPLY_LEN_MAX: usize = 256 * 1024 * 1024;
-/// Bytes of commands queued in one MULTI. Beyond: the transaction is discarded with an error.
+/// The maximum bytes of commands queued in one MULTI. A larger transaction is discarded with an
+/// error.
 pub const QUEUED_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Seconds that a TLS handshake may take. Beyond: the connection is closed.
+/// The timeout of a TLS handshake, in seconds.
 pub const HANDSHAKE_SECONDS_MAX: u64 = 10;
 /// Idle seconds before keepalive probes start on peer and gateway connections. The connection is
 /// closed if they go unanswered for as long again.
 pub const PEER_SILENCE_SECONDS: u64 = 60;
-/// How long an HTTP connection may be idle, or take to send a request's headers. Beyond: it is
-/// closed.
+/// An HTTP connection is closed if it is idle this long, or takes this long to send a request's
+/// headers.
 pub const HTTP_IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(75);
 /// Connections reserved for administrators beyond maxclients, so that a full service can be
 /// inspected.
@@ -37,20 +40,20 @@ pub const CLIENTS_RESERVED: u64 = 32;
 /// File descriptors reserved for the log, the store, peers and certificates. Clients that would
 /// need them, authenticated or not, wait in the listen backlog.
 pub const FILES_RESERVED: u64 = 1024;
-/// The longest inline command and protocol header line, bytes. Beyond: "ERR Protocol error: too big
-/// inline request", "… mbulk count string" or "… bulk count string".
+/// The longest inline command or protocol header line, in bytes. A longer one fails with "ERR
+/// Protocol error: too big inline request", "… mbulk count string" or "… bulk count string".
 pub const LINE_LEN_MAX: usize = 64 * 1024;
-/// The largest request as a whole, bytes (Redis's client-query-buffer-limit). Beyond: "ERR Protocol
-/// error: too big request".
+/// The largest request, in bytes (Redis's client-query-buffer-limit). A larger one fails with "ERR
+/// Protocol error: too big request".
 pub const REQUEST_LEN_MAX: usize = 1024 * 1024 * 1024;
 /// The size of a log segment in bytes. A background thread fills segments with zeros in advance.
 pub const LOG_SEGMENT_LEN: u32 = 32 * 1024 * 1024;
-/// Old log entries are read from disk in pieces of at most this, or one entry, bytes.
+/// The maximum bytes of old log entries in one read from disk, unless a single entry is larger.
 pub const LOG_READ_LEN: u32 = 1024 * 1024;
-/// Below this much free disk, commands that grow the data are refused, bytes.
+/// With fewer free bytes on disk than this, commands that add data are refused.
 pub const LOG_SPACE_LOW: u64 = 512 * 1024 * 1024;
-/// The default limit of the log in bytes, unless a quarter of the disk is more. Beyond: entries are
-/// no longer retained for the archive, and then for lagging nodes.
+/// The default limit of the log in bytes, unless a quarter of the disk is more. Above it, entries
+/// are no longer retained for the archive, and then no longer for lagging nodes.
 pub const LOG_CAP: u64 = 8 << 30;
 /// Bytes reserved so that deletes and the log can continue on a full disk. With less than a quarter
 /// left, all writes are refused and a standby accepts no entries.
@@ -59,24 +62,27 @@ pub const LOG_BALLAST_LEN: u64 = 64 * 1024 * 1024;
 pub const STORE_WINDOW_BYTES: usize = 16 * 1024 * 1024;
 /// Bytes of unwritten rows above which the proposer waits (`Store::over_limit`).
 pub const STORE_BACKLOG_BYTES: usize = 48 * 1024 * 1024;
-/// Large files that await gradual deletion (`delete_scheduler`), and large store files watched for
-/// it. Both count toward `FILES_RESERVED`. Beyond: a deleted file is freed at once.
+/// The maximum number of large files that await gradual deletion (`delete_scheduler`), and of large
+/// store files watched for it. Both count toward `FILES_RESERVED`. Further deleted files are freed
+/// in one step.
 pub const REMAINS_MAX: usize = 160;
 
-// The largest entry fits a segment several times over, so that little of one is left unused.
+// A segment must hold several entries of the largest size, so that little space is wasted at its
+// end.
 const _: () = assert!(ENTRY_LEN_MAX * 4 <= LOG_SEGMENT_LEN as usize);
 
-/// Forwarded connections that one node accepts. Beyond: closed after the handshake. This is Linux's
-/// default ceiling on open files, so that maxclients is the effective limit.
+/// The maximum number of forwarded connections to one node. Further ones are closed after the
+/// handshake. This is Linux's default ceiling on open files, so that maxclients is the effective
+/// limit.
 pub const RELAYS_MAX: usize = 1024 * 1024;
-/// Files of a snapshot. Beyond: refused.
+/// A snapshot with more files than this is refused.
 pub const SNAPSHOT_FILES_MAX: usize = 100_000;
 /// Members that a cluster may have, learners included.
 pub const MEMBERS_MAX: usize = 64;
-/// Connections of one gateway process, unless its open files allow fewer. One more is closed at
-/// once.
+/// The maximum number of connections of a gateway process, unless its open file limit allows fewer.
+/// Further ones are closed immediately.
 pub const GATEWAY_CONNECTIONS_MAX: usize = 65_536;
-/// A log file is replaced when it has grown to this, bytes; one older file is kept.
+/// The size in bytes at which a log file is rotated. One older file is kept.
 pub const LOG_FILE_LEN_MAX: u64 = 16 * 1024 * 1024;
 /// File descriptors that a gateway needs in addition to two per connection.
 pub const GATEWAY_FILES_RESERVED: u64 = 128;
@@ -86,14 +92,15 @@ pub const FOLLOW_BATCH_LEN: usize = 1024 * 1024;
 /// The stack size of a client thread in bytes, allocated as it is used. JSON and script replies
 /// nest up to `SCRIPT_REPLY_DEPTH_MAX`.
 pub const THREAD_STACK_LEN: usize = 16 * 1024 * 1024;
-/// Memory of the Lua VM in bytes. Beyond: the script fails with "not enough memory".
+/// The memory limit of the Lua VM, in bytes. A script that exceeds it fails with "not enough
+/// memory".
 pub const SCRIPT_MEMORY_MAX: usize = 256 * 1024 * 1024;
-/// The longest text that is compiled as a script or library, bytes. Beyond: "not enough memory".
+/// The longest script or library, in bytes. A longer one fails with "not enough memory".
 pub const SCRIPT_CODE_MAX: usize = 16 * 1024 * 1024;
-/// How long library code may run in one FUNCTION LOAD or RESTORE (500 ms in Redis). The engine is
-/// locked meanwhile, so this plus a heartbeat must be below any election timeout. Beyond: "FUNCTION
-/// LOAD timeout".
+/// How long library code may run in one FUNCTION LOAD or RESTORE before it fails with "FUNCTION
+/// LOAD timeout" (500 ms in Redis). The engine is locked meanwhile, so this plus a heartbeat must
+/// be below any election timeout.
 pub const LIBRARY_LOAD_MAX: std::time::Duration = std::time::Duration::from_millis(150);
 
-/// The longest reply that an admin client reads, in bytes. Beyond: the command fails in the client.
+/// The longest reply that an admin client reads, in bytes. A longer one fails in the client.
 pub const OPERATOR_REPLY_LEN_MAX: usize = 64 * 1024 * 1024;

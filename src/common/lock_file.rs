@@ -8,10 +8,10 @@ use std::path::Path;
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Takes the lock, or answers `None` where another process has it. Held for as long as the file is open.
+/// Acquires the lock, or returns `None` if another process holds it. Closing the file releases it.
 ///
 /// # Errors
-/// When the file cannot be made or opened.
+/// If the file cannot be created or opened.
 pub fn take(path: &Path) -> io::Result<Option<File>> {
     let file = open(path)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
@@ -21,17 +21,18 @@ pub fn take(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
-/// Takes the lock once whoever has it lets go. Blocks.
+/// Blocks until the lock is acquired.
 ///
 /// # Errors
-/// When the file cannot be made or opened.
+/// If the file cannot be created or opened.
 pub fn wait(path: &Path) -> io::Result<File> {
     let file = open(path)?;
     flock(&file, FlockOperation::LockExclusive)?;
     Ok(file)
 }
 
-/// Whether a process holds the lock. Shares it for an instant where none does: with others who ask, not with one that begins.
+/// Whether a process holds the lock. The test briefly acquires a shared lock, which can make a
+/// concurrent [`take`] fail.
 pub fn held(path: &Path) -> bool {
     let Ok(file) = File::open(path) else {
         return false;

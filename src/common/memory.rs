@@ -1,8 +1,8 @@
 //! The memory budget of a node process: its plan's memory plus [`OVERHEAD_MIB`].
 //!
-//! Whatever is about to allocate a megabyte or more for a client asks here first. The answer comes
-//! from the process's measured resident memory, so it includes fragmentation, RocksDB and Lua. The
-//! budget is global because that measurement and the allocator are. It is unlimited until
+//! Code that is about to allocate a megabyte or more for a client checks the budget first. The
+//! check uses the process's measured resident memory, so it includes fragmentation, RocksDB and
+//! Lua. The budget is global because that measurement and the allocator are. It is unlimited until
 //! [`set_plan`] is called, so unit tests and the simulation never depend on a measurement.
 //!
 //! Invariant: a reservation is granted only if resident memory plus all reservations stays
@@ -25,16 +25,17 @@ use super::limits::TURN_LEN_MAX;
 
 const MIB: usize = 1 << 20;
 
-/// What a node may use in addition to its plan's memory, in MiB. Its container's limit is the sum.
+/// The memory that a node may use in addition to its plan's, in MiB. Its container's limit is the
+/// sum.
 pub const OVERHEAD_MIB: u64 = 128;
 /// A request, transaction or reply may grow by this many bytes between two checks of the budget.
 pub const STEP: usize = MIB;
-/// Bytes below the ceiling that are never granted: they absorb what grows without asking.
+/// Bytes below the ceiling that are never granted. They absorb allocations that skip the budget.
 const MARGIN: usize = 32 * MIB;
 /// Bytes that concurrent reservations leave free for transactions and replies, which cannot wait.
 const UNRESERVED: usize = 32 * MIB;
 /// With fewer free bytes than this, [`relieve`] returns the allocator's unused pages to the system.
-const LOW: usize = 64 * MIB;
+const PURGE_THRESHOLD: usize = 64 * MIB;
 /// The smallest plan-dependent limit of a batch, in bytes.
 const TURN_LEN_MIN: usize = 4 * MIB;
 /// jemalloc serves allocations of this size and above from an arena of their own.
@@ -53,15 +54,15 @@ static LIFTED: AtomicBool = AtomicBool::new(false);
 static CGROUP_CEILING: AtomicUsize = AtomicUsize::new(usize::MAX);
 /// The sum of all reservations.
 static RESERVED: AtomicUsize = AtomicUsize::new(0);
-/// The part of that sum which is the store's.
+/// The store's part of `RESERVED`.
 static STORE_RESERVED: AtomicUsize = AtomicUsize::new(0);
-/// The result of the last [`relieve`].
+/// The free bytes measured by the last [`relieve`].
 static LAST_FREE: AtomicUsize = AtomicUsize::new(usize::MAX);
 
 thread_local! {
     /// The part of `RESERVED` that belongs to the request that this thread is executing.
     static CREDIT: Cell<usize> = const { Cell::new(0) };
-    /// The part of that which [`draw`] has not handed out yet.
+    /// The part of `CREDIT` that [`draw`] has not handed out yet.
     static UNDRAWN: Cell<usize> = const { Cell::new(0) };
     /// Whether this thread is executing a command that frees memory.
     static FREEING: Cell<bool> = const { Cell::new(false) };
@@ -76,6 +77,7 @@ pub fn set_plan(memory_mib: u64) {
             return;
         }
     };
+
     let in_bytes = |mib: u64| usize::try_from(mib << 20).unwrap_or(usize::MAX);
     let bytes = in_bytes(memory_mib);
     let ceiling = in_bytes(memory_mib + OVERHEAD_MIB);
@@ -84,6 +86,7 @@ pub fn set_plan(memory_mib: u64) {
         ceiling,
         statm,
     });
+
     pressure::read_cgroups();
     release_huge_allocations_at_once();
 }
@@ -117,8 +120,8 @@ pub fn share_of_plan(divisor: usize) -> Option<usize> {
 
 /// Bytes of executed changes above which requests wait for the log: 1/32 of the plan's memory.
 pub fn turn_len_max() -> usize {
-    let of = |plan: &Plan| (plan.bytes / 32).clamp(TURN_LEN_MIN, TURN_LEN_MAX);
-    PLAN.get().map_or(TURN_LEN_MAX, of)
+    let limit_for = |plan: &Plan| (plan.bytes / 32).clamp(TURN_LEN_MIN, TURN_LEN_MAX);
+    PLAN.get().map_or(TURN_LEN_MAX, limit_for)
 }
 
 impl Plan {
@@ -201,7 +204,7 @@ pub fn relieve() -> usize {
         LAST_FREE.store(usize::MAX, Relaxed);
         return 0;
     };
-    if plan.free(0) < LOW {
+    if plan.free(0) < PURGE_THRESHOLD {
         let _ = purge();
     }
     LAST_FREE.store(plan.free(0), Relaxed);
@@ -213,8 +216,9 @@ pub fn recently_free() -> usize {
     LAST_FREE.load(Relaxed)
 }
 
-/// While this lives, the thread works for a command that frees memory. Its request, log entry and
-/// reply may exceed the plan, but not the cgroup's limit: a killed node would free nothing.
+/// A guard that marks this thread as running a command that frees memory. The command's request,
+/// log entry and reply may exceed the plan, but not the cgroup's limit: a killed node would free
+/// nothing.
 pub struct Freeing {
     was_freeing: bool,
 }
@@ -235,7 +239,8 @@ impl Drop for Freeing {
     }
 }
 
-/// Memory that is promised to a request and not allocated yet. Dropping it ends the promise.
+/// Memory that is reserved for a request but not yet allocated. Dropping it releases the
+/// reservation.
 #[derive(Debug, Default)]
 pub struct Reservation(usize);
 
@@ -261,7 +266,8 @@ impl Reservation {
     /// Makes this a reservation of `bytes`, whether or not they fit.
     pub fn resize(&mut self, bytes: usize) {
         if bytes != self.0 {
-            // The difference wraps around where the reservation shrinks, and so does the sum.
+            // When the reservation shrinks, the difference wraps around and the addition subtracts
+            // it.
             RESERVED.fetch_add(bytes.wrapping_sub(self.0), Relaxed);
             self.0 = bytes;
         }
@@ -329,6 +335,7 @@ pub fn purge() -> Result<(), tikv_jemalloc_ctl::Error> {
     // A concurrent call would read the temporary 0 below as the value to restore.
     static PURGING: Mutex<()> = Mutex::new(());
     let _purging = PURGING.lock();
+
     let arenas: u32 = b"arenas.narenas\0"[..].name().read()?;
     for arena in 0..arenas {
         let setting = decay_setting(arena);
@@ -342,7 +349,7 @@ pub fn purge() -> Result<(), tikv_jemalloc_ctl::Error> {
     Ok(())
 }
 
-/// The name of the time for which an arena keeps unused pages.
+/// The name of the jemalloc setting for how long an arena keeps unused pages.
 fn decay_setting(arena: u32) -> String {
     format!("arena.{arena}.dirty_decay_ms\0")
 }

@@ -16,12 +16,12 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     let len = size_of_val(value);
     let mut offset = 0;
     while offset < len {
-        line(start.wrapping_add(offset));
+        prefetch_line(start.wrapping_add(offset));
         offset += CACHE_LINE;
     }
-    // The value need not be aligned to a line, so its end may be in one more.
+    // The value may not be aligned to a cache line, so its last byte can be in one more.
     if len > align_of_val(value) {
-        line(start.wrapping_add(len - 1));
+        prefetch_line(start.wrapping_add(len - 1));
     }
 }
 
@@ -37,7 +37,7 @@ pub fn prefetch_spare(buffer: &mut Vec<u8>) {
 }
 
 #[inline]
-fn line(address: *const u8) {
+fn prefetch_line(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch never faults or changes memory, and every x86-64 processor has SSE.
     unsafe {
@@ -48,6 +48,6 @@ fn line(address: *const u8) {
     unsafe {
         std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address, options(nostack, readonly, preserves_flags));
     }
-    // Other processors do without.
+    // On other architectures this is a no-op.
     let _ = address;
 }

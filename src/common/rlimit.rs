@@ -3,7 +3,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The most files this process may have open now. The soft limit is first raised to the hard one.
+/// Raises the soft limit on open files to the hard limit, and returns the resulting limit.
 #[must_use]
 pub fn open_files_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
@@ -21,16 +21,17 @@ pub fn open_files_limit() -> u64 {
     soft
 }
 
-/// Makes sure that `needed` files can be open: the soft limit is raised as far as the hard one, and the hard one
-/// where this process may.
+/// Ensures that this process may open `needed` files. It raises the soft limit and, if permitted,
+/// the hard limit.
 ///
 /// # Errors
-/// A text that says what to change.
+/// A message that explains how to raise the limit.
 pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), String> {
-    let has = open_files_limit();
-    if has >= needed {
+    let current = open_files_limit();
+    if current >= needed {
         return Ok(());
     }
+
     let wanted = Rlimit {
         current: Some(needed),
         maximum: Some(needed),
@@ -38,14 +39,16 @@ pub fn ensure_open_files(needed: u64, purpose: &str) -> Result<(), String> {
     if setrlimit(Resource::Nofile, wanted).is_ok() {
         return Ok(());
     }
+
     Err(format!(
-        "this process may open {has} files and needs {needed} for {purpose}: raise the limit \
+        "this process may open {current} files and needs {needed} for {purpose}: raise the limit \
          (`ulimit -n {needed}` as root, LimitNOFILE={needed} in a systemd unit, \
          `--ulimit nofile={needed}` in Docker, or nofile in /etc/security/limits.conf)"
     ))
 }
 
-/// The connections that one gateway process can hold with the files it may open: two each, where it moves the bytes.
+/// The number of connections that the open file limit allows a gateway. A proxied connection needs
+/// two descriptors.
 pub fn gateway_capacity() -> usize {
     let files = open_files_limit().saturating_sub(crate::limits::GATEWAY_FILES_RESERVED);
     usize::try_from(files / 2)
@@ -58,12 +61,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_needs_more_files_than_there_may_be_is_told_what_to_change() {
+    fn an_insufficient_limit_is_reported_with_the_fix() {
         assert_eq!(ensure_open_files(1, "one client"), Ok(()));
         // No kernel allows that many.
         let needed = 1 << 40;
-        let why = ensure_open_files(needed, "its clients").unwrap_err();
-        assert!(why.contains("needs 1099511627776 for its clients"), "{why}");
-        assert!(why.contains("`ulimit -n 1099511627776`"), "{why}");
+        let message = ensure_open_files(needed, "its clients").unwrap_err();
+        assert!(
+            message.contains("needs 1099511627776 for its clients"),
+            "{message}"
+        );
+        assert!(message.contains("`ulimit -n 1099511627776`"), "{message}");
     }
 }

@@ -13,7 +13,8 @@ use rand::Rng;
 
 use super::fs::{replace, sync_name};
 
-/// 32 letters and digits, about 190 bits, that need no escaping in a URI or a shell.
+/// Generates a secret of 32 letters and digits (about 190 bits), which needs no escaping in a URI
+/// or a shell.
 pub fn make() -> String {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
     let mut rng = rand::rng();
@@ -37,7 +38,7 @@ pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_name(path)
 }
 
-/// Writes a line into a file that only its owner can read, whole or not at all.
+/// Atomically writes a line to a file that only its owner can read.
 ///
 /// # Errors
 /// When it cannot be written.
@@ -54,16 +55,18 @@ pub fn redact_uri(value: &str) -> String {
     let start = value.find("://").map(|at| at + 3);
     let (scheme, rest) = value.split_at(start.unwrap_or(0));
     let mut shown = rest.to_string();
+
     let is_digest = |at: usize| rest[at..].starts_with("@sha256:");
     if let Some(at) = rest.rfind('@').filter(|at| !is_digest(*at))
         && (start.is_some() || rest[..at].contains(':'))
     {
-        // An @ in the query: nothing can be trusted to be the host.
+        // If the @ is in the query, the text after it may be a secret rather than the host.
         let in_query = rest[..at]
             .split_once('?')
             .is_some_and(|q| q.1.contains('='));
         shown = format!("{MASK}{}", if in_query { "" } else { &rest[at..] });
     }
+
     let query = shown.find('?').filter(|_| start.is_some());
     let option = shown.to_ascii_lowercase().find("password=");
     let cuts = [
@@ -73,6 +76,7 @@ pub fn redact_uri(value: &str) -> String {
     if let Some(cut) = cuts.into_iter().flatten().min() {
         shown.replace_range(cut.., MASK);
     }
+
     format!("{scheme}{shown}")
 }
 

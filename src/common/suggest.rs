@@ -5,8 +5,8 @@ pub fn nearest<'a>(word: &str, all: impl IntoIterator<Item = &'a str>) -> Option
     let known = all
         .into_iter()
         .map(|known| (strsim::levenshtein(word, known), known));
-    let (steps, known) = known.min()?;
-    (steps <= 3.max(word.len() / 3)).then_some(known)
+    let (distance, known) = known.min()?;
+    (distance <= 3.max(word.len() / 3)).then_some(known)
 }
 
 #[cfg(test)]
@@ -14,7 +14,7 @@ mod tests {
     use super::nearest;
 
     #[test]
-    fn a_word_that_was_typed_wrong_is_found_and_another_is_not() {
+    fn suggests_a_name_only_for_a_likely_typo() {
         let all = ["s-0123456789", "s-fedcba9876"];
         assert_eq!(nearest("s-012345678", all), Some(all[0]));
         assert_eq!(nearest("fedcba9876", all), Some(all[1]));

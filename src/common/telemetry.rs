@@ -20,7 +20,7 @@ use tracing_subscriber::{EnvFilter, reload};
 
 use crate::limits;
 
-/// The variable that holds the filter.
+/// The environment variable that holds the filter.
 pub const FILTER: &str = "PONTOON_LOG";
 
 /// Redis's level names and their filters. `verbose` adds debug lines of Pontoon's crates only.
@@ -39,7 +39,7 @@ const QUIET: &str = "openraft=warn,openraft::replication=error,openraft::engine=
     openraft::core::heartbeat=error,openraft::core::raft_core=error,\
     openraft::raft::responder=error,h2::proto::streams::recv=error";
 
-fn filter_of(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
+fn build_filter(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
     let text = old_targets::translate(text);
     let mut parts = text.split(',').map(str::trim);
     if parts.any(|part| matches!(part, "info" | "warn")) && !text.contains("openraft") {
@@ -48,48 +48,49 @@ fn filter_of(text: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseE
     EnvFilter::try_new(text)
 }
 
-/// The level of this process, once it logs.
-static LEVEL: OnceLock<Level> = OnceLock::new();
+/// Set when logging starts.
+static LEVEL: OnceLock<LevelControl> = OnceLock::new();
 
-/// What is logged, and how that is changed.
-struct Level {
-    /// The filter that the process was started with, and the name that stands for it.
-    own: (&'static str, String),
-    replace: Box<dyn Fn(EnvFilter) + Send + Sync>,
+/// Changes the log filter at run time.
+struct LevelControl {
+    /// The Redis level name closest to the initial filter, and that filter.
+    initial: (&'static str, String),
+    reload: Box<dyn Fn(EnvFilter) + Send + Sync>,
 }
 
-impl Level {
-    fn new<S: 'static>(text: &str, handle: reload::Handle<EnvFilter, S>) -> Level {
+impl LevelControl {
+    fn new<S: 'static>(text: &str, handle: reload::Handle<EnvFilter, S>) -> LevelControl {
         let name = match EnvFilter::new(text).max_level_hint() {
             Some(LevelFilter::OFF) => "nothing",
             Some(LevelFilter::ERROR | LevelFilter::WARN) => "warning",
             Some(LevelFilter::INFO) => "notice",
             _ => "debug",
         };
-        Level {
-            own: (name, text.into()),
-            replace: Box::new(move |filter| {
-                // It fails only where nothing is logged any more.
+        LevelControl {
+            initial: (name, text.into()),
+            reload: Box::new(move |filter| {
+                // This fails only if the subscriber has been dropped.
                 let _ = handle.reload(filter);
             }),
         }
     }
 
     fn set(&self, name: &str) {
-        let (own, text) = &self.own;
-        let other = LEVELS.iter().find(|(n, _)| *n == name && n != own);
-        if let Ok(filter) = filter_of(other.map_or(text.as_str(), |&(_, f)| f)) {
-            (self.replace)(filter);
+        let (initial, text) = &self.initial;
+        let other = LEVELS.iter().find(|(n, _)| *n == name && n != initial);
+        if let Ok(filter) = build_filter(other.map_or(text.as_str(), |&(_, f)| f)) {
+            (self.reload)(filter);
         }
     }
 }
 
 /// Redis's name of the level that this process was started with.
 pub fn own_level() -> &'static str {
-    LEVEL.get().map_or("notice", |level| level.own.0)
+    LEVEL.get().map_or("notice", |level| level.initial.0)
 }
 
-/// Logs from now on what Redis's name of a level asks for; the name of the own level stands for the filter given at the start.
+/// Sets the log level by its Redis name. The name that [`own_level`] returns restores the initial
+/// filter.
 pub fn set_level(name: &str) {
     if let Some(level) = LEVEL.get() {
         level.set(name);
@@ -99,10 +100,10 @@ pub fn set_level(name: &str) {
 /// How log lines are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Format {
-    /// A line for people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -120,21 +121,22 @@ impl<W: Write> Write for Redacted<W> {
     }
 }
 
-/// Starts logging for this process: to `into`, or to standard error; at `level` where `PONTOON_LOG` is not set. Only
-/// the first call has an effect.
+/// Starts logging to `log_file`, or to standard error. `level` is the filter unless `PONTOON_LOG`
+/// is set. Only the first call has an effect.
 ///
 /// # Errors
-/// A text that says what is wrong with the filter or the file.
-pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), String> {
+/// A message that describes the invalid filter or the file error.
+pub fn start(format: Format, level: &str, log_file: Option<&Path>) -> Result<(), String> {
     let text = std::env::var(FILTER).ok().filter(|t| !t.trim().is_empty());
     let text = text.as_deref().unwrap_or(level);
-    let filter = filter_of(text).map_err(|e| {
+    let filter = build_filter(text).map_err(|e| {
         format!(
             "invalid log filter {FILTER}={text} ({e}); examples: info, or warn,pontoon_raft=debug"
         )
     })?;
-    let colour = into.is_none() && std::io::stderr().is_terminal();
-    let writer = match into {
+
+    let colour = log_file.is_none() && std::io::stderr().is_terminal();
+    let writer = match log_file {
         None => BoxMakeWriter::new(|| Redacted(std::io::stderr())),
         Some(path) => {
             let file = file::Rotating::open(path, limits::LOG_FILE_LEN_MAX)
@@ -142,8 +144,10 @@ pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), Str
             BoxMakeWriter::new(Mutex::new(Redacted(file)))
         }
     };
+
     let builder = tracing_subscriber::fmt()
-        // It would say so with `eprintln!`, which panics where standard error is what cannot be written.
+        // Internal errors are reported with `eprintln!`, which panics if standard error is not
+        // writable.
         .log_internal_errors(false)
         .with_env_filter(filter)
         .with_writer(writer);
@@ -151,22 +155,25 @@ pub fn start(format: Format, level: &str, into: Option<&Path>) -> Result<(), Str
         Format::Json => {
             let builder = builder.json().flatten_event(true).with_current_span(true);
             let builder = builder.with_filter_reloading();
-            let level = Level::new(text, builder.reload_handle());
+            let level = LevelControl::new(text, builder.reload_handle());
             builder.try_init().map(|()| level)
         }
         Format::Text => {
             let builder = builder.with_ansi(colour).with_filter_reloading();
-            let level = Level::new(text, builder.reload_handle());
+            let level = LevelControl::new(text, builder.reload_handle());
             builder.try_init().map(|()| level)
         }
     };
-    // A second start, as tests do, keeps the first.
+
+    // Tests start logging repeatedly; the first subscriber stays.
     if let Ok(level) = started {
         let _ = LEVEL.set(level);
     }
+
     std::panic::set_hook(Box::new(|panic| {
         tracing::error!(%panic, "a thread panicked");
-        // Where logs go to a file, whoever started this process still learns why it ended.
+        // Also report on standard error, so that the parent process sees the panic when logs go to
+        // a file.
         let _ = writeln!(std::io::stderr(), "{panic}");
     }));
     Ok(())
@@ -182,16 +189,18 @@ mod tests {
             .with_env_filter("warn,pontoon_raft=info")
             .with_writer(std::io::sink)
             .with_filter_reloading();
-        let level = Level::new("warn,pontoon_raft=info", builder.reload_handle());
-        assert_eq!(level.own.0, "notice");
+        let level = LevelControl::new("warn,pontoon_raft=info", builder.reload_handle());
+        assert_eq!(level.initial.0, "notice");
+
         tracing::subscriber::with_default(builder.finish(), || {
-            // Of our own lines, and of another crate's.
+            // The level, whether our warn, info and debug lines pass, and whether other crates'
+            // debug lines do.
             for (name, warns, informs, details, others) in [
                 ("debug", true, true, true, true),
                 ("verbose", true, true, true, false),
                 ("warning", true, false, false, false),
                 ("nothing", false, false, false, false),
-                // As it was started.
+                // This restores the initial filter.
                 ("notice", true, false, false, false),
             ] {
                 level.set(name);
@@ -219,7 +228,7 @@ mod tests {
             ),
         ] {
             let subscriber = tracing_subscriber::fmt()
-                .with_env_filter(filter_of(text).unwrap())
+                .with_env_filter(build_filter(text).unwrap())
                 .with_writer(std::io::sink);
             tracing::subscriber::with_default(subscriber.finish(), || {
                 let enabled = (
@@ -233,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rafts_library_repeats_is_left_out_unless_it_is_asked_for() {
+    fn repeated_openraft_warnings_are_suppressed_unless_requested() {
         for (text, repeats, warns) in [
             ("info", false, true),
             ("info,pontoon=debug", false, true),
@@ -243,7 +252,7 @@ mod tests {
             ("off", false, false),
         ] {
             let subscriber = tracing_subscriber::fmt()
-                .with_env_filter(filter_of(text).unwrap())
+                .with_env_filter(build_filter(text).unwrap())
                 .with_writer(std::io::sink);
             tracing::subscriber::with_default(subscriber.finish(), || {
                 let enabled = (

@@ -12,8 +12,8 @@ use std::sync::Arc;
 /// Rows of the store itself begin with this byte; rows of callers must not.
 pub const RESERVED: u8 = 0;
 
-/// Tag, key length, value length.
-const HEAD: usize = 1 + 4 + 4;
+/// A record's header holds its tag, the key's length and the value's length.
+const HEADER_LEN: usize = 1 + 4 + 4;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -24,25 +24,25 @@ const PUT_SHARED: u8 = 4;
 /// One change to rows, borrowed from a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RowOp<'a> {
-    /// The row `key` becomes `value`.
+    /// Sets a row.
     Put { key: &'a [u8], value: &'a [u8] },
-    /// The row `key` is gone; it need not have existed.
+    /// Deletes a row, if it exists.
     Delete { key: &'a [u8] },
-    /// All rows from `from` up to, but without, `to` are gone, as of this point in the order.
+    /// Deletes the rows in `from..to`. Later changes in the batch are not affected.
     DeleteRange { from: &'a [u8], to: &'a [u8] },
 }
 
 /// Row changes in the order in which they happened.
 ///
-/// Keys compare as bytes. A key is not empty, does not begin with [`RESERVED`], and keys and values are
-/// shorter than 4 GiB; anything else is a mistake of the caller and panics.
+/// Keys compare as bytes. The methods panic if a key is empty or starts with [`RESERVED`], or if a
+/// key or value has 4 GiB or more.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteBatch {
     bytes: Vec<u8>,
     shared: Vec<Shared>,
 }
 
-/// A row's value that is a part of someone else's buffer.
+/// A row's value that refers to a part of a shared buffer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Shared {
     /// The offset of its record.
@@ -69,23 +69,24 @@ impl WriteBatch {
 
     /// Sets a row.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
-        check(key);
-        self.record(PUT, key, value);
+        check_key(key);
+        self.push_record(PUT, key, value);
     }
 
-    /// Sets a row whose key is made of parts, and whose value `write` appends to what it is given.
+    /// Sets a row whose key is the concatenation of parts. `write` appends the value to the buffer.
     pub fn put_with(&mut self, key: &[&[u8]], write: impl FnOnce(&mut Vec<u8>)) {
-        check(key.first().copied().unwrap_or_default());
-        let head = self.bytes.len();
-        self.head(PUT, key.iter().map(|part| part.len()).sum(), 0);
+        check_key(key.first().copied().unwrap_or_default());
+        let header_at = self.bytes.len();
+        self.push_header(PUT, key.iter().map(|part| part.len()).sum(), 0);
         for part in key {
             self.bytes.extend_from_slice(part);
         }
-        let value = self.bytes.len();
+
+        let value_at = self.bytes.len();
         write(&mut self.bytes);
         let len =
-            u32::try_from(self.bytes.len() - value).expect("a row value is shorter than 4 GiB");
-        self.bytes[head + 5..head + HEAD].copy_from_slice(&len.to_le_bytes());
+            u32::try_from(self.bytes.len() - value_at).expect("a row value is shorter than 4 GiB");
+        self.bytes[header_at + 5..header_at + HEADER_LEN].copy_from_slice(&len.to_le_bytes());
     }
 
     /// Sets a row to a part of `buffer` without copying it. The row counts as `weight` bytes.
@@ -96,9 +97,9 @@ impl WriteBatch {
         range: Range<usize>,
         weight: usize,
     ) {
-        check(key);
+        check_key(key);
         let offset = self.bytes.len();
-        self.record(PUT_SHARED, key, &self.shared.len().to_le_bytes());
+        self.push_record(PUT_SHARED, key, &self.shared.len().to_le_bytes());
         self.shared.push(Shared {
             offset,
             buffer: buffer.clone(),
@@ -118,19 +119,19 @@ impl WriteBatch {
 
     /// Removes a row.
     pub fn delete(&mut self, key: &[u8]) {
-        check(key);
-        self.record(DELETE, key, &[]);
+        check_key(key);
+        self.push_record(DELETE, key, &[]);
     }
 
     /// Removes all rows from `from` (included) to `to` (excluded). An empty range changes nothing.
     pub fn delete_range(&mut self, from: &[u8], to: &[u8]) {
-        check(from);
+        check_key(from);
         if from < to {
-            self.record(DELETE_RANGE, from, to);
+            self.push_record(DELETE_RANGE, from, to);
         }
     }
 
-    /// Adds the changes of `other` after those here.
+    /// Appends the changes of `other`.
     pub fn append(&mut self, other: &WriteBatch) {
         if other.shared.is_empty() {
             self.bytes.extend_from_slice(&other.bytes)
@@ -139,19 +140,18 @@ impl WriteBatch {
         }
     }
 
-    /// Forgets what was added since the batch had that encoded size.
+    /// Discards the changes that were added since [`Self::len`] returned `len`.
     pub fn truncate(&mut self, len: usize) {
         self.bytes.truncate(len);
         let kept = self.shared.partition_point(|value| value.offset < len);
         self.shared.truncate(kept);
     }
 
-    /// The encoded size, bytes.
+    /// The encoded size in bytes.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing changes.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
@@ -161,7 +161,7 @@ impl WriteBatch {
         self.offsets().map(|(_, op)| op)
     }
 
-    /// The changes in order, each with the offset at which it stands.
+    /// The changes in order, each with its offset in the batch.
     pub fn offsets(&self) -> impl Iterator<Item = (usize, RowOp<'_>)> {
         let mut offset = 0;
         std::iter::from_fn(move || {
@@ -173,7 +173,7 @@ impl WriteBatch {
         })
     }
 
-    /// The change at `offset`, which `offsets` gave.
+    /// The change at an offset returned by [`Self::offsets`].
     pub fn at(&self, offset: usize) -> RowOp<'_> {
         self.read(offset).0
     }
@@ -186,7 +186,7 @@ impl WriteBatch {
         crate::prefetch::prefetch(&row[..row.len().min(LEN_MAX)]);
     }
 
-    /// Like [`Self::prefetch`], but waits for the memory. Kept because it is public.
+    /// Like [`Self::prefetch`], but reads the memory. Kept only because it was released.
     pub fn first_bytes(&self, offset: usize) -> u8 {
         const CACHE_LINE: usize = 64;
         const LINES: usize = 3;
@@ -195,16 +195,18 @@ impl WriteBatch {
     }
 
     fn read(&self, offset: usize) -> (RowOp<'_>, usize) {
-        let head = &self.bytes[offset..offset + HEAD];
+        let header = &self.bytes[offset..offset + HEADER_LEN];
         let length = |at: usize| {
-            u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]) as usize
+            u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
+                as usize
         };
-        let key_at = offset + HEAD;
+        let key_at = offset + HEADER_LEN;
         let value_at = key_at + length(1);
         let end = value_at + length(5);
         let key = &self.bytes[key_at..value_at];
         let value = &self.bytes[value_at..end];
-        let op = match head[0] {
+
+        let op = match header[0] {
             PUT => RowOp::Put { key, value },
             DELETE => RowOp::Delete { key },
             PUT_SHARED => {
@@ -221,20 +223,20 @@ impl WriteBatch {
         (op, end)
     }
 
-    fn record(&mut self, tag: u8, key: &[u8], value: &[u8]) {
-        self.head(tag, key.len(), value.len());
+    fn push_record(&mut self, tag: u8, key: &[u8], value: &[u8]) {
+        self.push_header(tag, key.len(), value.len());
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value);
     }
 
-    fn head(&mut self, tag: u8, key: usize, value: usize) {
-        let key = u32::try_from(key).expect("a row key is shorter than 4 GiB");
-        let value = u32::try_from(value).expect("a row value is shorter than 4 GiB");
+    fn push_header(&mut self, tag: u8, key_len: usize, value_len: usize) {
+        let key_len = u32::try_from(key_len).expect("a row key is shorter than 4 GiB");
+        let value_len = u32::try_from(value_len).expect("a row value is shorter than 4 GiB");
 
         crate::prefetch::prefetch_spare(&mut self.bytes);
         self.bytes.push(tag);
-        self.bytes.extend_from_slice(&key.to_le_bytes());
-        self.bytes.extend_from_slice(&value.to_le_bytes());
+        self.bytes.extend_from_slice(&key_len.to_le_bytes());
+        self.bytes.extend_from_slice(&value_len.to_le_bytes());
     }
 }
 
@@ -252,7 +254,7 @@ impl<'a> FromIterator<RowOp<'a>> for WriteBatch {
     }
 }
 
-fn check(key: &[u8]) {
+fn check_key(key: &[u8]) {
     assert!(
         key.first().is_some_and(|&first| first != RESERVED),
         "a row key is empty or begins with the byte 0, which is the store's own"
@@ -264,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_back_what_was_put_in_in_order() {
+    fn changes_are_iterated_in_order() {
         let ops = [
             RowOp::Put {
                 key: b"a",
@@ -281,6 +283,7 @@ mod tests {
             },
         ];
         let rows: WriteBatch = ops.into_iter().collect();
+
         assert_eq!(rows.iter().collect::<Vec<_>>(), ops);
         for (offset, op) in rows.offsets() {
             assert_eq!(rows.at(offset), op);
@@ -291,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_make_one_key_and_an_empty_range_makes_nothing() {
+    fn key_parts_are_joined_and_empty_ranges_are_skipped() {
         let mut rows = WriteBatch::new();
         rows.put_with(&[b"k", b"", b"ey"], |value| value.extend_from_slice(b"abc"));
         rows.delete_range(b"k", b"k");
@@ -313,12 +316,14 @@ mod tests {
         let first = rows.len();
         rows.put_shared(b"b", &buffer, 3..6, 3);
         assert_eq!(rows.weight(), rows.len() + 6);
+
         let mut copied = WriteBatch::new();
         copied.put(b"a", b"ab");
         copied.put(b"b", b"def");
         let mut appended = WriteBatch::new();
         appended.append(&rows);
         assert!(rows.iter().eq(copied.iter()) && appended == copied);
+
         rows.truncate(first);
         assert_eq!((rows.weight(), Arc::strong_count(&buffer)), (first + 3, 2));
     }

@@ -60,6 +60,7 @@ pub fn size(text: &str, unit: u64) -> Result<u64, String> {
     if let Ok(bare) = number(text) {
         return Ok(bare);
     }
+
     let unit_name = match unit {
         BYTE => "bytes",
         KIB => "KiB",
@@ -67,11 +68,13 @@ pub fn size(text: &str, unit: u64) -> Result<u64, String> {
         _ => "GiB",
     };
     let invalid = |fix: &str| format!("invalid size {text:?}: {fix}");
-    let Some(bytes) = bytes(&trim(text).to_ascii_lowercase()) else {
+
+    let Some(bytes) = parse_bytes(&trim(text).to_ascii_lowercase()) else {
         return Err(invalid(&format!(
             "use a whole number of {unit_name}, or a number with a unit, such as 512MB or 1.5GB"
         )));
     };
+
     match u64::try_from(bytes.numerator / bytes.denominator / u128::from(unit)) {
         Ok(0) if bytes.numerator > 0 => Err(invalid(&format!("use at least 1 {unit_name}"))),
         Ok(units) => Ok(units),
@@ -79,7 +82,7 @@ pub fn size(text: &str, unit: u64) -> Result<u64, String> {
     }
 }
 
-fn bytes(text: &str) -> Option<Fraction> {
+fn parse_bytes(text: &str) -> Option<Fraction> {
     let (amount, suffix) = Fraction::split(text)?;
     let prefix = match suffix {
         "" | "i" | "ib" => return None,
@@ -101,14 +104,17 @@ pub fn duration(text: &str, unit: Duration) -> Result<u64, String> {
     if let Ok(bare) = number(text) {
         return Ok(bare);
     }
+
     let known = TIME_UNITS.iter().find(|(length, _)| *length == unit);
     let unit_name = known.map_or("units", |(_, names)| names[0]);
     let invalid = |fix: &str| format!("invalid duration {text:?}: {fix}");
+
     let Some(ms) = milliseconds_with_units(text) else {
         return Err(invalid(&format!(
             "use a whole number of {unit_name}, or a number with a unit, such as 30s, 10m, 1h or 7d"
         )));
     };
+
     if !ms.is_multiple_of(unit.as_millis()) {
         return Err(invalid(&format!("use a whole number of {unit_name}")));
     }
@@ -125,11 +131,13 @@ pub(super) fn milliseconds_with_units(text: &str) -> Option<u128> {
         let end = after.find(|c: char| !c.is_ascii_alphabetic());
         let (name, after) = after.split_at(end.unwrap_or(after.len()));
         let (unit, _) = TIME_UNITS.iter().find(|(_, names)| names.contains(&name))?;
+
         let ms = amount.times(unit.as_millis())?;
         if !ms.numerator.is_multiple_of(ms.denominator) {
             return None;
         }
         total = total.checked_add(ms.numerator / ms.denominator)?;
+
         rest = after.trim_start_matches(|c| is_blank(c) || c == ',');
         if rest.is_empty() {
             return Some(total);
@@ -201,6 +209,7 @@ mod tests {
         ] {
             assert_eq!(mebibytes(text), Ok(1024), "{text:?}");
         }
+
         assert_eq!(size("1.5kb", BYTE), Ok(1536));
         assert_eq!(size("100 bytes", BYTE), Ok(100));
         assert_eq!(size("2TB", GIB), Ok(2048));

@@ -48,11 +48,11 @@ pub fn read_token(path: impl AsRef<Path>) -> io::Result<String> {
 /// When the bytes are in another encoding.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] => utf16(bytes, u16::from_be_bytes)?,
-        // Without a mark, UTF-16 shows by the zero byte of an ASCII character.
-        [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
+        [0xff, 0xfe, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0xfe, 0xff, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
+        // Without a byte order mark, UTF-16 is recognized by the zero byte in an ASCII character.
+        [1..=0x7f, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
+        [0, 1..=0x7f, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
             let valid = &bytes[..error.utf8_error().valid_up_to()];
             let line = valid.split(|&byte| byte == b'\n').count();
@@ -61,12 +61,13 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
             ))
         })?,
     };
+
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     let line_ending = if text.contains('\n') { "\r\n" } else { "\r" };
     Ok(text.replace(line_ending, "\n"))
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
+fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
     // Unix tools append a newline of one byte. Zero units indicate UTF-32 or binary data.

@@ -43,13 +43,14 @@ impl Zone {
     /// A message for the user.
     pub fn parse(text: &str) -> Result<Zone, String> {
         let lower = trim(text).to_ascii_lowercase();
-        let mut bases = ["utc", "gmt"].into_iter();
-        let offset = bases.find_map(|base| lower.strip_prefix(base));
+        let mut prefixes = ["utc", "gmt"].into_iter();
+        let offset = prefixes.find_map(|prefix| lower.strip_prefix(prefix));
         let zone = match trim(offset.unwrap_or(&lower)) {
             "" | "z" | "etc/utc" => Some(Zone::utc()),
             name if name.contains('/') => Zone::named(name),
             offset => Zone::fixed(offset),
         };
+
         zone.ok_or_else(|| {
             format!(
                 "unknown time zone {text:?}: use UTC, an offset such as +01:00, or a name from \
@@ -70,21 +71,24 @@ impl Zone {
             None if digits.len() == 4 => digits.split_at_checked(2)?,
             None => (digits, "0"),
         };
-        let hours = field(hours).filter(|hours| *hours < 24)?;
-        let minutes = field(minutes).filter(|minutes| *minutes < 60)?;
+        let hours = parse_field(hours).filter(|hours| *hours < 24)?;
+        let minutes = parse_field(minutes).filter(|minutes| *minutes < 60)?;
+
         let seconds = i32::from(hours) * 3600 + i32::from(minutes) * 60;
         let (sign, seconds) = if text.starts_with('-') {
             ('-', -seconds)
         } else {
             ('+', seconds)
         };
+
         Some(Zone {
             name: format!("UTC{sign}{hours:02}:{minutes:02}"),
             rules: TimeZone::fixed(Offset::from_seconds(seconds).ok()?),
         })
     }
 
-    /// Each part of the name is looked up in a directory listing, so `..` never matches.
+    /// Loads a zone from the time zone database. Each part of the name is looked up in a directory
+    /// listing, so `..` never matches.
     fn named(text: &str) -> Option<Zone> {
         let root = std::env::var_os("TZDIR").unwrap_or_else(|| ZONE_DIRECTORY.into());
         let mut path = PathBuf::from(root);
@@ -96,6 +100,7 @@ impl Zone {
             path.push(&name);
             parts.push(name);
         }
+
         let name = parts.join("/");
         let rules = TimeZone::tzif(&name, &std::fs::read(path).ok()?).ok()?;
         Some(Zone { name, rules })
@@ -114,7 +119,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// What to tell the user if a zone was assumed.
+    /// A notice for the user, if a zone was assumed.
     pub fn note(&self) -> Option<String> {
         let zone = self.assumed_zone.as_ref()?;
         let at = stamp(self.ms);
@@ -134,6 +139,7 @@ pub fn time(text: &str, now_ms: u64, zone: &Zone) -> Result<Moment, String> {
         is_now: lower == "now",
         assumed_zone: None,
     };
+
     let moment = if lower == "now" {
         Ok(exact(now_ms))
     } else if let Ok(ms) = millis(trim(text)) {
@@ -142,13 +148,13 @@ pub fn time(text: &str, now_ms: u64, zone: &Zone) -> Result<Moment, String> {
         let ms = u64::try_from(span).ok().and_then(|s| now_ms.checked_sub(s));
         ms.map(exact).ok_or_else(|| EXPECTED.to_string())
     } else {
-        civil(&lower, now_ms, zone)
+        parse_civil_time(&lower, now_ms, zone)
     };
     moment.map_err(|fix| format!("invalid timestamp {text:?}: {fix}"))
 }
 
 /// Parses a date, a time of day or both, followed by an optional zone.
-fn civil(text: &str, now_ms: u64, default_zone: &Zone) -> Result<Moment, String> {
+fn parse_civil_time(text: &str, now_ms: u64, default_zone: &Zone) -> Result<Moment, String> {
     let end = text.find(|c: char| !c.is_ascii_digit() && !"-/.".contains(c));
     let (first, after_date) = text.split_at(end.unwrap_or(text.len()));
     let date = date(first);
@@ -159,8 +165,9 @@ fn civil(text: &str, now_ms: u64, default_zone: &Zone) -> Result<Moment, String>
             .or(text.strip_prefix("today"))
             .unwrap_or(text),
     };
+
     let rest = trim(rest);
-    let (time, zone_text) = match time_of_day(rest) {
+    let (time, zone_text) = match parse_time_of_day(rest) {
         Some(found) => found,
         None if date.is_some() && !rest.starts_with(|c: char| c.is_ascii_digit()) => {
             (Time::midnight(), rest)
@@ -171,6 +178,7 @@ fn civil(text: &str, now_ms: u64, default_zone: &Zone) -> Result<Moment, String>
         "" => default_zone.clone(),
         named => Zone::parse(named)?,
     };
+
     let relative_date = || {
         let now = Timestamp::from_millisecond(now_ms.try_into().ok()?).ok()?;
         let today = zone.rules.to_datetime(now).date();
@@ -180,6 +188,7 @@ fn civil(text: &str, now_ms: u64, default_zone: &Zone) -> Result<Moment, String>
         .or_else(relative_date)
         .ok_or(EXPECTED)?
         .to_datetime(time);
+
     let candidates = zone.rules.to_ambiguous_timestamp(local);
     if candidates.is_ambiguous() {
         return Err(format!(
@@ -187,6 +196,7 @@ fn civil(text: &str, now_ms: u64, default_zone: &Zone) -> Result<Moment, String>
             zone.name
         ));
     }
+
     let at = candidates.unambiguous().map_err(|_| EXPECTED)?;
     Ok(Moment {
         ms: at.as_millisecond().try_into().map_err(|_| EXPECTED)?,
@@ -199,21 +209,22 @@ fn date(text: &str) -> Option<Date> {
     let parts: Vec<&str> = text.split(['-', '/', '.']).collect();
     match parts[..] {
         [year, month, day] if year.len() == 4 => {
-            Date::new(year.parse().ok()?, field(month)?, field(day)?).ok()
+            Date::new(year.parse().ok()?, parse_field(month)?, parse_field(day)?).ok()
         }
         _ => None,
     }
 }
 
 /// The time at the start of `text`, such as `14:03`, `14:03:07.250` or `2pm`, and what follows it.
-fn time_of_day(text: &str) -> Option<(Time, &str)> {
+fn parse_time_of_day(text: &str) -> Option<(Time, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != ':' && c != '.');
     let (digits, rest) = text.split_at(end.unwrap_or(text.len()));
     let (digits, decimals) = digits.split_once('.').unwrap_or((digits, ""));
     let rest = trim(rest);
     let (word, after_word) = rest.split_once(' ').unwrap_or((rest, ""));
     let is_twelve_hour = word == "am" || word == "pm";
-    let fields: Vec<i8> = digits.split(':').map(field).collect::<Option<_>>()?;
+
+    let fields: Vec<i8> = digits.split(':').map(parse_field).collect::<Option<_>>()?;
     let (mut hour, minute, second) = match fields[..] {
         [hour, minute, second] => (hour, minute, second),
         [hour, minute] if decimals.is_empty() => (hour, minute, 0),
@@ -226,6 +237,7 @@ fn time_of_day(text: &str) -> Option<(Time, &str)> {
         }
         hour = hour % 12 + if word == "pm" { 12 } else { 0 };
     }
+
     let nanoseconds = format!("{decimals:0<9.9}").parse().ok()?;
     let time = Time::new(hour, minute, second, nanoseconds).ok()?;
     Some((
@@ -238,8 +250,8 @@ fn time_of_day(text: &str) -> Option<(Time, &str)> {
     ))
 }
 
-/// One or two digits.
-fn field(text: &str) -> Option<i8> {
+/// Parses a number of one or two digits.
+fn parse_field(text: &str) -> Option<i8> {
     let is_digits = text.len() <= 2 && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|_| is_digits)
 }
@@ -251,7 +263,7 @@ fn field(text: &str) -> Option<i8> {
 pub fn hour(text: &str) -> Result<u8, String> {
     let lower = trim(text).to_ascii_lowercase();
     let typed = trim(lower.strip_suffix("utc").unwrap_or(&lower));
-    let hour = match time_of_day(typed) {
+    let hour = match parse_time_of_day(typed) {
         Some((time, "")) if (time.minute(), time.second()) == (0, 0) => time.hour().try_into().ok(),
         _ => number(typed).ok().and_then(|hour| hour.try_into().ok()),
     };

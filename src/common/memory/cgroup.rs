@@ -29,7 +29,7 @@ pub(super) struct Cgroup {
 
 impl Cgroup {
     /// The cgroups that limit this process.
-    pub fn of_this_process() -> Vec<Cgroup> {
+    pub(crate) fn of_this_process() -> Vec<Cgroup> {
         let memberships = read_to_string("/proc/self/cgroup").unwrap_or_default();
         let mounts = read_to_string("/proc/self/mountinfo").unwrap_or_default();
         Cgroup::find(&memberships, &mounts).unwrap_or_default()
@@ -115,7 +115,11 @@ mod tests {
     use super::*;
 
     /// The limits and usages that are found if `files` are mounted at `MOUNT`.
-    fn found(memberships: &str, mounts: &str, files: &[(&str, &str)]) -> Vec<(usize, usize)> {
+    fn limits_and_usages(
+        memberships: &str,
+        mounts: &str,
+        files: &[(&str, &str)],
+    ) -> Vec<(usize, usize)> {
         let top = tempfile::tempdir().unwrap();
         for (name, text) in files {
             let path = top.path().join(name);
@@ -125,8 +129,8 @@ mod tests {
 
         let mounts = mounts.replace("MOUNT", top.path().to_str().unwrap());
         let cgroups = Cgroup::find(memberships, &mounts).unwrap_or_default();
-        let figures = |cgroup: &Cgroup| (cgroup.limit, cgroup.usage().unwrap());
-        cgroups.iter().map(figures).collect()
+        let limit_and_usage = |cgroup: &Cgroup| (cgroup.limit, cgroup.usage().unwrap());
+        cgroups.iter().map(limit_and_usage).collect()
     }
 
     #[test]
@@ -141,13 +145,16 @@ mod tests {
             ("a/memory.stat", "anon 1900\n"),
         ];
         assert_eq!(
-            found("0::/a/b/c\n", mounts, &files),
+            limits_and_usages("0::/a/b/c\n", mounts, &files),
             [(1000, 523), (2000, 1900)]
         );
-        assert_eq!(found("0::/other\n", mounts, &files), []);
+        assert_eq!(limits_and_usages("0::/other\n", mounts, &files), []);
 
         let namespace = [("memory.max", "1000\n"), ("memory.stat", stat)];
-        assert_eq!(found("0::/\n", mounts, &namespace), [(1000, 523)]);
+        assert_eq!(
+            limits_and_usages("0::/\n", mounts, &namespace),
+            [(1000, 523)]
+        );
     }
 
     #[test]
@@ -161,13 +168,16 @@ mod tests {
             ("memory.stat", stat),
             ("memory.kmem.usage_in_bytes", "1800\n"),
         ];
-        assert_eq!(found(memberships, mounts, &files), [(3200, 600)]);
+        assert_eq!(
+            limits_and_usages(memberships, mounts, &files),
+            [(3200, 600)]
+        );
 
         let unlimited = [(
             "memory.stat",
             "hierarchical_memory_limit 9223372036854771712\n",
         )];
-        assert_eq!(found(memberships, mounts, &unlimited), []);
-        assert_eq!(found("", "", &[]), []);
+        assert_eq!(limits_and_usages(memberships, mounts, &unlimited), []);
+        assert_eq!(limits_and_usages("", "", &[]), []);
     }
 }

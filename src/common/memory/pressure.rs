@@ -22,19 +22,20 @@ use super::{CGROUP_CEILING, MARGIN, MIB, STEP, plan};
 /// With fewer bytes than this below a limit, the guard makes room.
 pub const CRITICAL: usize = MARGIN / 2;
 /// With fewer bytes than this below the cgroup's limit, writes that add data do not run.
-const EXHAUSTED: usize = MARGIN / 4;
-/// How long they wait for eviction and the store to release memory before they are refused.
+const EXHAUSTED_HEADROOM: usize = MARGIN / 4;
+/// How long writes wait for eviction and the store to release memory before they are refused.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// With fewer bytes than this below the cgroup's limit, its usage is read at every poll.
-const NEAR: usize = 256 * MIB;
+const NEAR_LIMIT_BYTES: usize = 256 * MIB;
 /// How often the cgroups are looked up again: a process can be moved, and a limit changed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long [`make_room`] waits for the guard.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Resident bytes at the last measurement, and when the last pause ended.
+/// Resident bytes at the last measurement.
 pub(super) static RESIDENT: AtomicUsize = AtomicUsize::new(0);
-static RESUMED_AT: AtomicUsize = AtomicUsize::new(0);
+/// Resident bytes at the end of the guard's last round.
+static RESIDENT_AT_RESUME: AtomicUsize = AtomicUsize::new(0);
 /// Bytes that [`make_room`] is waiting for.
 static DEMAND: AtomicUsize = AtomicUsize::new(0);
 static DATA_LIMIT: AtomicU64 = AtomicU64::new(u64::MAX);
@@ -59,7 +60,7 @@ pub fn read_cgroups() {
 
     let mut known = KNOWN.lock();
     known.take_if(|(at, _)| at.elapsed() >= LOOKUP_INTERVAL);
-    if known.is_some() && cgroup_headroom() > NEAR {
+    if known.is_some() && cgroup_headroom() > NEAR_LIMIT_BYTES {
         return;
     }
     let (_, cgroups) = known.get_or_insert_with(|| (Instant::now(), Cgroup::of_this_process()));
@@ -77,7 +78,7 @@ pub fn read_cgroups() {
     SHARES_CGROUP.store(shared, Relaxed);
 }
 
-/// Whether others use more of the tightest cgroup than this process does.
+/// Whether other processes use more memory than this one in the most restrictive cgroup.
 pub fn shares_cgroup() -> bool {
     SHARES_CGROUP.load(Relaxed)
 }
@@ -103,7 +104,7 @@ pub fn is_low() -> bool {
 /// Whether the kernel is about to kill the process.
 #[inline]
 pub fn is_exhausted() -> bool {
-    cgroup_headroom() < EXHAUSTED
+    cgroup_headroom() < EXHAUSTED_HEADROOM
 }
 
 /// Whether memory has been exhausted so briefly that a write should wait instead of failing.
@@ -138,8 +139,9 @@ pub fn note_growth(bytes: usize) {
 fn measure() {
     UNMEASURED.set(0);
 
-    // A node that stays near its limit without growing keeps its speed.
-    let has_grown = plan().is_some_and(|plan| plan.resident() > RESUMED_AT.load(Relaxed) + STEP);
+    // Pause only after growth, so that a node that stays near its limit is not slowed down.
+    let has_grown =
+        plan().is_some_and(|plan| plan.resident() > RESIDENT_AT_RESUME.load(Relaxed) + STEP);
     if has_grown && headroom() < CRITICAL {
         pause();
     }
@@ -212,7 +214,7 @@ impl Round {
 
 impl Drop for Round {
     fn drop(&mut self) {
-        RESUMED_AT.store(RESIDENT.load(Relaxed), Relaxed);
+        RESIDENT_AT_RESUME.store(RESIDENT.load(Relaxed), Relaxed);
         if !is_exhausted() {
             *EXHAUSTED_SINCE.lock() = None;
         }

@@ -16,7 +16,7 @@ pub fn dropped_lines() -> u64 {
     DROPPED_LINES.load(Relaxed)
 }
 
-/// Appends to a file and starts it anew when it has grown to `len_max`.
+/// Appends to a file, and rotates it when it would exceed `len_max` bytes.
 pub struct Rotating {
     path: PathBuf,
     file: File,
@@ -27,7 +27,7 @@ pub struct Rotating {
 }
 
 impl Rotating {
-    /// Opens `path` to append to it; its folder is made if needed.
+    /// Opens `path` for appending, and creates its directory if necessary.
     ///
     /// # Errors
     /// When the file cannot be opened.
@@ -47,8 +47,8 @@ impl Rotating {
     }
 
     /// Reports on standard error. Unlike `eprintln!`, it does not panic if that fails too.
-    fn report(&self, what: std::fmt::Arguments<'_>) {
-        let _ = writeln!(io::stderr(), "log file {}: {what}", self.path.display());
+    fn report(&self, message: std::fmt::Arguments<'_>) {
+        let _ = writeln!(io::stderr(), "log file {}: {message}", self.path.display());
     }
 
     fn rotate(&mut self) -> io::Result<()> {
@@ -66,9 +66,9 @@ fn append(path: &Path) -> io::Result<File> {
 }
 
 impl Write for Rotating {
-    /// Writes a whole line, as the log formatter hands it over.
+    /// Writes one line. The log formatter passes each line in a single call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        // A file that cannot be replaced is written on: a long log is better than none.
+        // If rotation fails, keep writing to the same file: an oversized log is better than none.
         if self.len > 0
             && self.len + line.len() as u64 > self.len_max
             && let Err(error) = self.rotate()
@@ -76,6 +76,7 @@ impl Write for Rotating {
             self.report(format_args!("cannot rotate, so it keeps growing: {error}"));
             self.len = 0;
         }
+
         if let Err(error) = self.file.write_all(line) {
             if self.dropped == 0 {
                 self.report(format_args!("cannot write, dropping lines: {error}"));
@@ -84,10 +85,12 @@ impl Write for Rotating {
             DROPPED_LINES.fetch_add(1, Relaxed);
             return Err(error);
         }
+
         if self.dropped > 0 {
             let dropped = std::mem::take(&mut self.dropped);
             self.report(format_args!("writable again; {dropped} lines were dropped"));
         }
+
         self.len += line.len() as u64;
         Ok(line.len())
     }
@@ -110,6 +113,7 @@ mod tests {
             let mut log = Rotating::open(&path, 25).unwrap();
             log.write_all(format!("line {n}    \n").as_bytes()).unwrap();
         }
+
         assert_eq!(
             std::fs::read_to_string(&path).unwrap(),
             "line 8    \nline 9    \n"

@@ -63,18 +63,21 @@ pub(super) fn translate(filter: &str) -> String {
         .map(|directive| directive.split_at(directive.find(['[', '=']).unwrap_or(directive.len())))
         .collect();
     old.sort_by_key(|(path, _)| path.len());
+
     let mut translated = String::new();
     for (path, level) in old {
         let mut targets = Vec::from_iter(MOVED.iter().rev().find_map(|(from, to)| {
             let rest = path.strip_prefix(from)?;
             (rest.is_empty() || rest.starts_with("::")).then(|| format!("{to}{rest}"))
         }));
+
         // Add the children that moved elsewhere.
         for (from, to) in MOVED {
             if from.starts_with(path) && !targets.iter().any(|target| to.starts_with(target)) {
                 targets.push(to.to_string());
             }
         }
+
         for target in targets {
             translated.extend([target.as_str(), level, ","]);
         }
