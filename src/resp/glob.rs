@@ -5,42 +5,45 @@
 //! Input is compared as bytes. Edge cases follow Redis: empty text, unclosed classes, escapes
 //! inside classes, and the order and signedness of range bounds.
 
-/// Whether `pattern` matches all of `text`: `*` any run, `?` one byte, `[a-c]` and `[^a-c]` one of
-/// a class, `\` the next byte itself. No pattern but the empty one matches an empty text.
+/// Whether `pattern` matches all of `text`. `*` matches any bytes, `?` one byte, `[a-c]` and
+/// `[^a-c]` one byte of a class, and `\` escapes the next byte. Only the empty pattern matches
+/// empty text.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    run::<false>(pattern, text)
+    match_pattern::<false>(pattern, text)
 }
 
-/// As `matches`, with ASCII letters equal in both cases.
+/// Like [`matches`], but ignores ASCII case.
 pub fn matches_nocase(pattern: &[u8], text: &[u8]) -> bool {
-    run::<true>(pattern, text)
+    match_pattern::<true>(pattern, text)
 }
 
-/// Whether the pattern has no special byte, so that it matches itself alone.
+/// Whether the pattern has no special byte, so that it matches only itself.
 pub fn is_literal(pattern: &[u8]) -> bool {
     !pattern
         .iter()
         .any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
 }
 
-/// Runs of stars in a pattern beyond which Redis gives up.
+/// As in Redis, a pattern with more runs of stars than this matches nothing.
 const STARS_MAX: usize = 1000;
 
-fn stars(pattern: &[u8]) -> usize {
-    let begins = |w: &[u8]| w[1] == b'*' && w[0] != b'*';
-    usize::from(pattern.first() == Some(&b'*')) + pattern.windows(2).filter(|w| begins(w)).count()
+fn count_star_runs(pattern: &[u8]) -> usize {
+    let starts_run = |w: &[u8]| w[1] == b'*' && w[0] != b'*';
+    usize::from(pattern.first() == Some(&b'*'))
+        + pattern.windows(2).filter(|w| starts_run(w)).count()
 }
 
-fn run<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
+fn match_pattern<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
-    if pattern.len() > STARS_MAX && stars(pattern) > STARS_MAX {
+    if pattern.len() > STARS_MAX && count_star_runs(pattern) > STARS_MAX {
         return false;
     }
+
     let mut p = 0;
     let mut t = 0;
-    // The last star seen: the pattern after it, and the text from which that is tried next.
+    // Where to backtrack to: the pattern position after the last star, and the text position.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if p < pattern.len() && pattern[p] == b'*' {
@@ -52,16 +55,18 @@ fn run<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
             }
             star = Some((p, t));
         }
+
         if t == text.len() {
             return p == pattern.len();
         }
         if p < pattern.len()
-            && let Some(next) = one::<NOCASE>(pattern, p, text[t])
+            && let Some(next) = match_element::<NOCASE>(pattern, p, text[t])
         {
             p = next;
             t += 1;
             continue;
         }
+
         match &mut star {
             Some((after, from)) => {
                 *from += 1;
@@ -72,9 +77,10 @@ fn run<const NOCASE: bool>(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// Matches `byte` with the element of the pattern at `p`, which is no star; the position after it.
+/// Matches `byte` against the pattern element at `p`, which is not a star. Returns the position of
+/// the next element.
 #[inline]
-fn one<const NOCASE: bool>(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
+fn match_element<const NOCASE: bool>(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
     let same = |a: u8| {
         if NOCASE {
             a.eq_ignore_ascii_case(&byte)
@@ -84,22 +90,24 @@ fn one<const NOCASE: bool>(pattern: &[u8], p: usize, byte: u8) -> Option<usize> 
     };
     match pattern[p] {
         b'?' => Some(p + 1),
-        b'[' => class::<NOCASE>(pattern, p + 1, byte),
+        b'[' => match_class::<NOCASE>(pattern, p + 1, byte),
         b'\\' if p + 1 < pattern.len() => same(pattern[p + 1]).then_some(p + 2),
         literal => same(literal).then_some(p + 1),
     }
 }
 
-/// Matches `byte` with the class whose first element is at `p`; an unclosed one ends with the pattern.
-fn class<const NOCASE: bool>(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
+/// Matches `byte` against the class whose first element is at `p`. An unclosed class extends to the
+/// end of the pattern.
+fn match_class<const NOCASE: bool>(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
     let fold = |b: u8| if NOCASE { b.to_ascii_lowercase() } else { b };
     let negated = pattern.get(p) == Some(&b'^');
     p += usize::from(negated);
+
     let mut found = false;
     loop {
         match &pattern[p.min(pattern.len())..] {
             [] => break,
-            // Redis compares what is escaped within a class in its own case always.
+            // In Redis, an escaped byte in a class is always case-sensitive.
             [b'\\', escaped, ..] => {
                 found |= *escaped == byte;
                 p += 2;
@@ -109,7 +117,8 @@ fn class<const NOCASE: bool>(pattern: &[u8], mut p: usize, byte: u8) -> Option<u
                 break;
             }
             [first, b'-', last, ..] => {
-                // Bounds are signed bytes there, and ordered before they lose their case.
+                // Redis compares the bounds as signed bytes, and orders them before folding their
+                // case.
                 let first = *first as i8;
                 let last = *last as i8;
                 let low = first.min(last);
@@ -124,6 +133,7 @@ fn class<const NOCASE: bool>(pattern: &[u8], mut p: usize, byte: u8) -> Option<u
             }
         }
     }
+
     (found != negated).then_some(p)
 }
 
@@ -197,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn case() {
+    fn nocase_matching_ignores_ascii_case() {
         assert!(matches_nocase(b"HeL*", b"hElLo"));
         assert!(matches_nocase(b"[A-C]", b"b"));
         assert!(matches_nocase(b"[abc]", b"B"));
@@ -224,16 +234,16 @@ mod tests {
         );
     }
 
-    /// Exponential matchers take years for this.
+    /// A naive backtracking matcher takes exponential time on these patterns.
     #[test]
-    fn hostile_patterns_end() {
+    fn pathological_patterns_finish_quickly() {
         let text = vec![b'a'; 20_000];
         let pattern = [b"*a".repeat(500), b"*b".to_vec()].concat();
         assert!(!matches(&pattern, &text));
         assert!(matches(&b"*a".repeat(500), &text));
     }
 
-    /// Redis's own recursion, written plainly, as the reference.
+    /// A reference implementation of Redis's recursive algorithm.
     fn reference(p: &[u8], t: &[u8]) -> bool {
         if p.is_empty() || t.is_empty() {
             return p.is_empty() && t.is_empty();
@@ -242,7 +252,8 @@ mod tests {
             let rest = &p[p.iter().position(|&b| b != b'*').unwrap_or(p.len())..];
             return rest.is_empty() || (0..t.len()).any(|i| reference(rest, &t[i..]));
         }
-        let Some(next) = one::<false>(p, 0, t[0]) else {
+
+        let Some(next) = match_element::<false>(p, 0, t[0]) else {
             return false;
         };
         let rest = &p[next..];

@@ -15,7 +15,7 @@ use super::Skip;
 use crate::limits::{UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_LEN_MAX};
 use crate::number::parse_i64;
 
-/// Where an argument lies, relative to the first byte of its request.
+/// The location of an argument, relative to the first byte of its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     start: u32,
@@ -32,7 +32,6 @@ impl Span {
         }
     }
 
-    /// As indices.
     pub fn range(self) -> Range<usize> {
         let start = self.start as usize;
         start..start + self.len as usize
@@ -42,24 +41,24 @@ impl Span {
 /// A request that is complete in the buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// The bytes of the buffer that it took; the next request begins after them.
+    /// The request's length in the buffer. The next request starts after it.
     pub consumed: usize,
-    /// Its arguments: in `unquoted` where that is given, else in the buffer. None at all for an
-    /// empty line or an empty array, which Redis passes over in silence.
+    /// The locations of the arguments, in `unquoted` if that is set and otherwise in the buffer.
+    /// Empty for a blank line or an empty array, which Redis ignores.
     pub args: &'a [Span],
-    /// The arguments of an inline command, quotes and escapes resolved, one after the other.
+    /// The concatenated arguments of an inline command, with quotes and escapes resolved.
     pub unquoted: Option<&'a [u8]>,
 }
 
 impl Request<'_> {
-    /// Its arguments, `buffer` being what it was read from.
+    /// The arguments. `buffer` must be the buffer that the request was parsed from.
     pub fn words<'b>(&'b self, buffer: &'b [u8]) -> SmallVec<[&'b [u8]; 16]> {
         let bytes = self.unquoted.unwrap_or(buffer);
         self.args.iter().map(|span| &bytes[span.range()]).collect()
     }
 }
 
-/// A request that breaks the protocol. The client is told `message`, then its connection closes.
+/// A protocol violation. The server replies with [`Self::message`] and closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
     #[error("too big inline request")]
@@ -88,7 +87,7 @@ impl ProtocolError {
     /// The text of the error reply.
     pub fn message(self) -> Vec<u8> {
         if let Self::ExpectedBulk(byte) = self {
-            // The client's own byte, which need not be ASCII.
+            // Quote the client's byte unchanged, even if it is not ASCII.
             return [
                 b"ERR Protocol error: expected '$', got '",
                 &[byte][..],
@@ -100,26 +99,26 @@ impl ProtocolError {
     }
 }
 
-/// What was understood so far of the request at the start of the buffer.
+/// The state of parsing the request at the start of a connection's buffer.
 #[derive(Debug)]
 pub struct Parser {
-    /// The largest bulk string, bytes (proto-max-bulk-len).
+    /// The largest bulk string in bytes (proto-max-bulk-len).
     pub bulk_len_max: usize,
-    /// The largest request, bytes (client-query-buffer-limit).
+    /// The largest request in bytes (client-query-buffer-limit).
     pub request_len_max: usize,
-    /// The most arguments of a request.
+    /// The maximum number of arguments of a request.
     pub args_max: usize,
-    /// Up to here the buffer was understood.
+    /// The offset of the first byte that has not been parsed.
     at: usize,
-    /// Up to here no line end was found in the line that begins at `at`.
+    /// The offset up to which the current line has been searched for its ending.
     searched: usize,
-    /// Arguments that the array still lacks; None before its count was read.
+    /// The number of arguments still to be parsed. `None` until the array's count has been read.
     missing: Option<usize>,
-    /// The length of the bulk string at `at`; None before it was read.
+    /// The length of the bulk string at `at`. `None` until its header has been read.
     bulk_len: Option<usize>,
     spans: Vec<Span>,
     unquoted: Vec<u8>,
-    /// The request was answered; the next call begins anew.
+    /// The request is finished, so the next call starts a new one.
     done: bool,
 }
 
@@ -140,22 +139,23 @@ impl Default for Parser {
     }
 }
 
-/// What is known of an array whose end has not arrived.
+/// A summary of a request array that has arrived only in part.
 #[derive(Debug, Clone, Copy)]
 pub struct Partial {
     /// The bytes up to the end of the last argument whose length was declared.
     len: usize,
-    /// The arguments in those bytes, and after them.
+    /// The number of arguments whose length has been declared.
     declared: usize,
+    /// The number of arguments after those.
     undeclared: usize,
     /// The command's name, if it has arrived.
     pub name: Option<Span>,
 }
 
 impl Partial {
-    /// Arguments from which the length of the others is estimated.
+    /// The minimum number of arguments from which the length of the others is estimated.
     const SAMPLE_MIN: usize = 3;
-    /// With no more than these still to come, they are taken for options.
+    /// Up to this many remaining arguments are assumed to be short options.
     const OPTIONS_MAX: usize = 8;
 
     /// The request is at least this long, in bytes.
@@ -163,7 +163,7 @@ impl Partial {
         self.len
     }
 
-    /// Its length if the arguments to come resemble those so far.
+    /// The estimated length of the request, if the remaining arguments resemble those so far.
     pub fn likely_len(self) -> usize {
         if self.declared >= Self::SAMPLE_MIN && self.undeclared > Self::OPTIONS_MAX {
             self.len + self.len.div_ceil(self.declared) * self.undeclared
@@ -172,27 +172,27 @@ impl Partial {
         }
     }
 
-    /// Discards the request, starting again at its first byte.
+    /// Returns a [`Skip`] that discards the request. It must be fed from the request's first byte.
     pub fn skip(self) -> Skip {
         Skip::new(self.len, self.undeclared)
     }
 }
 
-/// Memory that one large request leaves behind is given back above this many arguments or bytes.
-const KEPT_MAX: usize = 1024;
+/// The capacity, in arguments or bytes, to which the parser's vectors shrink between requests.
+const RETAINED_CAPACITY: usize = 1024;
 
 impl Parser {
-    /// For a new connection.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Understands the request at the start of `buffer`. None: more bytes are needed, and `buffer`
-    /// must begin with the same bytes next time. After a request the caller drops `consumed` bytes.
-    /// Clients that have not authenticated are held to ten small arguments.
+    /// Parses the request at the start of `buffer`. Returns `None` if more bytes are needed; the
+    /// next call must then pass a buffer that starts with the same bytes. After a request, the
+    /// caller discards `consumed` bytes. Unauthenticated clients are limited to ten small
+    /// arguments.
     ///
     /// # Errors
-    /// The connection is to be closed after the error's `message`; the parser is of no further use.
+    /// On a protocol violation. The caller must send the error's message and close the connection.
     #[inline]
     pub fn next(
         &mut self,
@@ -206,12 +206,12 @@ impl Parser {
             return Ok(None);
         };
         if first != b'*' {
-            return self.inline(buffer);
+            return self.parse_inline(buffer);
         }
 
         // Tried only once per request, so that a request that arrives in pieces is not reparsed.
         if authenticated && self.searched == 0 {
-            if let Some(consumed) = self.whole_array(buffer) {
+            if let Some(consumed) = self.parse_complete_array(buffer) {
                 self.done = true;
                 return Ok(Some(Request {
                     consumed,
@@ -221,21 +221,21 @@ impl Parser {
             }
             self.spans.clear();
         }
-        self.array(buffer, authenticated)
+        self.parse_array(buffer, authenticated)
     }
 
     /// The fast path for a complete, valid array: fills `spans` and returns the request's length.
-    /// Everything else, including every error, is left to [`Parser::array`].
+    /// Everything else, including every error, is left to [`Parser::parse_array`].
     #[inline]
-    fn whole_array(&mut self, buffer: &[u8]) -> Option<usize> {
+    fn parse_complete_array(&mut self, buffer: &[u8]) -> Option<usize> {
         let buffer = &buffer[..buffer.len().min(self.request_len_max)];
-        let (count, mut rest) = short_length(b'*', buffer)?;
+        let (count, mut rest) = parse_short_length(b'*', buffer)?;
         if count > self.args_max {
             return None;
         }
 
         for _ in 0..count {
-            let (len, bulk) = short_length(b'$', rest)?;
+            let (len, bulk) = parse_short_length(b'$', rest)?;
             if len > self.bulk_len_max {
                 return None;
             }
@@ -248,37 +248,37 @@ impl Parser {
     /// The incomplete array for which [`Parser::next`] has just asked for more bytes.
     pub fn partial(&self) -> Option<Partial> {
         let missing = self.missing.filter(|_| !self.done)?;
-        let begun = usize::from(self.bulk_len.is_some());
+        let in_progress = usize::from(self.bulk_len.is_some());
         Some(Partial {
             len: self.at + self.bulk_len.map_or(0, |len| len + 2),
-            declared: self.spans.len() + begun,
-            undeclared: missing - begun,
+            declared: self.spans.len() + in_progress,
+            undeclared: missing - in_progress,
             name: self.spans.first().copied(),
         })
     }
 
-    /// Forgets what was understood: the next call begins anew.
+    /// Discards the partial state, so that the next call parses from the start of the buffer.
     pub fn restart(&mut self) {
         self.done = true;
     }
 
     #[inline]
     fn reset(&mut self) {
-        (
-            self.at,
-            self.searched,
-            self.missing,
-            self.bulk_len,
-            self.done,
-        ) = (0, 0, None, None, false);
+        self.at = 0;
+        self.searched = 0;
+        self.missing = None;
+        self.bulk_len = None;
+        self.done = false;
+
         self.spans.clear();
-        self.spans.shrink_to(KEPT_MAX);
+        self.spans.shrink_to(RETAINED_CAPACITY);
         self.unquoted.clear();
-        self.unquoted.shrink_to(KEPT_MAX);
+        self.unquoted.shrink_to(RETAINED_CAPACITY);
     }
 
-    /// The line at `at`, and moves behind it. A line ends at CR and whatever follows that, as in Redis.
-    fn line<'b>(
+    /// Reads the line at `at` and advances past it. As in Redis, a line ends with CR and any one
+    /// byte.
+    fn read_line<'b>(
         &mut self,
         buffer: &'b [u8],
         too_big: ProtocolError,
@@ -292,16 +292,18 @@ impl Parser {
         if end - self.at > LINE_LEN_MAX {
             return Err(too_big);
         }
+
         self.searched = end;
         if found.is_none() || end + 2 > buffer.len() {
             return Ok(None);
         }
+
         let line = &buffer[self.at..end];
         self.at = end + 2;
         Ok(Some(line))
     }
 
-    fn array(
+    fn parse_array(
         &mut self,
         buffer: &[u8],
         authenticated: bool,
@@ -309,7 +311,7 @@ impl Parser {
         let mut missing = match self.missing {
             Some(missing) => missing,
             None => {
-                let Some(line) = self.line(buffer, ProtocolError::CountLineTooBig)? else {
+                let Some(line) = self.read_line(buffer, ProtocolError::CountLineTooBig)? else {
                     return Ok(None);
                 };
                 let count = parse_i64(&line[1..]).ok_or(ProtocolError::InvalidCount)?;
@@ -322,20 +324,25 @@ impl Parser {
                 count.max(0) as usize
             }
         };
+
         while missing > 0 {
             let len = match self.bulk_len {
                 Some(len) => len,
                 None => {
                     self.missing = Some(missing);
                     let start = self.at;
-                    let Some(line) = self.line(buffer, ProtocolError::LengthLineTooBig)? else {
+                    let Some(line) = self.read_line(buffer, ProtocolError::LengthLineTooBig)?
+                    else {
                         return Ok(None);
                     };
-                    // An empty line's CR stands where the dollar should.
+
+                    // Read from the buffer, because the line may be empty. The error then quotes
+                    // its CR.
                     let kind = buffer[start];
                     if kind != b'$' {
                         return Err(ProtocolError::ExpectedBulk(kind));
                     }
+
                     let len = parse_i64(&line[1..])
                         .and_then(|len| usize::try_from(len).ok())
                         .filter(|&len| len <= self.bulk_len_max)
@@ -349,15 +356,19 @@ impl Parser {
                     len
                 }
             };
+
             if buffer.len() < self.at + len + 2 {
-                (self.missing, self.bulk_len) = (Some(missing), Some(len));
+                self.missing = Some(missing);
+                self.bulk_len = Some(len);
                 return Ok(None);
             }
+
             self.spans.push(Span::new(self.at, len));
             self.at += len + 2;
             self.bulk_len = None;
             missing -= 1;
         }
+
         self.done = true;
         Ok(Some(Request {
             consumed: self.at,
@@ -366,8 +377,9 @@ impl Parser {
         }))
     }
 
-    fn inline(&mut self, buffer: &[u8]) -> Result<Option<Request<'_>>, ProtocolError> {
-        // A NUL hides the line end behind it, as it does in Redis, until the line is too long.
+    fn parse_inline(&mut self, buffer: &[u8]) -> Result<Option<Request<'_>>, ProtocolError> {
+        // As in Redis, the search for the line ending stops at a NUL, so such a line eventually
+        // becomes too long.
         let from = self.searched;
         let found = buffer[from..]
             .iter()
@@ -377,14 +389,17 @@ impl Parser {
         if end.unwrap_or(buffer.len()) > LINE_LEN_MAX {
             return Err(ProtocolError::InlineTooBig);
         }
+
         self.searched = found.unwrap_or(buffer.len());
         let Some(end) = end else { return Ok(None) };
+
         let line = &buffer[..end];
         split_inline(
             line.strip_suffix(b"\r").unwrap_or(line),
             &mut self.unquoted,
             &mut self.spans,
         )?;
+
         self.done = true;
         Ok(Some(Request {
             consumed: end + 1,
@@ -396,7 +411,7 @@ impl Parser {
 
 /// Reads a line such as `$100` with a number from 1 to 9999. Returns it and the bytes that follow.
 #[inline(always)]
-fn short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+fn parse_short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
     // A valid request has at least this many bytes from the start of such a line.
     let line: &[u8; 7] = bytes.first_chunk()?;
     if line[0] != kind || !matches!(line[1], b'1'..=b'9') {
@@ -414,12 +429,13 @@ fn short_length(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
     None
 }
 
-/// White space as C's isspace has it.
+/// Like C's `isspace`.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c)
 }
 
-/// The words of a line, as an inline command has them; `None`: a quote is not closed, or not at the end of its word.
+/// Splits a line into arguments like an inline command. Returns `None` if a quote is unclosed, or
+/// closes in the middle of a word.
 pub fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut text = Vec::new();
     let mut spans = Vec::new();
@@ -428,8 +444,8 @@ pub fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(words.collect())
 }
 
-/// Splits an inline command at white space. Within double quotes `\n \r \t \b \a \xHH` and an escaped
-/// quote are resolved, within single quotes `\'` alone; a closing quote ends its word.
+/// Splits an inline command at white space. Double quotes allow the escapes `\n \r \t \b \a \xHH`
+/// and `\"`, and single quotes only `\'`. A closing quote must end its word.
 fn split_inline(
     line: &[u8],
     words: &mut Vec<u8>,
@@ -441,6 +457,7 @@ fn split_inline(
             .and_then(|byte| char::from(byte).to_digit(16))
             .map(|digit| digit as u8)
     };
+
     let mut i = 0;
     loop {
         while at(i).is_some_and(is_space) {
@@ -449,6 +466,7 @@ fn split_inline(
         if i == line.len() {
             return Ok(());
         }
+
         let start = words.len();
         let mut quote = None;
         loop {
@@ -490,11 +508,13 @@ fn split_inline(
                 }
                 (Some(_), byte) => words.push(byte),
                 (None, b'"' | b'\'') => quote = Some(byte),
-                // Vertical tab and form feed separate words but do not end one, as in Redis.
+                // As in Redis, vertical tab and form feed are skipped between words but do not end
+                // one.
                 (None, b' ' | b'\n' | b'\r' | b'\t') => break,
                 (None, byte) => words.push(byte),
             }
         }
+
         spans.push(Span::new(start, words.len() - start));
     }
 }

@@ -14,39 +14,40 @@ use crate::number::{self, LongDouble};
 /// The protocol version of a connection; HELLO changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub enum Proto {
-    /// What every connection starts with.
+    /// The initial protocol of every connection.
     #[default]
     Resp2,
     /// After `HELLO 3`.
     Resp3,
 }
 
-/// Where an aggregate of yet unknown length began; see [`ReplyBuffer::deferred`].
+/// The position of an aggregate whose length is not yet known; see [`ReplyBuffer::deferred`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use = "an aggregate that was begun must be ended"]
+#[must_use = "a deferred aggregate must be ended"]
 pub struct Deferred {
     at: usize,
 }
 
-/// Builds replies. Cheap to write small replies to; grows as needed.
+/// A growable buffer of encoded replies.
 #[derive(Debug)]
 pub struct ReplyBuffer {
     buffer: BytesMut,
     proto: Proto,
     errors: u64,
-    /// Bulk strings beyond are left out.
+    /// A bulk string that would grow the buffer beyond this is omitted, and sets `overflowed`.
     limit: usize,
-    overflown: bool,
-    /// Whether the buffer asks the memory budget as it grows, and whether that refused.
+    overflowed: bool,
+    /// Whether the buffer checks the memory budget as it grows.
     budgeted: bool,
     out_of_memory: bool,
 }
 
-/// Room for more than this is given back when what filled it is forgotten, bytes.
-const ROOM_KEPT: usize = 1024 * 1024;
+/// A buffer above this size, in bytes, is subject to the limits and shrinks when it is truncated.
+const LARGE_BUFFER_LEN: usize = 1024 * 1024;
 /// The most bytes that a bulk string's header and line ending take.
 const BULK_FRAMING_MAX: usize = 24;
-/// The bytes kept free for the header of a deferred aggregate: `*N\r\n` with one digit, which most have.
+/// The bytes reserved for the header of a deferred aggregate: `*N\r\n`, as most counts have one
+/// digit.
 const DEFERRED_HEADER_LEN: usize = 4;
 
 impl ReplyBuffer {
@@ -62,19 +63,19 @@ impl ReplyBuffer {
             proto,
             errors: 0,
             limit: REPLY_LEN_MAX,
-            overflown: false,
+            overflowed: false,
             budgeted: false,
             out_of_memory: false,
         }
     }
 
-    /// Holds no more than `limit` bytes; see [`ReplyBuffer::take_overflown`].
+    /// Limits the buffer to `limit` bytes; see [`ReplyBuffer::take_overflown`].
     pub fn limited(mut self, limit: usize) -> Self {
         self.limit = limit;
         self
     }
 
-    /// Also leaves out what does not fit in the node's memory. Only for replies whose writer checks
+    /// Also omits bulk strings that exceed the memory budget. The caller must then check
     /// [`ReplyBuffer::take_overflown`].
     pub fn budgeted(mut self) -> Self {
         self.budgeted = true;
@@ -91,35 +92,34 @@ impl ReplyBuffer {
         self.proto == Proto::Resp3
     }
 
-    /// Changes the version for what is written from now on (HELLO).
+    /// Sets the protocol of later replies, for HELLO.
     pub fn set_proto(&mut self, proto: Proto) {
         self.proto = proto;
     }
 
-    /// Bytes written and not taken.
+    /// The number of buffered bytes.
     pub fn len(&self) -> usize {
         self.buffer.len()
     }
 
-    /// True where nothing was written since the last `take`.
     pub fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// What was written and not taken.
+    /// The buffered bytes.
     pub fn as_slice(&self) -> &[u8] {
         &self.buffer
     }
 
-    /// Rolls back to an earlier `len`: the partial reply since then is forgotten.
+    /// Discards everything that was written since the buffer had the length `len`.
     pub fn truncate(&mut self, len: usize) {
         self.buffer.truncate(len);
-        if self.buffer.capacity() > ROOM_KEPT && len < ROOM_KEPT {
+        if self.buffer.capacity() > LARGE_BUFFER_LEN && len < LARGE_BUFFER_LEN {
             self.buffer = BytesMut::from(&self.buffer[..]);
         }
     }
 
-    /// Forgets everything written, keeps the room.
+    /// Empties the buffer, but keeps its capacity.
     pub fn clear(&mut self) {
         self.buffer.clear();
     }
@@ -170,7 +170,7 @@ impl ReplyBuffer {
         self.line(b'+', text.as_bytes());
     }
 
-    /// The same from bytes that need not be UTF-8.
+    /// A status reply from bytes that need not be UTF-8.
     pub fn simple_bytes(&mut self, text: &[u8]) {
         self.line(b'+', text);
     }
@@ -188,58 +188,64 @@ impl ReplyBuffer {
 
     /// An integer reply.
     pub fn int(&mut self, value: i64) {
-        self.header(b':', value);
+        self.write_header(b':', value);
     }
 
     /// An integer reply for a length or a count.
     pub fn len_int(&mut self, value: usize) {
-        self.header(b':', i64::try_from(value).unwrap_or(i64::MAX));
+        self.write_header(b':', i64::try_from(value).unwrap_or(i64::MAX));
     }
 
-    /// Whether since the last call something was left out, because there was too much: the reply is to be replaced.
+    /// Returns and clears the overflow flag. If it was set, a bulk string was omitted, and the
+    /// caller must replace the incomplete reply with an error.
     pub fn take_overflown(&mut self) -> bool {
-        std::mem::take(&mut self.overflown)
+        std::mem::take(&mut self.overflowed)
     }
 
-    /// Whether since the last call something was left out for lack of memory, not for its length.
+    /// Returns and clears the flag that the overflow was due to the memory budget, not the size
+    /// limit.
     pub fn take_out_of_memory(&mut self) -> bool {
         std::mem::take(&mut self.out_of_memory)
     }
 
     #[inline]
-    fn is_too_much(&mut self, more: usize) -> bool {
-        self.buffer.len() + more > ROOM_KEPT && self.is_too_much_when_large(more)
+    fn would_overflow(&mut self, additional: usize) -> bool {
+        self.buffer.len() + additional > LARGE_BUFFER_LEN
+            && self.would_overflow_large_buffer(additional)
     }
 
     #[cold]
-    fn is_too_much_when_large(&mut self, more: usize) -> bool {
+    fn would_overflow_large_buffer(&mut self, additional: usize) -> bool {
         let len = self.buffer.len();
-        // One string alone may be as long as a string may be.
-        if self.overflown || len + more > self.limit && len > ROOM_KEPT {
+        // The limit does not apply to the first large string, so that any value can be read.
+        if self.overflowed || len + additional > self.limit && len > LARGE_BUFFER_LEN {
             return true;
         }
-        // The first step may be earlier replies, and a reply of one step is never refused.
-        let end = len + more + BULK_FRAMING_MAX;
+
+        // The first `STEP` bytes may be earlier replies, and a reply within one `STEP` is never
+        // refused.
+        let end = len + additional + BULK_FRAMING_MAX;
         if !self.budgeted || end < 2 * STEP || !memory::crosses_step(len, end) {
             return false;
         }
+
         let grows = end + STEP > self.buffer.capacity();
-        // A buffer that grows is copied.
-        self.out_of_memory = !memory::fits(more + STEP + if grows { len } else { 0 });
+        // Reallocation needs memory for a copy of the current contents.
+        self.out_of_memory = !memory::fits(additional + STEP + if grows { len } else { 0 });
         if grows && !self.out_of_memory {
-            self.buffer.reserve(more + 2 * STEP);
+            self.buffer.reserve(additional + 2 * STEP);
         }
         self.out_of_memory
     }
 
     /// A bulk string.
     pub fn bulk(&mut self, value: &[u8]) {
-        if self.is_too_much(value.len()) {
-            self.overflown = true;
+        if self.would_overflow(value.len()) {
+            self.overflowed = true;
             return;
         }
         self.buffer.reserve(value.len() + BULK_FRAMING_MAX);
-        self.header(b'$', value.len() as i64);
+        self.write_header(b'$', value.len() as i64);
         self.buffer.put_slice(value);
         self.buffer.put_slice(b"\r\n");
     }
@@ -259,12 +265,12 @@ impl ReplyBuffer {
         self.bulk(&number::format_double(value));
     }
 
-    /// A bulk string that holds what `value` displays as.
+    /// A bulk string with the `Display` output of `value`.
     pub fn bulk_display(&mut self, value: impl std::fmt::Display) {
         self.bulk(value.to_string().as_bytes());
     }
 
-    /// A bulk string, or the null where there is none.
+    /// A bulk string, or null for `None`.
     pub fn bulk_or_null(&mut self, value: Option<&[u8]>) {
         match value {
             Some(value) => self.bulk(value),
@@ -280,7 +286,7 @@ impl ReplyBuffer {
         });
     }
 
-    /// The null where an array was asked for: `*-1` in RESP2, `_` in RESP3.
+    /// A null array: `*-1` in RESP2, `_` in RESP3.
     pub fn null_array(&mut self) {
         self.buffer.extend_from_slice(match self.proto {
             Proto::Resp2 => b"*-1\r\n",
@@ -290,33 +296,33 @@ impl ReplyBuffer {
 
     /// Begins an array; `n` replies follow.
     pub fn array(&mut self, n: usize) {
-        self.header(b'*', n as i64);
+        self.write_header(b'*', n as i64);
     }
 
-    /// Begins a map; `pairs` times a key and a value follow. RESP2 sees an array of twice that.
+    /// Starts a map of `pairs` keys and values. In RESP2 it is an array of twice that length.
     pub fn map(&mut self, pairs: usize) {
         match self.proto {
-            Proto::Resp2 => self.header(b'*', 2 * pairs as i64),
-            Proto::Resp3 => self.header(b'%', pairs as i64),
+            Proto::Resp2 => self.write_header(b'*', 2 * pairs as i64),
+            Proto::Resp3 => self.write_header(b'%', pairs as i64),
         }
     }
 
     /// Begins a set; `n` replies follow. RESP2 sees an array.
     pub fn set(&mut self, n: usize) {
-        self.header(self.either(b'*', b'~'), n as i64);
+        self.write_header(self.type_byte(b'*', b'~'), n as i64);
     }
 
-    /// Begins a push, which is no reply to a command; `n` replies follow. RESP2 sees an array.
+    /// Starts an out-of-band push message of `n` elements. In RESP2 it is an array.
     pub fn push(&mut self, n: usize) {
-        self.header(self.either(b'*', b'>'), n as i64);
+        self.write_header(self.type_byte(b'*', b'>'), n as i64);
     }
 
-    /// Begins an attribute, which precedes a reply; `pairs` times a key and a value follow.
-    /// RESP2 has none: false then, nothing was written, and the pairs must not follow.
+    /// Starts an attribute of `pairs` keys and values, which precedes a reply. In RESP2 it writes
+    /// nothing and returns false; the caller must then omit the pairs.
     #[must_use = "in RESP2 the pairs must not be written"]
     pub fn attribute(&mut self, pairs: usize) -> bool {
         if self.is_resp3() {
-            self.header(b'|', pairs as i64);
+            self.write_header(b'|', pairs as i64);
         }
         self.is_resp3()
     }
@@ -326,7 +332,7 @@ impl ReplyBuffer {
         self.double_text(&number::format_double(value));
     }
 
-    /// A long double without exponent, as INCRBYFLOAT's kin reply.
+    /// A long double without an exponent: a bulk string in RESP2, `,` in RESP3.
     pub fn human_double(&mut self, value: LongDouble) {
         let text = value.to_human();
         self.double_text(text.as_bytes());
@@ -347,12 +353,12 @@ impl ReplyBuffer {
         match self.proto {
             Proto::Resp2 => self.bulk(text),
             Proto::Resp3 => {
-                if self.is_too_much(text.len()) {
-                    self.overflown = true;
+                if self.would_overflow(text.len()) {
+                    self.overflowed = true;
                     return;
                 }
                 self.buffer.reserve(text.len() + 32);
-                self.header(b'=', text.len() as i64 + 4);
+                self.write_header(b'=', text.len() as i64 + 4);
                 self.buffer.put_slice(&format);
                 self.buffer.put_u8(b':');
                 self.buffer.put_slice(text);
@@ -369,9 +375,9 @@ impl ReplyBuffer {
         }
     }
 
-    /// Begins an aggregate whose length is known later only: write its elements, then call one of
-    /// the `end_*` methods. They nest; ends must come in reverse order of begins. A reply that is
-    /// abandoned needs no end, only a `truncate`.
+    /// Starts an aggregate of unknown length. Write its elements, then call one of the `end_*`
+    /// methods. Nested aggregates must be ended innermost first. To abandon one, call `truncate`
+    /// instead.
     pub fn deferred(&mut self) -> Deferred {
         let at = self.buffer.len();
         self.buffer.extend_from_slice(&[0; DEFERRED_HEADER_LEN]);
@@ -379,24 +385,24 @@ impl ReplyBuffer {
     }
 
     /// Ends a deferred array of `n` replies.
-    pub fn end_array(&mut self, begun: Deferred, n: usize) {
-        self.patch(begun, b'*', n);
+    pub fn end_array(&mut self, deferred: Deferred, n: usize) {
+        self.write_deferred_header(deferred, b'*', n);
     }
 
     /// Ends a deferred map of `pairs` keys and values.
-    pub fn end_map(&mut self, begun: Deferred, pairs: usize) {
+    pub fn end_map(&mut self, deferred: Deferred, pairs: usize) {
         match self.proto {
-            Proto::Resp2 => self.patch(begun, b'*', 2 * pairs),
-            Proto::Resp3 => self.patch(begun, b'%', pairs),
+            Proto::Resp2 => self.write_deferred_header(deferred, b'*', 2 * pairs),
+            Proto::Resp3 => self.write_deferred_header(deferred, b'%', pairs),
         }
     }
 
     /// Ends a deferred set of `n` replies.
-    pub fn end_set(&mut self, begun: Deferred, n: usize) {
-        self.patch(begun, self.either(b'*', b'~'), n);
+    pub fn end_set(&mut self, deferred: Deferred, n: usize) {
+        self.write_deferred_header(deferred, self.type_byte(b'*', b'~'), n);
     }
 
-    fn either(&self, resp2: u8, resp3: u8) -> u8 {
+    fn type_byte(&self, resp2: u8, resp3: u8) -> u8 {
         match self.proto {
             Proto::Resp2 => resp2,
             Proto::Resp3 => resp3,
@@ -410,15 +416,15 @@ impl ReplyBuffer {
         }
     }
 
-    /// `<kind><value>\r\n` in one copy: it begins nearly every reply.
+    /// Writes `<kind><value>\r\n` with a single copy, because nearly every reply starts with it.
     #[inline]
-    fn header(&mut self, kind: u8, value: i64) {
+    fn write_header(&mut self, kind: u8, value: i64) {
         if (0..10).contains(&value) {
             self.buffer
                 .extend_from_slice(&[kind, b'0' + value as u8, b'\r', b'\n']);
             return;
         }
-        // The length of most names.
+
         if (10..100).contains(&value) {
             let tens = b'0' + (value / 10) as u8;
             let ones = b'0' + (value % 10) as u8;
@@ -426,12 +432,14 @@ impl ReplyBuffer {
                 .extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
             return;
         }
+
         if (100..1000).contains(&value) {
             let [a, b, c] = [100, 10, 1].map(|unit| b'0' + (value / unit % 10) as u8);
             self.buffer
                 .extend_from_slice(&[kind, a, b, c, b'\r', b'\n']);
             return;
         }
+
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(value).as_bytes();
         let mut line = [0; 24];
@@ -442,13 +450,15 @@ impl ReplyBuffer {
         self.buffer.extend_from_slice(&line[..digits.len() + 3]);
     }
 
-    /// `<kind><text>\r\n`; line ends at the end of the text are dropped, others become spaces.
+    /// Writes `<kind><text>\r\n`. Trailing CR and LF bytes in `text` are dropped, and others become
+    /// spaces.
     fn line(&mut self, kind: u8, text: &[u8]) {
         let end = text
             .iter()
             .rposition(|&b| b != b'\r' && b != b'\n')
             .map_or(0, |last| last + 1);
         let text = &text[..end];
+
         self.buffer.reserve(text.len() + 3);
         self.buffer.put_u8(kind);
         let start = self.buffer.len();
@@ -461,20 +471,21 @@ impl ReplyBuffer {
         self.buffer.put_slice(b"\r\n");
     }
 
-    /// Writes the header of a deferred aggregate. Fewer than ten elements fit where room was left;
-    /// for more, what follows moves by the additional digits once.
-    fn patch(&mut self, begun: Deferred, kind: u8, n: usize) {
+    /// Writes the header of a deferred aggregate. A one-digit count fits the reserved space; a
+    /// longer one shifts the elements.
+    fn write_deferred_header(&mut self, deferred: Deferred, kind: u8, n: usize) {
         let mut digits = itoa::Buffer::new();
         let digits = digits.format(n).as_bytes();
-        let start = begun.at;
+        let start = deferred.at;
         let end = self.buffer.len();
-        let more = digits.len() - 1;
-        if more > 0 {
-            self.buffer.put_bytes(0, more);
+        let additional = digits.len() - 1;
+        if additional > 0 {
+            self.buffer.put_bytes(0, additional);
             let body = start + DEFERRED_HEADER_LEN;
-            self.buffer.copy_within(body..end, body + more);
+            self.buffer.copy_within(body..end, body + additional);
         }
-        let line = &mut self.buffer[start..start + DEFERRED_HEADER_LEN + more];
+
+        let line = &mut self.buffer[start..start + DEFERRED_HEADER_LEN + additional];
         line[0] = kind;
         line[1..=digits.len()].copy_from_slice(digits);
         line[1 + digits.len()..].copy_from_slice(b"\r\n");
@@ -514,6 +525,7 @@ mod tests {
         check_both(|o| o.int(42), ":42|", ":42|");
         check_both(|o| o.int(99), ":99|", ":99|");
         check_both(|o| o.int(100), ":100|", ":100|");
+
         check_both(|o| o.bulk(b"a\r\nb"), "$4|a|b|", "$4|a|b|");
         check_both(|o| o.bulk(b""), "$0||", "$0||");
         check_both(|o| o.bulk_int(-12), "$3|-12|", "$3|-12|");
@@ -522,10 +534,12 @@ mod tests {
             "$20|18446744073709551615|",
             "$20|18446744073709551615|",
         );
+
         check_both(|o| o.null(), "$-1|", "_|");
         check_both(|o| o.null_array(), "*-1|", "_|");
         check_both(|o| o.bool(true), ":1|", "#t|");
         check_both(|o| o.bool(false), ":0|", "#f|");
+
         check_both(|o| o.double(1.5), "$3|1.5|", ",1.5|");
         check_both(|o| o.double(f64::NEG_INFINITY), "$4|-inf|", ",-inf|");
         check_both(|o| o.bulk_double(3.0), "$1|3|", "$1|3|");
@@ -545,6 +559,7 @@ mod tests {
         check_both(|o| o.map(3), "*6|", "%3|");
         check_both(|o| o.set(3), "*3|", "~3|");
         check_both(|o| o.push(3), "*3|", ">3|");
+
         let mut out = ReplyBuffer::new(Proto::Resp3);
         assert!(out.attribute(1));
         assert_eq!(out.as_slice(), b"|1\r\n");
@@ -561,6 +576,7 @@ mod tests {
             "-ERR a  +OK  b|",
         );
         check_both(|o| o.simple("\r\n"), "+|", "+|");
+
         let mut out = ReplyBuffer::new(Proto::Resp2);
         out.error("ERR x");
         out.error_bytes(b"ERR \xff");
@@ -610,6 +626,7 @@ mod tests {
         out.int(2);
         assert_eq!(&out.take()[..], b"+OK\r\n:2\r\n");
         assert!(out.is_empty());
+
         out.set_proto(Proto::Resp3);
         out.null();
         assert_eq!(out.as_slice(), b"_\r\n");

@@ -1,7 +1,7 @@
 //! Discards the rest of a request that was refused before it had arrived in full.
 //!
 //! Invariant: every byte up to the end of the request is consumed as it arrives, and none beyond
-//! it, so the connection stays in step while holding nothing but one length line.
+//! it. The next request can therefore be parsed, and only one length line is buffered.
 
 use super::ProtocolError;
 use crate::number::parse_i64;
@@ -9,7 +9,7 @@ use crate::number::parse_i64;
 /// The longest valid length line: `$`, an `i64`, and CR.
 const LENGTH_LINE_MAX: usize = 22;
 
-/// What remains of a request.
+/// The part of a refused request that is still to be discarded.
 #[derive(Debug)]
 pub struct Skip {
     /// Bytes up to the end of the current argument, including its line ending.
@@ -41,6 +41,7 @@ impl Skip {
                 at += len;
                 continue;
             }
+
             let byte = input[at];
             at += 1;
             match self.line.as_slice() {

@@ -1,15 +1,16 @@
-//! Hash slots of keys, as cluster clients compute them (Redis cluster specification, "Key distribution model").
+//! Hash slots of keys, as cluster clients compute them (Redis cluster specification, "Key
+//! distribution model").
 
 /// The number of slots.
 pub const COUNT: u16 = 16384;
 
 /// The slot of a key: CRC16 (XMODEM) of its hash tag, or of all of it, modulo the number of slots.
 pub fn of(key: &[u8]) -> u16 {
-    crc16(tag(key)) % COUNT
+    crc16(hash_tag(key)) % COUNT
 }
 
-/// What stands between the first `{` and the next `}`, if it is not empty; else the key.
-fn tag(key: &[u8]) -> &[u8] {
+/// The bytes between the first `{` and the next `}`, or the whole key if there are none.
+fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&b| b == b'{') else {
         return key;
     };

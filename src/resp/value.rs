@@ -8,7 +8,7 @@ use pontoon_common::limits::BULK_LEN_MAX;
 use crate::limits::REPLY_DEPTH_MAX;
 use crate::number::{parse_f64, parse_i64};
 
-/// One reply.
+/// A parsed reply. Each variant is documented with its RESP type byte.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
     /// `+`
@@ -29,7 +29,7 @@ pub enum Value {
     Map(Vec<(Value, Value)>),
     /// `~`
     Set(Vec<Value>),
-    /// `>`, which is no reply to a command.
+    /// `>`: an out-of-band message.
     Push(Vec<Value>),
     /// `,`
     Double(f64),
@@ -78,7 +78,7 @@ impl Value {
     }
 }
 
-/// Bytes that are no reply.
+/// An error in parsing a reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ValueError {
     #[error("a reply starts with 0x{0:02x}, which is not a RESP type")]
@@ -91,11 +91,11 @@ pub enum ValueError {
     TooDeep,
 }
 
-/// The reply at the start of `buffer`, and the bytes that it took. None where it is not complete:
-/// call again with more.
+/// Parses the reply at the start of `buffer`, and returns it with its length in bytes. Returns
+/// `None` if the reply is incomplete.
 ///
 /// # Errors
-/// The bytes cannot become a reply.
+/// If the bytes are not the start of a valid reply.
 pub fn parse_value(buffer: &[u8]) -> Result<Option<(Value, usize)>, ValueError> {
     let mut reader = Reader { buffer, at: 0 };
     Ok(reader.value(0)?.map(|value| (value, reader.at)))
@@ -106,8 +106,8 @@ struct Reader<'a> {
     at: usize,
 }
 
-/// Unwraps what is there, or returns that the reply is incomplete.
-macro_rules! some {
+/// Unwraps a parsed item, or returns early on an error or an incomplete reply.
+macro_rules! try_parse {
     ($parsed:expr) => {
         match $parsed? {
             Some(value) => value,
@@ -127,10 +127,12 @@ impl<'a> Reader<'a> {
         if !b"+-:$*_#,(!=%~>|".contains(&kind) {
             return Err(ValueError::UnknownType(kind));
         }
+
         self.at += 1;
-        let line = some!(self.line());
+        let line = try_parse!(self.line());
         let malformed = || ValueError::Malformed(String::from_utf8_lossy(line).into_owned());
         let text = || String::from_utf8_lossy(line).into_owned();
+
         Ok(Some(match kind {
             b'+' => Value::Simple(text()),
             b'-' => Value::Error(text()),
@@ -151,21 +153,21 @@ impl<'a> Reader<'a> {
                     .and_then(|n| usize::try_from(n).ok())
                     .ok_or_else(malformed)?;
                 match kind {
-                    b'$' => Value::Bulk(some!(self.bulk(count)).to_vec()),
-                    b'!' => {
-                        Value::Error(String::from_utf8_lossy(some!(self.bulk(count))).into_owned())
-                    }
-                    b'=' => match some!(self.bulk(count)) {
+                    b'$' => Value::Bulk(try_parse!(self.bulk(count)).to_vec()),
+                    b'!' => Value::Error(
+                        String::from_utf8_lossy(try_parse!(self.bulk(count))).into_owned(),
+                    ),
+                    b'=' => match try_parse!(self.bulk(count)) {
                         [a, b, c, b':', text @ ..] => Value::Verbatim([*a, *b, *c], text.to_vec()),
                         _ => return Err(malformed()),
                     },
-                    b'*' => Value::Array(some!(self.values(count, depth))),
-                    b'~' => Value::Set(some!(self.values(count, depth))),
-                    b'>' => Value::Push(some!(self.values(count, depth))),
-                    b'%' => Value::Map(some!(self.pairs(count, depth))),
+                    b'*' => Value::Array(try_parse!(self.values(count, depth))),
+                    b'~' => Value::Set(try_parse!(self.values(count, depth))),
+                    b'>' => Value::Push(try_parse!(self.values(count, depth))),
+                    b'%' => Value::Map(try_parse!(self.pairs(count, depth))),
                     _ => {
-                        let pairs = some!(self.pairs(count, depth));
-                        Value::Attribute(pairs, Box::new(some!(self.value(depth + 1))))
+                        let pairs = try_parse!(self.pairs(count, depth));
+                        Value::Attribute(pairs, Box::new(try_parse!(self.value(depth + 1))))
                     }
                 }
             }
@@ -188,10 +190,12 @@ impl<'a> Reader<'a> {
     }
 
     fn bulk(&mut self, len: usize) -> Result<Option<&'a [u8]>, ValueError> {
-        // A reply may hold a bulk a little above what a client may send; twice is not a reply.
+        // A reply can be somewhat longer than a client's argument, but twice as long means
+        // malformed input.
         if len > 2 * BULK_LEN_MAX {
             return Err(ValueError::Malformed(len.to_string()));
         }
+
         let rest = &self.buffer[self.at..];
         if rest.len() < len + 2 {
             return Ok(None);
@@ -206,7 +210,7 @@ impl<'a> Reader<'a> {
     fn values(&mut self, count: usize, depth: usize) -> Result<Option<Vec<Value>>, ValueError> {
         let mut values = Vec::new();
         for _ in 0..count {
-            values.push(some!(self.value(depth + 1)));
+            values.push(try_parse!(self.value(depth + 1)));
         }
         Ok(Some(values))
     }
@@ -218,8 +222,8 @@ impl<'a> Reader<'a> {
     ) -> Result<Option<Vec<(Value, Value)>>, ValueError> {
         let mut pairs = Vec::new();
         for _ in 0..count {
-            let key = some!(self.value(depth + 1));
-            pairs.push((key, some!(self.value(depth + 1))));
+            let key = try_parse!(self.value(depth + 1));
+            pairs.push((key, try_parse!(self.value(depth + 1))));
         }
         Ok(Some(pairs))
     }
@@ -235,7 +239,7 @@ mod tests {
     }
 
     /// One reply of every type, written by `ReplyBuffer`.
-    fn everything(proto: Proto) -> ReplyBuffer {
+    fn every_reply_type(proto: Proto) -> ReplyBuffer {
         let mut out = ReplyBuffer::new(proto);
         out.array(14);
         out.ok();
@@ -244,16 +248,19 @@ mod tests {
         out.bulk(b"a\r\nb");
         out.null();
         out.null_array();
+
         out.map(1);
         out.bulk(b"k");
         out.bool(true);
         out.set(1);
         out.bool(false);
         out.push(0);
+
         out.double(-1.25);
         out.double(f64::INFINITY);
         out.big_number("12345678901234567890");
         out.verbatim(*b"txt", b"hi");
+
         if out.attribute(1) {
             out.bulk(b"ttl");
             out.int(3);
@@ -264,7 +271,7 @@ mod tests {
 
     #[test]
     fn resp3_types() {
-        let out = everything(Proto::Resp3);
+        let out = every_reply_type(Proto::Resp3);
         let expected = Value::Array(vec![
             Value::Simple("OK".into()),
             Value::Error("ERR no".into()),
@@ -284,12 +291,13 @@ mod tests {
                 Box::new(Value::Simple("last".into())),
             ),
         ]);
+
         assert_eq!(parse_value(out.as_slice()), Ok(Some((expected, out.len()))));
     }
 
     #[test]
     fn resp2_types() {
-        let out = everything(Proto::Resp2);
+        let out = every_reply_type(Proto::Resp2);
         let (value, len) = parse_value(out.as_slice()).unwrap().unwrap();
         assert_eq!(len, out.len());
         let values = value.as_slice().unwrap();
@@ -301,7 +309,7 @@ mod tests {
     #[test]
     fn every_prefix_is_incomplete() {
         for proto in [Proto::Resp2, Proto::Resp3] {
-            let out = everything(proto);
+            let out = every_reply_type(proto);
             for len in 0..out.len() {
                 assert_eq!(parse_value(&out.as_slice()[..len]), Ok(None), "{len} bytes");
             }
@@ -309,10 +317,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_reply() {
+    fn malformed_replies_are_rejected() {
         assert_eq!(parse_value(b"hello"), Err(ValueError::UnknownType(b'h')));
         assert_eq!(parse_value(b"+OK\rx"), Err(ValueError::LineEnd));
         assert_eq!(parse_value(b"$1\r\nabc"), Err(ValueError::LineEnd));
+
         assert!(matches!(
             parse_value(b":x\r\n"),
             Err(ValueError::Malformed(_))
@@ -329,6 +338,7 @@ mod tests {
             parse_value(b"$9999999999\r\n"),
             Err(ValueError::Malformed(_))
         ));
+
         assert_eq!(
             parse_value(&b"*1\r\n".repeat(REPLY_DEPTH_MAX + 2)),
             Err(ValueError::TooDeep)

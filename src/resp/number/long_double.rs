@@ -1,24 +1,23 @@
 //! The 80-bit floating-point number in which Redis on x86-64 computes INCRBYFLOAT and HINCRBYFLOAT.
 //!
-//! Invariant: sums and texts agree with that hardware bit for bit, so that a counter keeps the value
-//! its users know; rounding is to nearest, ties to even.
+//! Invariant: sums and their text match that hardware bit for bit, so that a counter has the same
+//! value as in Redis. Rounding is to nearest, ties to even.
 
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round};
 
-use super::{Form, in_range, parse_hexadecimal, parse_i64};
+use super::{Notation, in_range, parse_hexadecimal, parse_i64};
 
 /// An extended-precision number: 64 bits of significand, 15 of exponent.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub struct LongDouble(X87DoubleExtended);
 
-/// Longer texts are no numbers to Redis, bytes.
+/// Redis rejects a number whose text has more bytes than this.
 const TEXT_LEN_MAX: usize = 5 * 1024 - 1;
-/// Digits after the point when formatted, before trailing zeros go.
+/// The digits formatted after the point, before trailing zeros are removed.
 const FRACTION_DIGITS: u32 = 17;
 
 impl LongDouble {
-    /// Zero: what an absent key counts as.
     pub const ZERO: Self = Self(X87DoubleExtended::ZERO);
 
     /// The largest finite number.
@@ -26,7 +25,8 @@ impl LongDouble {
         Self(X87DoubleExtended::largest())
     }
 
-    /// As C's strtold takes it; None for NaN, for space around it, for what overflows or vanishes.
+    /// Parses like C's `strtold`. Returns `None` for NaN, surrounding space, overflow, and
+    /// underflow to zero.
     pub fn parse(text: &[u8]) -> Option<Self> {
         if let Some(value) = parse_i64(text) {
             return Some(Self::from(value));
@@ -34,13 +34,14 @@ impl LongDouble {
         if text.len() > TEXT_LEN_MAX {
             return None;
         }
-        let parsed = match Form::of(text)? {
-            Form::Infinity if text[0] == b'-' => -X87DoubleExtended::INFINITY,
-            Form::Infinity => X87DoubleExtended::INFINITY,
-            Form::Hexadecimal => parse_hexadecimal(text)?,
-            Form::Decimal { zero: true } if text[0] == b'-' => -X87DoubleExtended::ZERO,
-            Form::Decimal { zero: true } => X87DoubleExtended::ZERO,
-            Form::Decimal { zero: false } => {
+
+        let parsed = match Notation::of(text)? {
+            Notation::Infinity if text[0] == b'-' => -X87DoubleExtended::INFINITY,
+            Notation::Infinity => X87DoubleExtended::INFINITY,
+            Notation::Hexadecimal => parse_hexadecimal(text)?,
+            Notation::Decimal { zero: true } if text[0] == b'-' => -X87DoubleExtended::ZERO,
+            Notation::Decimal { zero: true } => X87DoubleExtended::ZERO,
+            Notation::Decimal { zero: false } => {
                 let text = std::str::from_utf8(text).ok()?;
                 in_range(X87DoubleExtended::from_str_r(text, Round::NearestTiesToEven).ok()?)?
             }
@@ -48,25 +49,23 @@ impl LongDouble {
         Some(Self(parsed))
     }
 
-    /// True for both infinities.
     pub fn is_infinite(self) -> bool {
         self.0.is_infinite()
     }
 
-    /// True for what infinity minus infinity gives.
     pub fn is_nan(self) -> bool {
         self.0.is_nan()
     }
 
-    /// How many thousandths it is, a part of one counted as a whole; beyond i64 the last one there.
+    /// The value times 1000, rounded up and saturated to the range of `i64`.
     pub fn thousandths(self) -> i64 {
         let scaled = (self.0 * Self::from(1000i64).0).value;
         let whole = scaled.to_i128_r(64, Round::TowardPositive, &mut false);
         whole.value as i64
     }
 
-    /// The text that is stored and replied: no exponent, 17 digits after the point at most, without
-    /// the zeros at the end. Loses what is smaller. Below 5,000 bytes.
+    /// Formats the value as INCRBYFLOAT stores it: without an exponent, rounded to 17 decimal
+    /// places, and without trailing zeros. The text is shorter than 5,000 bytes.
     pub fn to_human(self) -> String {
         if self.is_nan() {
             return "nan".to_owned();
@@ -74,11 +73,14 @@ impl LongDouble {
         if self.is_infinite() {
             return if self.0.is_negative() { "-inf" } else { "inf" }.to_owned();
         }
+
         let bits = self.0.to_bits();
         let significand = bits as u64;
-        // The significand counts units of 2^exponent. A zero exponent field means the same as one.
+        // The value is `significand × 2^exponent`. Subnormal numbers have a field of 0, which
+        // counts as 1.
         let field = ((bits >> 64) & 0x7fff) as i32;
         let exponent = field.max(1) - 16383 - 63;
+
         let mut text = if exponent >= 0 {
             shifted_decimal(significand, exponent as u32)
         } else {
@@ -142,6 +144,7 @@ fn fixed_point(significand: u64, shift: u32) -> String {
         let half = 1 << (shift - 1);
         quotient + u128::from(rest > half || (rest == half && quotient & 1 == 1))
     };
+
     let mut text = (rounded / SCALE).to_string();
     let fraction = format!("{:017}", rounded % SCALE);
     let fraction = fraction.trim_end_matches('0');
@@ -160,6 +163,7 @@ fn shifted_decimal(significand: u64, shift: u32) -> String {
         significand / LIMB % LIMB,
         significand / LIMB / LIMB,
     ];
+
     let mut left = shift;
     while left > 0 {
         let step = left.min(32);
@@ -175,9 +179,11 @@ fn shifted_decimal(significand: u64, shift: u32) -> String {
             carry /= LIMB;
         }
     }
+
     while limbs.len() > 1 && limbs.last() == Some(&0) {
         limbs.pop();
     }
+
     let mut text = String::with_capacity(limbs.len() * 9);
     for (i, limb) in limbs.iter().rev().enumerate() {
         use std::fmt::Write;
@@ -186,7 +192,7 @@ fn shifted_decimal(significand: u64, shift: u32) -> String {
         } else {
             write!(text, "{limb:09}")
         };
-        written.expect("a string takes any text");
+        written.expect("writing to a String cannot fail");
     }
     text
 }

@@ -1,15 +1,16 @@
-//! Number text against what Redis 7.2 answers.
+//! Tests of number parsing and formatting against the replies of Redis 7.2.
 
 use proptest::prelude::*;
 
 use super::*;
 
 #[test]
-fn integers_in_their_one_form() {
+fn only_canonical_integers_are_parsed() {
     for value in [0, 1, -1, 10, i64::MAX, i64::MIN, i64::MAX - 1] {
         assert_eq!(parse_i64(value.to_string().as_bytes()), Some(value));
         assert_eq!(&*format_i64(value), value.to_string().as_bytes());
     }
+
     for text in [
         "",
         "-",
@@ -31,6 +32,7 @@ fn integers_in_their_one_form() {
     ] {
         assert_eq!(parse_i64(text.as_bytes()), None, "{text}");
     }
+
     assert_eq!(parse_u64(b"18446744073709551615"), Some(u64::MAX));
     assert_eq!(parse_u64(b"18446744073709551616"), None);
     assert_eq!(parse_u64(b"-1"), None);
@@ -39,7 +41,7 @@ fn integers_in_their_one_form() {
 }
 
 #[test]
-fn doubles_as_strtod_takes_them() {
+fn doubles_are_parsed_like_strtod() {
     for (text, value) in [
         ("0", 0.0),
         ("1.5", 1.5),
@@ -74,6 +76,7 @@ fn doubles_as_strtod_takes_them() {
             );
         }
     }
+
     for text in [
         "",
         " 1",
@@ -109,13 +112,14 @@ fn doubles_as_strtod_takes_them() {
     ] {
         assert_eq!(parse_f64(text.as_bytes()), None, "{text}");
     }
+
     let long = "1e99999999999999999999999999";
     assert_eq!(parse_f64(long.as_bytes()), None);
     assert_eq!(parse_f64(&vec![b'9'; 10_000]), None);
 }
 
 #[test]
-fn doubles_as_redis_replies_them() {
+fn doubles_are_formatted_like_redis() {
     for (value, text) in [
         (0.0, "0"),
         (-0.0, "-0"),
@@ -135,7 +139,7 @@ fn doubles_as_redis_replies_them() {
         (1e20, "1e+20"),
         (1e21, "1e+21"),
         (1.5e20, "1.5e+20"),
-        // The end of the interval that parses back: Redis stops short of it.
+        // 1e+23 is on the boundary of the rounding interval, which Grisu2 excludes.
         (1e23, "99999999999999990000000"),
         (1.7976931348623157e308, "1.7976931348623157e+308"),
         (5e-324, "5e-324"),
@@ -170,6 +174,7 @@ fn fixed_point() {
     ] {
         assert_eq!(format_fixed(value, digits).unwrap().as_str(), text);
     }
+
     assert!(format_fixed(1e19, 4).is_none());
     assert!(format_fixed(1.0, 0).is_none());
     assert!(format_fixed(1.0, 18).is_none());
@@ -205,7 +210,8 @@ fn long_doubles() {
     assert_eq!(long_sum("-inf", "1"), "-inf");
     assert_eq!(long_sum("0", "-0"), "0");
     assert!((LongDouble::parse(b"inf").unwrap() + LongDouble::parse(b"-inf").unwrap()).is_nan());
-    // The largest: 4933 digits, whose first are known.
+
+    // The largest long double has 4933 digits.
     let largest = LongDouble::parse(b"1.18973149535723176502e4932")
         .unwrap()
         .to_human();
@@ -213,6 +219,7 @@ fn long_doubles() {
         (largest.len(), &largest[..20]),
         (4933, "11897314953572317650")
     );
+
     for text in [
         "",
         "nan",
@@ -228,6 +235,7 @@ fn long_doubles() {
         assert_eq!(LongDouble::parse(text.as_bytes()), None, "{text}");
     }
     assert_eq!(LongDouble::parse(&[b'1'; 5 * 1024]), None);
+
     assert_eq!(
         LongDouble::parse(b"1e-4940")
             .map(LongDouble::to_human)
@@ -243,19 +251,19 @@ fn long_doubles() {
 
 proptest! {
     #[test]
-    fn doubles_come_back(bits: u64) {
+    fn doubles_round_trip(bits: u64) {
         let value = f64::from_bits(bits);
         prop_assume!(value.is_finite());
         prop_assert_eq!(parse_f64(&format_double(value)).map(f64::to_bits), Some(bits));
     }
 
     #[test]
-    fn no_bytes_panic(text in proptest::collection::vec(any::<u8>(), 0..24)) {
+    fn arbitrary_bytes_never_panic(text in proptest::collection::vec(any::<u8>(), 0..24)) {
         let _ = (parse_i64(&text), parse_u64(&text), parse_f64(&text), LongDouble::parse(&text));
     }
 
     #[test]
-    fn no_near_number_panics(text in "[-+]?(0x)?[0-9a-f.pe+-]{0,12}") {
+    fn almost_valid_numbers_never_panic(text in "[-+]?(0x)?[0-9a-f.pe+-]{0,12}") {
         let (double, long) = (parse_f64(text.as_bytes()), LongDouble::parse(text.as_bytes()));
         if double.is_some() {
             prop_assert!(long.is_some(), "{}", text);
@@ -263,7 +271,7 @@ proptest! {
     }
 
     #[test]
-    fn integers_come_back(value: i64) {
+    fn integers_round_trip(value: i64) {
         prop_assert_eq!(LongDouble::from(value).to_human(), value.to_string());
     }
 }

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Requests until the input ends or breaks, without the empty ones; the input arrives in the given pieces.
+/// Feeds `input` to a parser in chunks of `piece` bytes. Returns the non-empty requests, and the
+/// error that stopped it, if any.
 fn parse_pieces(
     input: &[u8],
     piece: usize,
@@ -14,6 +15,7 @@ fn parse_pieces(
     let mut from = 0;
     let mut to = 0;
     let mut requests = Vec::new();
+
     for bytes in input.chunks(piece.max(1)) {
         to += bytes.len();
         loop {
@@ -41,7 +43,7 @@ fn words(request: &[&str]) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Parses in pieces of every size; expects the same each time.
+/// Asserts that `input` gives the expected requests for every chunk size.
 fn check(input: &[u8], expected: &[&[&str]]) {
     let expected: Vec<_> = expected.iter().map(|request| words(request)).collect();
     for piece in 1..=input.len() {
@@ -77,7 +79,7 @@ fn arrays_of_bulk_strings() {
         &[&["ECHO", "*1\r\n$4"]],
     );
     check(b"*0\r\n*-1\r\n*-5\r\n*1\r\n$1\r\na\r\n", &[&["a"]]);
-    // Line ends are trusted, as in Redis.
+    // As in Redis, the byte after CR and the two bytes after a bulk string are not checked.
     check(b"*1\rx$1\rxaxx", &[&["a"]]);
 }
 
@@ -88,6 +90,7 @@ fn inline_commands() {
         b"\r\n\n  \r\nSET k  v \nGET k\r\n",
         &[&["SET", "k", "v"], &["GET", "k"]],
     );
+
     check(b"SET \"a b\" 'c d'\r\n", &[&["SET", "a b", "c d"]]);
     check(br#"SET "\n\r\t\b\a\x41\xzz\q\"" 'it\'s \n'"#.iter().chain(b"\n").copied().collect::<Vec<_>>().as_slice(), &[&[
         "SET",
@@ -96,6 +99,7 @@ fn inline_commands() {
     ]]);
     check(b"a\"b\"\r\n", &[&["ab"]]);
     check(b"''\r\n", &[&[""]]);
+
     check(
         b"PING\r\n*1\r\n$4\r\nECHO\r\nQUIT\r\n",
         &[&["PING"], &["ECHO"], &["QUIT"]],
@@ -109,7 +113,7 @@ fn inline_errors() {
     check_error(b"SET \"a\"b\r\n", true, "unbalanced quotes in request");
     check_error(b"\"\\\r\n", true, "unbalanced quotes in request");
     check_error(&[b'a'; LINE_LEN_MAX + 1], true, "too big inline request");
-    // A NUL hides line ends, as in Redis, whose suite waits for this very error.
+    // A NUL hides later line endings. Redis's test suite expects exactly this error.
     check_error(&b"\0payload\n".repeat(9000), true, "too big inline request");
 }
 
@@ -120,10 +124,12 @@ fn array_errors() {
     check_error(b"*01\r\n", true, "invalid multibulk length");
     check_error(b"*3000000000\r\n", true, "invalid multibulk length");
     check_error(b"*1048577\r\n", true, "invalid multibulk length");
+
     check_error(b"*1\r\nPING\r\n", true, "expected '$', got 'P'");
     check_error(b"*1\r\n$x\r\n", true, "invalid bulk length");
     check_error(b"*1\r\n$-1\r\n", true, "invalid bulk length");
     check_error(b"*1\r\n$536870913\r\n", true, "invalid bulk length");
+
     check_error(
         &[b"*", &[b'1'; LINE_LEN_MAX][..]].concat(),
         true,
@@ -134,6 +140,7 @@ fn array_errors() {
         true,
         "too big bulk count string",
     );
+
     assert_eq!(
         ProtocolError::ExpectedBulk(0xff).message(),
         b"ERR Protocol error: expected '$', got '\xff'"
@@ -141,7 +148,7 @@ fn array_errors() {
 }
 
 #[test]
-fn clients_that_have_not_authenticated_are_held_short() {
+fn unauthenticated_clients_have_lower_limits() {
     check_error(b"*11\r\n", false, "unauthenticated multibulk length");
     check_error(b"*1\r\n$16385\r\n", false, "unauthenticated bulk length");
     let input = [b"*10\r\n".to_vec(), b"$1\r\na\r\n".repeat(10)].concat();
@@ -187,18 +194,18 @@ fn large_requests_leave_no_memory_behind() {
         parser.next(b"PING\r\n", true).unwrap().unwrap().args.len(),
         1
     );
-    assert!(parser.spans.capacity() <= 2 * KEPT_MAX);
+    assert!(parser.spans.capacity() <= 2 * RETAINED_CAPACITY);
 }
 
 #[test]
-fn empty_requests_are_handed_over_so_that_their_bytes_can_go() {
+fn empty_requests_are_returned_so_that_their_bytes_are_consumed() {
     let mut parser = Parser::new();
     let request = parser.next(b"\r\nPING\r\n", true).unwrap().unwrap();
     assert_eq!((request.consumed, request.args.len()), (2, 0));
     assert_eq!(parser.next(b"*0\r\n", true).unwrap().unwrap().consumed, 4);
 }
 
-/// Bytes that look like the protocol often enough to go deep.
+/// Random input built mostly from protocol fragments, so that it reaches every parser state.
 fn near_protocol() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         4 => proptest::sample::select(vec![
@@ -212,7 +219,7 @@ fn near_protocol() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn pieces_do_not_matter(input in near_protocol(), authenticated: bool) {
+    fn the_chunk_size_does_not_affect_the_result(input in near_protocol(), authenticated: bool) {
         let whole = parse_pieces(&input, usize::MAX, authenticated);
         for piece in 1..=input.len().min(9) {
             prop_assert_eq!(&parse_pieces(&input, piece, authenticated), &whole, "in pieces of {}", piece);
@@ -220,7 +227,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_sent_is_read(requests in proptest::collection::vec(
+    fn requests_round_trip(requests in proptest::collection::vec(
         proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 1..6), 0..6,
     ), piece in 1usize..64) {
         let mut input = Vec::new();
@@ -245,12 +252,12 @@ fn the_fast_path_agrees_with_the_general_one() {
             request_len_max: limits[2],
             ..Parser::default()
         });
-        assert_eq!(fast.next(input, true), general.array(input, true));
+        assert_eq!(fast.next(input, true), general.parse_array(input, true));
     };
 
     for len in [0, 1, 9, 10, 100, 9999, 10_000] {
         let request = format!("*2\r\n$1\r\na\r\n${len}\r\n{}\r\n", "1".repeat(len)).into_bytes();
-        let is_fast = Parser::new().whole_array(&request).is_some();
+        let is_fast = Parser::new().parse_complete_array(&request).is_some();
         assert_eq!(is_fast, (1..=9999).contains(&len));
 
         for less in 0..4 {
@@ -259,6 +266,7 @@ fn the_fast_path_agrees_with_the_general_one() {
             compare(&request, [2, len, request.len() - less]);
             compare(&request[..request.len() - less], [20_000; 3]);
         }
+
         for at in 1..request.len().min(24) {
             for byte in *b"019-+$*\r\n " {
                 let mut changed = request.clone();
