@@ -62,7 +62,8 @@ pub mod rdb {
         pub use pontoon_keyspace::rdb::decode::{module, module_aux, value};
     }
     pub mod encode {
-        pub use pontoon_keyspace::rdb::encode::{body, body_as, kind, kind_as, put_list_nodes};
+        pub use pontoon_keyspace::compat::encode_body as body;
+        pub use pontoon_keyspace::rdb::encode::{body_as, kind, kind_as, put_list_nodes};
     }
     pub mod file {
         pub use pontoon_keyspace::rdb::file::{
@@ -105,17 +106,16 @@ pub mod rdb {
         };
     }
     pub mod stream {
-        pub use pontoon_keyspace::rdb::stream::{
-            decode, encode, encode_as, items, kind_as, put_nodes, put_tail,
-        };
+        pub use pontoon_keyspace::compat::{decode_stream as decode, encode_stream as encode};
+        pub use pontoon_keyspace::rdb::stream::{encode_as, items, kind_as, put_nodes, put_tail};
     }
 }
 pub mod rows {
+    pub use pontoon_keyspace::compat::{list_row, put_item};
     pub use pontoon_keyspace::rows::{
         ELEMENT, KEY, Kind, SLOT, SYSTEM, delete_generations, delete_generations_before,
-        delete_slot, element_row, expiry_generation, key_row, list_position, list_row, put_all,
-        put_chunks, put_element, put_field_expiry, put_item, put_key, put_slot, read_field_expiry,
-        read_key, system_row,
+        delete_slot, element_row, expiry_generation, key_row, list_position, put_all, put_chunks,
+        put_element, put_field_expiry, put_key, put_slot, read_field_expiry, read_key, system_row,
     };
 }
 pub mod rules {

@@ -11,7 +11,8 @@ pub mod decode {
     pub use pontoon_keyspace::rdb::decode::{module, module_aux, value};
 }
 pub mod encode {
-    pub use pontoon_keyspace::rdb::encode::{body, body_as, kind, kind_as, put_list_nodes};
+    pub use pontoon_keyspace::compat::encode_body as body;
+    pub use pontoon_keyspace::rdb::encode::{body_as, kind, kind_as, put_list_nodes};
 }
 pub mod file {
     pub use pontoon_keyspace::rdb::file::{Item, Key, Reader, Record, Unsupported, Writer, is_rdb};
@@ -52,7 +53,6 @@ pub mod payload {
     };
 }
 pub mod stream {
-    pub use pontoon_keyspace::rdb::stream::{
-        decode, encode, encode_as, items, kind_as, put_nodes, put_tail,
-    };
+    pub use pontoon_keyspace::compat::{decode_stream as decode, encode_stream as encode};
+    pub use pontoon_keyspace::rdb::stream::{encode_as, items, kind_as, put_nodes, put_tail};
 }

@@ -15,27 +15,27 @@ use super::value::{Coll, Entry, STR_ROW_MAX, Value};
 use super::{Effects, Keys, Keyspace, lazyfree};
 
 /// Values of more bytes than this are freed in the background.
-const GARBAGE_BYTES: u64 = 64 * 1024;
+const LAZY_FREE_THRESHOLD_BYTES: u64 = 64 * 1024;
 /// A collection within these limits deletes its rows one by one. RocksDB keeps range tombstones in
 /// memory, and a cache that evicts small collections would write millions.
 const ROW_DELETES_MAX: usize = 16;
 const ROW_DELETE_BYTES_MAX: usize = 4096;
 
-/// A mutation that cannot apply to this data: the node's data is not what its peers have. It must stop.
+/// A mutation cannot be applied, so this node's data differs from its peers'. The node must stop.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the data set differs from the primary's: cannot apply a mutation ({what}) to key {key:?} in database {db}"
+    "the data set differs from the primary's: cannot apply a mutation ({operation}) to key {key:?} in database {db}"
 )]
 pub struct Diverged {
-    what: &'static str,
+    operation: &'static str,
     db: u32,
     key: String,
 }
 
-fn diverged(what: &'static str, m: &Mutation<'_>) -> Diverged {
-    let (db, key) = m.key().unwrap_or((0, b""));
+fn diverged(operation: &'static str, mutation: &Mutation<'_>) -> Diverged {
+    let (db, key) = mutation.key().unwrap_or((0, b""));
     Diverged {
-        what,
+        operation,
         db,
         key: String::from_utf8_lossy(key).into_owned(),
     }
@@ -43,100 +43,105 @@ fn diverged(what: &'static str, m: &Mutation<'_>) -> Diverged {
 
 impl Keyspace {
     /// Applies one mutation. An error means that this node's data has diverged; nothing was changed.
-    pub fn apply(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), Diverged> {
+    pub fn apply(
+        &mut self,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
+    ) -> Result<(), Diverged> {
         if self.usage.observes_changes() {
-            return self.apply_observed(m, fx);
+            return self.apply_observed(mutation, effects);
         }
-        self.apply_unobserved(m, fx)
+        self.apply_unobserved(mutation, effects)
     }
 
     pub(crate) fn apply_unobserved(
         &mut self,
-        m: &Mutation<'_>,
-        fx: &mut Effects,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
     ) -> Result<(), Diverged> {
-        self.dispatch(m, fx)?;
-        self.delete_stale_deltas(m, fx);
+        self.dispatch(mutation, effects)?;
+        self.delete_stale_deltas(mutation, effects);
         Ok(())
     }
 
     #[inline]
-    fn dispatch(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Result<(), Diverged> {
+    fn dispatch(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) -> Result<(), Diverged> {
         use Mutation::*;
-        if let Some((db, _)) = m.key()
-            && !self.room_for(db)
+        if let Some((db, _)) = mutation.key()
+            && !self.ensure_database(db)
         {
-            return Err(diverged("unknown database", m));
+            return Err(diverged("unknown database", mutation));
         }
-        match *m {
+
+        match *mutation {
             StrSet {
                 db,
                 key,
                 value,
                 expire_at,
-            } => self.str_set(db, key, value, expire_at, fx),
+            } => self.set_string(db, key, value, expire_at, effects),
             StrRange {
                 db,
                 key,
                 offset,
                 bytes,
             } => {
-                let offset = usize::try_from(offset).map_err(|_| diverged("range", m))?;
+                let offset = usize::try_from(offset).map_err(|_| diverged("range", mutation))?;
                 return self
-                    .str_range(db, key, offset, bytes, fx)
-                    .ok_or_else(|| diverged("string", m));
+                    .write_string_range(db, key, offset, bytes, effects)
+                    .ok_or_else(|| diverged("string", mutation));
             }
             Del { db, key } => {
                 return self
-                    .delete(db, key, fx)
-                    .ok_or_else(|| diverged("deletion", m));
+                    .delete(db, key, effects)
+                    .ok_or_else(|| diverged("deletion", mutation));
             }
             Expire { db, key, at } => {
-                let was = self
+                let old = self
                     .entry(db, key)
-                    .ok_or_else(|| diverged("expiry", m))?
+                    .ok_or_else(|| diverged("expiry", mutation))?
                     .expire_at;
                 self.set_expiry(db, key, at);
-                self.put_expiry_row(db, key, fx);
-                fx.undo_by(|| Undo::Expire {
+                self.put_expiry_row(db, key, effects);
+                effects.record_undo(|| Undo::Expire {
                     db,
                     key: Small::new(key),
-                    at: was,
+                    at: old,
                 });
             }
             Rename { db, key, to_db, to } => {
                 return self
-                    .rename(db, key, to_db, to, fx)
-                    .ok_or_else(|| diverged("renaming", m));
+                    .rename(db, key, to_db, to, effects)
+                    .ok_or_else(|| diverged("renaming", mutation));
             }
             Copy { db, key, to_db, to } => {
                 return self
-                    .copy(db, key, to_db, to, fx)
-                    .ok_or_else(|| diverged("copying", m));
+                    .copy(db, key, to_db, to, effects)
+                    .ok_or_else(|| diverged("copying", mutation));
             }
             FlushDb { db } => {
-                if !self.room_for(db) {
-                    return Err(diverged("flush", m));
+                if !self.ensure_database(db) {
+                    return Err(diverged("flush", mutation));
                 }
-                self.flush(db, fx);
+                self.flush(db, effects);
             }
             SwapDb { a, b } => {
-                if !self.room_for(a.max(b)) {
-                    return Err(diverged("swap", m));
+                if !self.ensure_database(a.max(b)) {
+                    return Err(diverged("swap", mutation));
                 }
                 self.swap_databases(a, b);
                 for db in [a, b] {
-                    rows::put_slot(db, self.dbs[db as usize].slot, &mut fx.rows);
+                    rows::put_slot(db, self.dbs[db as usize].slot, &mut effects.rows);
                 }
-                fx.undo_by(|| Undo::SwapDb { a, b });
+                effects.record_undo(|| Undo::SwapDb { a, b });
             }
             SystemPut { table, name, value } => {
-                self.system_set(table, name, Some(value), fx);
+                self.update_system_entry(table, name, Some(value), effects);
             }
             SystemDel { table, name } => {
                 return self
-                    .system_set(table, name, None, fx)
-                    .ok_or_else(|| diverged("system table entry", m));
+                    .update_system_entry(table, name, None, effects)
+                    .ok_or_else(|| diverged("system table entry", mutation));
             }
             HashSet {
                 db,
@@ -144,36 +149,37 @@ impl Keyspace {
                 field,
                 value,
             } => {
-                let empty = |g| Value::Hash(Box::new(Coll::new(g, Hash::new())));
-                let step = |ks: &mut Self, fx: &mut Effects| {
-                    ks.hash_change(db, key, field, Some(value), fx)
+                let empty = |generation| Value::Hash(Box::new(Coll::new(generation, Hash::new())));
+                let step = |keyspace: &mut Self, effects: &mut Effects| {
+                    keyspace.update_hash_field(db, key, field, Some(value), effects)
                 };
                 return self
-                    .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("hash", m));
+                    .add_element(db, key, empty, effects, step)
+                    .ok_or_else(|| diverged("hash", mutation));
             }
             HashDel { db, key, field } => {
-                self.hash_change(db, key, field, None, fx)
-                    .ok_or_else(|| diverged("hash", m))?;
-                self.drop_if_empty(db, key, fx);
+                self.update_hash_field(db, key, field, None, effects)
+                    .ok_or_else(|| diverged("hash", mutation))?;
+                self.drop_if_empty(db, key, effects);
             }
             HashExpire { db, key, field, at } => {
                 return self
-                    .hash_expire(db, key, field, at, fx)
-                    .ok_or_else(|| diverged("field expiry", m));
+                    .expire_hash_field(db, key, field, at, effects)
+                    .ok_or_else(|| diverged("field expiry", mutation));
             }
             SetAdd { db, key, member } => {
-                let empty = |g| Value::Set(Box::new(Coll::new(g, Set::new())));
-                let step =
-                    |ks: &mut Self, fx: &mut Effects| ks.set_change(db, key, member, true, fx);
+                let empty = |generation| Value::Set(Box::new(Coll::new(generation, Set::new())));
+                let step = |keyspace: &mut Self, effects: &mut Effects| {
+                    keyspace.update_set_member(db, key, member, true, effects)
+                };
                 return self
-                    .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("set", m));
+                    .add_element(db, key, empty, effects, step)
+                    .ok_or_else(|| diverged("set", mutation));
             }
             SetDel { db, key, member } => {
-                self.set_change(db, key, member, false, fx)
-                    .ok_or_else(|| diverged("set", m))?;
-                self.drop_if_empty(db, key, fx);
+                self.update_set_member(db, key, member, false, effects)
+                    .ok_or_else(|| diverged("set", mutation))?;
+                self.drop_if_empty(db, key, effects);
             }
             ZSetAdd {
                 db,
@@ -181,18 +187,18 @@ impl Keyspace {
                 member,
                 score,
             } => {
-                let empty = |g| Value::ZSet(Box::new(Coll::new(g, ZSet::new())));
-                let step = |ks: &mut Self, fx: &mut Effects| {
-                    ks.zset_change(db, key, member, Some(score), fx)
+                let empty = |generation| Value::ZSet(Box::new(Coll::new(generation, ZSet::new())));
+                let step = |keyspace: &mut Self, effects: &mut Effects| {
+                    keyspace.update_zset_member(db, key, member, Some(score), effects)
                 };
                 return self
-                    .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("sorted set", m));
+                    .add_element(db, key, empty, effects, step)
+                    .ok_or_else(|| diverged("sorted set", mutation));
             }
             ZSetDel { db, key, member } => {
-                self.zset_change(db, key, member, None, fx)
-                    .ok_or_else(|| diverged("sorted set", m))?;
-                self.drop_if_empty(db, key, fx);
+                self.update_zset_member(db, key, member, None, effects)
+                    .ok_or_else(|| diverged("sorted set", mutation))?;
+                self.drop_if_empty(db, key, effects);
             }
             ListPush {
                 db,
@@ -200,12 +206,13 @@ impl Keyspace {
                 front,
                 value,
             } => {
-                let empty = |g| Value::List(Box::new(Coll::new(g, List::new())));
-                let step =
-                    |ks: &mut Self, fx: &mut Effects| ks.list_push(db, key, front, value, fx);
+                let empty = |generation| Value::List(Box::new(Coll::new(generation, List::new())));
+                let step = |keyspace: &mut Self, effects: &mut Effects| {
+                    keyspace.list_push(db, key, front, value, effects)
+                };
                 return self
-                    .add_element(db, key, empty, fx, step)
-                    .ok_or_else(|| diverged("list", m));
+                    .add_element(db, key, empty, effects, step)
+                    .ok_or_else(|| diverged("list", mutation));
             }
             ListPop {
                 db,
@@ -213,10 +220,10 @@ impl Keyspace {
                 front,
                 count,
             } => {
-                let count = usize::try_from(count).map_err(|_| diverged("list", m))?;
-                self.list_pop(db, key, front, count, fx)
-                    .ok_or_else(|| diverged("list", m))?;
-                self.drop_if_empty(db, key, fx);
+                let count = usize::try_from(count).map_err(|_| diverged("list", mutation))?;
+                self.list_pop(db, key, front, count, effects)
+                    .ok_or_else(|| diverged("list", mutation))?;
+                self.drop_if_empty(db, key, effects);
             }
             ListSet {
                 db,
@@ -224,10 +231,10 @@ impl Keyspace {
                 index,
                 value,
             } => {
-                let index = usize::try_from(index).map_err(|_| diverged("list", m))?;
+                let index = usize::try_from(index).map_err(|_| diverged("list", mutation))?;
                 return self
-                    .list_set(db, key, index, value, fx)
-                    .ok_or_else(|| diverged("list", m));
+                    .list_set(db, key, index, value, effects)
+                    .ok_or_else(|| diverged("list", mutation));
             }
             ListInsert {
                 db,
@@ -235,16 +242,16 @@ impl Keyspace {
                 index,
                 value,
             } => {
-                let index = usize::try_from(index).map_err(|_| diverged("list", m))?;
+                let index = usize::try_from(index).map_err(|_| diverged("list", mutation))?;
                 return self
-                    .list_insert(db, key, index, value, fx)
-                    .ok_or_else(|| diverged("list", m));
+                    .list_insert(db, key, index, value, effects)
+                    .ok_or_else(|| diverged("list", mutation));
             }
             ListRemove { db, key, index } => {
-                let index = usize::try_from(index).map_err(|_| diverged("list", m))?;
-                self.list_remove(db, key, index, fx)
-                    .ok_or_else(|| diverged("list", m))?;
-                self.drop_if_empty(db, key, fx);
+                let index = usize::try_from(index).map_err(|_| diverged("list", mutation))?;
+                self.list_remove(db, key, index, effects)
+                    .ok_or_else(|| diverged("list", mutation))?;
+                self.drop_if_empty(db, key, effects);
             }
             StreamAdd { .. }
             | StreamDel { .. }
@@ -260,79 +267,93 @@ impl Keyspace {
                 if let StreamAdd {
                     db, key, id: 1.., ..
                 }
-                | StreamSet { db, key, .. } = *m
+                | StreamSet { db, key, .. } = *mutation
                 {
-                    let empty = |g| Value::Stream(Box::new(Coll::new(g, Stream::new())));
-                    self.ensure(db, key, empty, fx);
+                    let empty =
+                        |generation| Value::Stream(Box::new(Coll::new(generation, Stream::new())));
+                    self.create_if_absent(db, key, empty, effects);
                 }
                 return self
-                    .stream_change(m, fx)
-                    .ok_or_else(|| diverged("stream", m));
+                    .update_stream(mutation, effects)
+                    .ok_or_else(|| diverged("stream", mutation));
             }
         }
         Ok(())
     }
 
-    /// Delays the expiry of every key of one slice, and of its hash fields.
+    /// Delays the expiry of keys and their hash fields by `by_ms`. The keys are divided by hash
+    /// into `slices` parts, and only the part `slice` is changed.
     ///
     /// # Errors
-    /// When a mutation does not fit.
+    /// If one of the resulting mutations cannot be applied.
     pub fn shift_expiry(
         &mut self,
         by_ms: u64,
-        (slice, of): (u64, u64),
-        fx: &mut Effects,
+        (slice, slices): (u64, u64),
+        effects: &mut Effects,
     ) -> Result<(), Diverged> {
         let seed = self.seed;
-        let mine = |key: &[u8]| of <= 1 || seed.hash(key) % of == slice;
+        let in_slice = |key: &[u8]| slices <= 1 || seed.hash(key) % slices == slice;
+
         for db in 0..self.databases() {
             let keys = self
                 .keys(db)
-                .filter(|k| k.expire_at() != 0 && mine(k.name()));
+                .filter(|k| k.expire_at() != 0 && in_slice(k.name()));
             let keys: Vec<_> = keys
                 .map(|k| (k.expire_at(), Small::new(k.name())))
                 .collect();
+
             for (at, key) in keys {
                 let key = key.as_bytes();
                 let at = at.saturating_add(by_ms);
-                self.apply(&Mutation::Expire { db, key, at }, fx)?;
+                self.apply(&Mutation::Expire { db, key, at }, effects)?;
             }
-            self.shift_field_expiry(db, by_ms, mine, fx)?;
+
+            self.shift_field_expiry(db, by_ms, in_slice, effects)?;
         }
         Ok(())
     }
 
-    /// Adds an element to a collection by `step`, which changes nothing where it fails. The key is nearly always there: an empty
-    /// collection is made once the step has failed, which saves a look at the key.
+    /// Adds an element to a collection by calling `step`, which must change nothing if it fails.
+    /// The key nearly always exists, so creating the collection only after a failure saves a
+    /// lookup.
     fn add_element(
         &mut self,
         db: u32,
         key: &[u8],
         empty: impl FnOnce(u64) -> Value,
-        fx: &mut Effects,
+        effects: &mut Effects,
         step: impl Fn(&mut Self, &mut Effects) -> Option<()>,
     ) -> Option<()> {
-        step(self, fx).or_else(|| {
-            self.ensure(db, key, empty, fx);
-            step(self, fx)
+        step(self, effects).or_else(|| {
+            self.create_if_absent(db, key, empty, effects);
+            step(self, effects)
         })
     }
 
-    /// Makes the key hold an empty collection where it is absent.
-    fn ensure(&mut self, db: u32, key: &[u8], empty: impl FnOnce(u64) -> Value, fx: &mut Effects) {
+    /// Creates the key with an empty collection, unless the key exists.
+    fn create_if_absent(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        empty: impl FnOnce(u64) -> Value,
+        effects: &mut Effects,
+    ) {
         if self.key(db, key).is_some() {
             return;
         }
+
         let generation = self.new_generation();
         let entry = Box::new(Entry {
             key: Small::new(key),
             value: empty(generation),
             expire_at: 0,
-            access: fx.access,
+            access: effects.access,
         });
-        rows::put_key(self.dbs[db as usize].slot, &entry, &mut fx.rows);
+
+        rows::put_key(self.dbs[db as usize].slot, &entry, &mut effects.rows);
         self.put_entry(db, entry);
-        Self::replaced(db, key, None, fx);
+        Self::retire_entry(db, key, None, effects);
     }
 
     pub(super) fn new_generation(&mut self) -> u64 {
@@ -341,13 +362,14 @@ impl Keyspace {
         generation
     }
 
-    fn drop_if_empty(&mut self, db: u32, key: &[u8], fx: &mut Effects) {
+    fn drop_if_empty(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
         if self.entry(db, key).is_some_and(|e| e.value.elements() == 0)
             && let Some(entry) = self.take_entry(db, key)
         {
-            fx.rows
+            effects
+                .rows
                 .delete(&rows::key_row(self.dbs[db as usize].slot, key));
-            fx.undo_by(|| Undo::Entry {
+            effects.record_undo(|| Undo::Entry {
                 db,
                 key: entry.key.clone(),
                 entry: Some(entry),
@@ -355,98 +377,112 @@ impl Keyspace {
         }
     }
 
-    fn delete(&mut self, db: u32, key: &[u8], fx: &mut Effects) -> Option<()> {
-        if self.delete_packed_string(db, key, fx).is_some() {
+    fn delete(&mut self, db: u32, key: &[u8], effects: &mut Effects) -> Option<()> {
+        if self.delete_packed_string(db, key, effects).is_some() {
             return Some(());
         }
 
-        let gone = self.take_entry(db, key)?;
-        fx.rows
+        let entry = self.take_entry(db, key)?;
+        effects
+            .rows
             .delete(&rows::key_row(self.dbs[db as usize].slot, key));
-        delete_element_rows(&gone, &mut fx.rows);
-        Self::replaced(db, key, Some(gone), fx);
+        delete_element_rows(&entry, &mut effects.rows);
+        Self::retire_entry(db, key, Some(entry), effects);
         Some(())
     }
 
-    /// Frees what nothing will be undone to: here, or elsewhere where it is large.
-    fn discard(was: Box<Entry>, fx: &mut Effects) {
-        if was.bytes() > GARBAGE_BYTES {
-            let objects = lazyfree::objects_of(&was);
-            fx.garbage.push(was, objects);
+    /// Frees an entry that no undo needs. A large one is freed in the background.
+    fn discard(old: Box<Entry>, effects: &mut Effects) {
+        if old.bytes() > LAZY_FREE_THRESHOLD_BYTES {
+            let objects = lazyfree::count_lazy_objects(&old);
+            effects.garbage.push(old, objects);
         }
     }
 
-    /// What a key held before, or nothing: kept for the undo, else freed.
-    fn replaced(db: u32, key: &[u8], was: Option<Box<Entry>>, fx: &mut Effects) {
-        match (&mut fx.undo, was) {
+    /// Keeps a key's previous entry for the undo, or frees it if no undo is recorded. `None` means
+    /// that the key did not exist.
+    fn retire_entry(db: u32, key: &[u8], old: Option<Box<Entry>>, effects: &mut Effects) {
+        match (&mut effects.undo, old) {
             (Some(undo), entry) => undo.push(Undo::Entry {
                 db,
                 key: Small::new(key),
                 entry,
             }),
-            (None, Some(was)) => Self::discard(was, fx),
+            (None, Some(old)) => Self::discard(old, effects),
             (None, _) => {}
         }
     }
 
-    // ---- keys -----------------------------------------------------------------------------------
-
-    fn str_set(&mut self, db: u32, key: &[u8], value: &[u8], expire_at: u64, fx: &mut Effects) {
-        if self
-            .set_packed_string(db, key, value, expire_at, fx)
-            .is_some()
-        {
-            return;
-        }
-        if value.len() <= STR_ROW_MAX && self.str_replace(db, key, value, expire_at, fx) {
-            return;
-        }
-        let value = if value.len() <= STR_ROW_MAX {
-            Value::Str(Str::new(value))
-        } else {
-            self.long_string(Str::new(value), 0)
-        };
-        let entry = Box::new(Entry {
-            key: Small::new(key),
-            value,
-            expire_at,
-            access: fx.access,
-        });
-        let old = self.replace_entry(db, entry, fx);
-        Self::replaced(db, key, old, fx);
-    }
-
-    /// SET where a short string takes the place of another, which is most of what a cache does: the entry stays where it
-    /// is, and with strings of one length so does the block of its bytes. Says whether it did.
-    fn str_replace(
+    fn set_string(
         &mut self,
         db: u32,
         key: &[u8],
         value: &[u8],
         expire_at: u64,
-        fx: &mut Effects,
+        effects: &mut Effects,
+    ) {
+        if self
+            .set_packed_string(db, key, value, expire_at, effects)
+            .is_some()
+        {
+            return;
+        }
+        if value.len() <= STR_ROW_MAX
+            && self.overwrite_short_string(db, key, value, expire_at, effects)
+        {
+            return;
+        }
+
+        let value = if value.len() <= STR_ROW_MAX {
+            Value::Str(Str::new(value))
+        } else {
+            self.new_long_string(Str::new(value), 0)
+        };
+        let entry = Box::new(Entry {
+            key: Small::new(key),
+            value,
+            expire_at,
+            access: effects.access,
+        });
+
+        let old = self.replace_entry(db, entry, effects);
+        Self::retire_entry(db, key, old, effects);
+    }
+
+    /// The fast path of SET, for a short string that replaces another. It reuses the entry, and
+    /// also the allocation if the lengths are equal. Returns false if the key holds no short
+    /// string.
+    fn overwrite_short_string(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        value: &[u8],
+        expire_at: u64,
+        effects: &mut Effects,
     ) -> bool {
         let slot = self.dbs[db as usize].slot;
         let replaced = self.change(db, key, |entry| {
-            let Value::Str(was) = &mut entry.value else {
+            let Value::Str(old) = &mut entry.value else {
                 return None;
             };
-            let expired_at = std::mem::replace(&mut entry.expire_at, expire_at);
-            if was.takes(value) {
-                if let Some(undo) = &mut fx.undo {
-                    undo.push_bytes(db, key, expired_at, &was.as_bytes());
+
+            let old_expiry = std::mem::replace(&mut entry.expire_at, expire_at);
+            if old.takes(value) {
+                if let Some(undo) = &mut effects.undo {
+                    undo.push_bytes(db, key, old_expiry, &old.as_bytes());
                 }
-                was.overwrite(value);
+                old.overwrite(value);
             } else {
-                let was = std::mem::replace(was, Str::new(value));
-                fx.undo_by(|| Undo::Str {
+                let old = std::mem::replace(old, Str::new(value));
+                effects.record_undo(|| Undo::Str {
                     db,
                     key: Small::new(key),
-                    expire_at: expired_at,
-                    was,
+                    expire_at: old_expiry,
+                    was: old,
                 });
             }
-            rows::put_key(slot, entry, &mut fx.rows);
+
+            rows::put_key(slot, entry, &mut effects.rows);
             Some(())
         });
         replaced.flatten().is_some()
@@ -457,58 +493,63 @@ impl Keyspace {
         &mut self,
         db: u32,
         mut entry: Box<Entry>,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<Box<Entry>> {
         let old = self.take_entry(db, &entry.key);
         if let Some(old) = &old {
             entry.access = old.access;
-            delete_element_rows(old, &mut fx.rows);
+            delete_element_rows(old, &mut effects.rows);
         }
 
-        rows::put_all(self.dbs[db as usize].slot, &entry, &mut fx.rows);
+        rows::put_all(self.dbs[db as usize].slot, &entry, &mut effects.rows);
         self.put_entry(db, entry);
         old
     }
 
     /// Writes a range of a string, in place if possible and otherwise by replacing the key.
-    fn str_range(
+    fn write_string_range(
         &mut self,
         db: u32,
         key: &[u8],
         offset: usize,
         bytes: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let end = offset.checked_add(bytes.len())?;
-        if self.write_in_place(db, key, offset, bytes, fx).is_some() {
+        if self
+            .write_in_place(db, key, offset, bytes, effects)
+            .is_some()
+        {
             return Some(());
         }
 
-        let was = self.take_entry(db, key);
-        let mut string = match was.as_ref().map(|e| &e.value) {
+        let old = self.take_entry(db, key);
+        let mut string = match old.as_ref().map(|e| &e.value) {
             None => Str::new(b""),
             Some(Value::Str(s)) => s.clone(),
             Some(_) => {
-                was.into_iter().for_each(|e| self.put_entry(db, e));
+                old.into_iter().for_each(|e| self.put_entry(db, e));
                 return None;
             }
         };
         string.set_range(offset, bytes);
+
         let value = if string.len().max(end) > STR_ROW_MAX {
-            self.long_string(string, if was.is_none() { offset } else { 0 })
+            self.new_long_string(string, if old.is_none() { offset } else { 0 })
         } else {
             Value::Str(string)
         };
         let entry = Box::new(Entry {
             key: Small::new(key),
             value,
-            expire_at: was.as_ref().map_or(0, |e| e.expire_at),
-            access: was.as_ref().map_or(fx.access, |e| e.access),
+            expire_at: old.as_ref().map_or(0, |e| e.expire_at),
+            access: old.as_ref().map_or(effects.access, |e| e.access),
         });
-        rows::put_all(self.dbs[db as usize].slot, &entry, &mut fx.rows);
+
+        rows::put_all(self.dbs[db as usize].slot, &entry, &mut effects.rows);
         self.put_entry(db, entry);
-        Self::replaced(db, key, was, fx);
-        self.delete_deltas(db, key, fx);
+        Self::retire_entry(db, key, old, effects);
+        self.delete_deltas(db, key, effects);
         Some(())
     }
 
@@ -518,24 +559,28 @@ impl Keyspace {
         key: &[u8],
         to_db: u32,
         to: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
-        if !self.room_for(to_db) || (db == to_db && key == to) {
+        if !self.ensure_database(to_db) || (db == to_db && key == to) {
             return None;
         }
+
         let mut entry = self.take_entry(db, key)?;
         let replaced = self.take_entry(to_db, to);
+
         let slots = (self.dbs[db as usize].slot, self.dbs[to_db as usize].slot);
-        fx.rows.delete(&rows::key_row(slots.0, key));
+        effects.rows.delete(&rows::key_row(slots.0, key));
         if let Some(replaced) = &replaced {
-            delete_element_rows(replaced, &mut fx.rows);
+            delete_element_rows(replaced, &mut effects.rows);
         }
+
         entry.key = Small::new(to);
-        // As in Redis, a key that is renamed or moved is a new one to eviction.
-        entry.access = fx.access;
-        rows::put_key(slots.1, &entry, &mut fx.rows);
+        // As in Redis, eviction treats a renamed or moved key as new.
+        entry.access = effects.access;
+        rows::put_key(slots.1, &entry, &mut effects.rows);
         self.put_entry(to_db, entry);
-        match &mut fx.undo {
+
+        match &mut effects.undo {
             Some(undo) => {
                 undo.push(Undo::Rename {
                     db,
@@ -546,74 +591,87 @@ impl Keyspace {
                 });
             }
             None => {
-                if let Some(was) = replaced {
-                    Self::discard(was, fx);
+                if let Some(old) = replaced {
+                    Self::discard(old, effects);
                 }
             }
         }
         Some(())
     }
 
-    fn copy(&mut self, db: u32, key: &[u8], to_db: u32, to: &[u8], fx: &mut Effects) -> Option<()> {
-        if !self.room_for(to_db) || (db == to_db && key == to) {
+    fn copy(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        to_db: u32,
+        to: &[u8],
+        effects: &mut Effects,
+    ) -> Option<()> {
+        if !self.ensure_database(to_db) || (db == to_db && key == to) {
             return None;
         }
+
         let mut entry = Box::new(self.entry(db, key)?.clone());
         entry.key = Small::new(to);
-        entry.access = fx.access;
+        entry.access = effects.access;
         if entry.value.generation().is_some() {
             let generation = self.new_generation();
             entry.value.set_generation(generation);
         }
+
         let old = self.take_entry(to_db, to);
         if let Some(old) = &old {
-            delete_element_rows(old, &mut fx.rows);
+            delete_element_rows(old, &mut effects.rows);
         }
-        rows::put_all(self.dbs[to_db as usize].slot, &entry, &mut fx.rows);
+
+        rows::put_all(self.dbs[to_db as usize].slot, &entry, &mut effects.rows);
         self.put_entry(to_db, entry);
-        Self::replaced(to_db, to, old, fx);
+        Self::retire_entry(to_db, to, old, effects);
         Some(())
     }
 
-    fn flush(&mut self, db: u32, fx: &mut Effects) {
+    fn flush(&mut self, db: u32, effects: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
-        rows::delete_slot(slot, &mut fx.rows);
+        rows::delete_slot(slot, &mut effects.rows);
 
-        // Visiting ten million keys takes a second, so it is done only to spare other databases' rows.
-        let own = self.dbs[db as usize].generations;
-        let others = self.dbs.iter().map(|db| db.generations).sum::<usize>() > own;
-        match own {
+        // Visiting ten million keys takes a second. Unless another database has element rows that
+        // must survive, one range deletion removes them all.
+        let own_generations = self.dbs[db as usize].generations;
+        let others_have_rows =
+            self.dbs.iter().map(|db| db.generations).sum::<usize>() > own_generations;
+        match own_generations {
             0 => {}
-            _ if others => rows::delete_generations(
+            _ if others_have_rows => rows::delete_generations(
                 self.keys(db).flat_map(|key| key.row_generations()),
-                &mut fx.rows,
+                &mut effects.rows,
             ),
-            _ => rows::delete_generations_before(self.next_gen, &mut fx.rows),
+            _ => rows::delete_generations_before(self.next_gen, &mut effects.rows),
         }
+
         if self.expiring_hashes(db) > 0 {
-            if !others {
-                rows::delete_field_expiries(self.next_gen, &mut fx.rows);
+            if !others_have_rows {
+                rows::delete_field_expiries(self.next_gen, &mut effects.rows);
             }
-            let was = std::mem::take(self.listed_hashes_mut(db));
-            match &mut fx.undo {
-                Some(undo) => undo.push(Undo::ExpiringHashes { db, was }),
-                None => fx.garbage.push(Box::new(was), 0),
+            let old = std::mem::take(self.indexed_hashes_mut(db));
+            match &mut effects.undo {
+                Some(undo) => undo.push(Undo::ExpiringHashes { db, was: old }),
+                None => effects.garbage.push(Box::new(old), 0),
             }
         }
 
-        let was = Box::new(self.replace_database(db, Contents::empty(slot)));
-        match &mut fx.undo {
-            Some(undo) => undo.push_flushed(db, was),
+        let old = Box::new(self.replace_database(db, Contents::empty(slot)));
+        match &mut effects.undo {
+            Some(undo) => undo.push_flushed(db, old),
             None => {
-                let objects = was.keys() as u64;
-                fx.garbage.push(was, objects);
+                let objects = old.keys() as u64;
+                effects.garbage.push(old, objects);
             }
         }
     }
 }
 
-fn delete_element_rows(gone: &Entry, batch: &mut WriteBatch) {
-    let value = &gone.value;
+fn delete_element_rows(entry: &Entry, batch: &mut WriteBatch) {
+    let value = &entry.value;
     let is_small = matches!(
         value,
         Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::ZSet(_)
@@ -624,7 +682,7 @@ fn delete_element_rows(gone: &Entry, batch: &mut WriteBatch) {
     }
 
     let mut stored = WriteBatch::with_capacity(ROW_DELETE_BYTES_MAX);
-    rows::put_all(0, gone, &mut stored);
+    rows::put_all(0, entry, &mut stored);
     for row in stored.iter() {
         if let RowOp::Put {
             key: key @ [rows::ELEMENT, ..],

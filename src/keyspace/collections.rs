@@ -1,6 +1,6 @@
-//! Applying mutations of hashes, sets and sorted sets: one element each.
+//! Applies mutations of hashes, sets and sorted sets, each of which changes one element.
 //!
-//! Each step changes the element, the collection's sum, its row and the undo together.
+//! Each step updates the element, the collection's digest sum, the row and the undo log together.
 
 use pontoon_common::fault_injection;
 
@@ -18,31 +18,32 @@ impl Coll<Hash> {
         value: Option<&[u8]>,
         limits: &Limits,
     ) -> (Option<Box<[u8]>>, u64) {
-        let expired_at = match self.data.expiring() {
+        let old_expiry = match self.data.expiring() {
             0 => 0,
             _ => self.data.expiry(field).unwrap_or(0),
         };
-        let was = match value {
+        let old = match value {
             Some(value) => self.data.set(field, value, limits),
             None => self.data.remove(field),
         };
+
         let element = |v: Option<&[u8]>| v.map_or(0, |v| digest::element(&[field, v]));
         self.sum = self
             .sum
-            .wrapping_sub(digest::field_expiry(field, expired_at))
-            .wrapping_sub(element(was.as_deref()))
+            .wrapping_sub(digest::field_expiry(field, old_expiry))
+            .wrapping_sub(element(old.as_deref()))
             .wrapping_add(element(value));
-        (was, expired_at)
+        (old, old_expiry)
     }
 
     /// Sets a field's expiry time and updates the sum. Returns the old time.
     pub(super) fn set_field_expiry(&mut self, field: &[u8], at: u64) -> Option<u64> {
-        let was = self.data.set_expiry(field, at)?;
+        let old = self.data.set_expiry(field, at)?;
         self.sum = self
             .sum
-            .wrapping_sub(digest::field_expiry(field, was))
+            .wrapping_sub(digest::field_expiry(field, old))
             .wrapping_add(digest::field_expiry(field, at));
-        Some(was)
+        Some(old)
     }
 }
 
@@ -52,76 +53,77 @@ impl Keyspace {
         &mut self,
         db: u32,
         key: &[u8],
-        f: impl FnOnce(&mut Coll<Hash>) -> Option<R>,
+        edit: impl FnOnce(&mut Coll<Hash>) -> Option<R>,
     ) -> Option<R> {
-        let (result, was, at) = self.change(db, key, |entry| {
-            let Value::Hash(c) = &mut entry.value else {
+        let (result, old, at) = self.change(db, key, |entry| {
+            let Value::Hash(hash) = &mut entry.value else {
                 return None;
             };
-            let was = c.data.earliest();
-            Some((f(c)?, was, c.data.earliest()))
+            let old = hash.data.earliest();
+            Some((edit(hash)?, old, hash.data.earliest()))
         })??;
-        self.relist_hash(db, key, was, at);
+        self.reindex_hash(db, key, old, at);
         Some(result)
     }
 
     /// Sets a field, or deletes it for `None`. Either way the field loses its expiry time.
-    pub(super) fn hash_change(
+    pub(super) fn update_hash_field(
         &mut self,
         db: u32,
         key: &[u8],
         field: &[u8],
         value: Option<&[u8]>,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let limits = self.limits;
-        let (was, expired_at, generation) = self.change_hash(db, key, |c| {
-            let (was, expired_at) = c.set_field(field, value, &limits);
-            (was.is_some() || value.is_some()).then_some((was, expired_at, c.generation))
+        let (old, old_expiry, generation) = self.change_hash(db, key, |hash| {
+            let (old, old_expiry) = hash.set_field(field, value, &limits);
+            (old.is_some() || value.is_some()).then_some((old, old_expiry, hash.generation))
         })?;
-        if expired_at != 0 {
-            rows::put_field_expiry(generation, field, 0, &mut fx.rows);
+
+        if old_expiry != 0 {
+            rows::put_field_expiry(generation, field, 0, &mut effects.rows);
             // Recorded first, so that it is undone after the field is back.
-            Self::undo_field_expiry(db, key, field, expired_at, fx);
+            Self::undo_field_expiry(db, key, field, old_expiry, effects);
         }
         match value {
-            Some(value) => rows::put_element(generation, field, value, &mut fx.rows),
-            None => rows::delete_element(generation, field, &mut fx.rows),
+            Some(value) => rows::put_element(generation, field, value, &mut effects.rows),
+            None => rows::delete_element(generation, field, &mut effects.rows),
         }
 
-        if fx.log_element(db, key, field, was.as_deref()) {
+        if effects.log_element(db, key, field, old.as_deref()) {
             return Some(());
         }
-        fx.undo_element_by(key, |key| Undo::HashField {
+        effects.record_element_undo(key, |key| Undo::HashField {
             db,
             key,
             field: field.into(),
-            was,
+            was: old,
         });
         Some(())
     }
 
-    pub(super) fn hash_expire(
+    pub(super) fn expire_hash_field(
         &mut self,
         db: u32,
         key: &[u8],
         field: &[u8],
         at: u64,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
-        let (was, generation) = self.change_hash(db, key, |c| {
-            Some((c.set_field_expiry(field, at)?, c.generation))
+        let (old, generation) = self.change_hash(db, key, |hash| {
+            Some((hash.set_field_expiry(field, at)?, hash.generation))
         })?;
-        rows::put_field_expiry(generation, field, at, &mut fx.rows);
-        Self::undo_field_expiry(db, key, field, was, fx);
+        rows::put_field_expiry(generation, field, at, &mut effects.rows);
+        Self::undo_field_expiry(db, key, field, old, effects);
         Some(())
     }
 
-    fn undo_field_expiry(db: u32, key: &[u8], field: &[u8], at: u64, fx: &mut Effects) {
+    fn undo_field_expiry(db: u32, key: &[u8], field: &[u8], at: u64, effects: &mut Effects) {
         if fault_injection::is("undo-forgets-field-expiry") {
             return;
         }
-        fx.undo_element_by(key, |key| Undo::FieldExpiry {
+        effects.record_element_undo(key, |key| Undo::FieldExpiry {
             db,
             key,
             field: field.into(),
@@ -129,43 +131,45 @@ impl Keyspace {
         });
     }
 
-    pub(super) fn set_change(
+    pub(super) fn update_set_member(
         &mut self,
         db: u32,
         key: &[u8],
         member: &[u8],
         add: bool,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let limits = self.limits;
         let generation = self.change(db, key, |entry| {
-            let Value::Set(c) = &mut entry.value else {
+            let Value::Set(set) = &mut entry.value else {
                 return None;
             };
+
             let element = digest::element(&[member]);
             if add {
-                if !c.data.insert(member, &limits) {
+                if !set.data.insert(member, &limits) {
                     return None;
                 }
-                c.sum = c.sum.wrapping_add(element);
+                set.sum = set.sum.wrapping_add(element);
             } else {
-                if !c.data.remove(member) {
+                if !set.data.remove(member) {
                     return None;
                 }
-                c.sum = c.sum.wrapping_sub(element);
+                set.sum = set.sum.wrapping_sub(element);
             }
-            Some(c.generation)
+            Some(set.generation)
         })??;
+
         if add {
-            rows::put_element(generation, member, &[], &mut fx.rows);
+            rows::put_element(generation, member, &[], &mut effects.rows);
         } else {
-            rows::delete_element(generation, member, &mut fx.rows);
+            rows::delete_element(generation, member, &mut effects.rows);
         }
 
-        if fx.log_element(db, key, member, (!add).then_some(&[])) {
+        if effects.log_element(db, key, member, (!add).then_some(&[])) {
             return Some(());
         }
-        fx.undo_element_by(key, |key| Undo::SetMember {
+        effects.record_element_undo(key, |key| Undo::SetMember {
             db,
             key,
             member: member.into(),
@@ -174,54 +178,57 @@ impl Keyspace {
         Some(())
     }
 
-    pub(super) fn zset_change(
+    pub(super) fn update_zset_member(
         &mut self,
         db: u32,
         key: &[u8],
         member: &[u8],
         score: Option<f64>,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let limits = self.limits;
-        let Some((was, generation)) = self.change(db, key, |entry| {
-            let Value::ZSet(c) = &mut entry.value else {
+        let Some((old, generation)) = self.change(db, key, |entry| {
+            let Value::ZSet(zset) = &mut entry.value else {
                 return None;
             };
-            let was = match score {
-                Some(score) => match c.data.insert(member, score, &limits) {
-                    // An equal score is kept as it is (0 and -0 are equal), so nothing may be noted for it.
-                    Some(was) if was == score => return Some(None),
-                    was => was,
+            let old = match score {
+                Some(score) => match zset.data.insert(member, score, &limits) {
+                    // The set keeps its old score if the new one is equal. 0 and -0 are equal but
+                    // have different bits, so the digest and the row must not change either.
+                    Some(old) if old == score => return Some(None),
+                    old => old,
                 },
-                None => Some(c.data.remove(member)?),
+                None => Some(zset.data.remove(member)?),
             };
+
             let element = |s: Option<f64>| s.map_or(0, |s| digest::zset_element(member, s));
-            c.sum = c
+            zset.sum = zset
                 .sum
-                .wrapping_sub(element(was))
+                .wrapping_sub(element(old))
                 .wrapping_add(element(score));
-            Some(Some((was, c.generation)))
+            Some(Some((old, zset.generation)))
         })??
         else {
             return Some(());
         };
+
         match score {
             Some(score) => {
                 let score = score.to_bits().to_be_bytes();
-                rows::put_element(generation, member, &score, &mut fx.rows);
+                rows::put_element(generation, member, &score, &mut effects.rows);
             }
-            None => rows::delete_element(generation, member, &mut fx.rows),
+            None => rows::delete_element(generation, member, &mut effects.rows),
         }
 
-        let score = was.map(f64::to_le_bytes);
-        if fx.log_element(db, key, member, score.as_ref().map(|score| &score[..])) {
+        let score = old.map(f64::to_le_bytes);
+        if effects.log_element(db, key, member, score.as_ref().map(|score| &score[..])) {
             return Some(());
         }
-        fx.undo_element_by(key, |key| Undo::ZSetMember {
+        effects.record_element_undo(key, |key| Undo::ZSetMember {
             db,
             key,
             member: member.into(),
-            was,
+            was: old,
         });
         Some(())
     }

@@ -10,7 +10,7 @@
 pub mod defrag;
 mod eviction;
 pub mod record;
-pub mod slab;
+pub(crate) mod slab;
 mod strings;
 pub mod table;
 #[cfg(test)]
@@ -32,7 +32,7 @@ pub struct Compact {
     tables: Vec<CompactTable>,
     /// The first record that was unpacked since the last change. Most commands read only one key.
     unpacked: OnceLock<Unpacked>,
-    /// Further ones, of a command that reads several keys at once.
+    /// The other unpacked records, for a command that reads several keys at once.
     more_unpacked: OnceLock<Box<boxcar::Vec<Unpacked>>>,
     /// The payload of the record that is being packed.
     buffer: Vec<u8>,
@@ -56,13 +56,13 @@ impl Compact {
     }
 
     #[inline]
-    pub fn tables_mut(&mut self) -> &mut Vec<CompactTable> {
+    pub(crate) fn tables_mut(&mut self) -> &mut Vec<CompactTable> {
         self.drop_unpacked();
         &mut self.tables
     }
 
     #[inline]
-    pub fn table_mut(&mut self, db: u32) -> &mut CompactTable {
+    pub(crate) fn table_mut(&mut self, db: u32) -> &mut CompactTable {
         &mut self.tables_mut()[db as usize]
     }
 
@@ -158,8 +158,12 @@ impl Compact {
     }
 }
 
-/// Passes an entry to `store` in the form in which it is kept.
-pub fn with_item<R>(entry: Entry, buffer: &mut Vec<u8>, store: impl FnOnce(Item<'_>) -> R) -> R {
+/// Passes an entry to `store`, packed as a record if possible.
+pub(crate) fn with_item<R>(
+    entry: Entry,
+    buffer: &mut Vec<u8>,
+    store: impl FnOnce(Item<'_>) -> R,
+) -> R {
     match Record::pack(&entry, buffer) {
         Some(record) => store(Item::Record(record)),
         None => store(Item::Entry(entry)),

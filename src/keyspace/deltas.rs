@@ -55,12 +55,12 @@ impl RowSet {
     }
 }
 
-struct Listed {
+struct IndexEntry {
     key: Small,
     rows: RowSet,
 }
 
-impl Keyed for Listed {
+impl Keyed for IndexEntry {
     fn key(&self) -> &[u8] {
         &self.key
     }
@@ -69,7 +69,7 @@ impl Keyed for Listed {
 /// The keys of one slot that have delta rows.
 #[derive(Default)]
 pub(crate) struct Index {
-    keys: Table<Listed>,
+    keys: Table<IndexEntry>,
     /// Heap bytes of the keys' names.
     name_bytes: usize,
 }
@@ -82,93 +82,100 @@ impl Index {
 
 impl Keyspace {
     /// Writes the row that holds a key's new expiry time.
-    pub(super) fn put_expiry_row(&mut self, db: u32, key: &[u8], fx: &mut Effects) {
+    pub(super) fn put_expiry_row(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
         let slot = self.dbs[db as usize].slot;
         let Some(stored) = self.key(db, key) else {
             return;
         };
         let Some(string) = stored.string().filter(|string| string.len() <= STR_ROW_MAX) else {
-            return rows::put_key(slot, &stored.to_entry(), &mut fx.rows);
+            return rows::put_key(slot, &stored.to_entry(), &mut effects.rows);
         };
 
         let is_delta = string.len() > REWRITTEN_LEN_MAX || !self.deltas(db, key).is_empty();
         if !is_delta || key.len() > KEY_LEN_MAX || !self.has_partial_writes() {
-            return rows::put_string(slot, key, &string, stored.expire_at(), &mut fx.rows);
+            return rows::put_string(slot, key, &string, stored.expire_at(), &mut effects.rows);
         }
 
         let at = stored.expire_at().to_be_bytes();
-        fx.rows.put(&row_key(slot, key, EXPIRY), &at);
-        self.note_deltas(db, key, EXPIRY..EXPIRY + 1, fx);
+        effects.rows.put(&row_key(slot, key, EXPIRY), &at);
+        self.index_deltas(db, key, EXPIRY..EXPIRY + 1, effects);
     }
 
-    /// Lists delta rows that were just written.
-    pub(super) fn note_deltas(&mut self, db: u32, key: &[u8], new: Range<usize>, fx: &mut Effects) {
+    /// Adds the delta rows that were just written to the index.
+    pub(super) fn index_deltas(
+        &mut self,
+        db: u32,
+        key: &[u8],
+        new: Range<usize>,
+        effects: &mut Effects,
+    ) {
         if new.is_empty() {
             return;
         }
 
-        let was = self.deltas(db, key);
-        let mut rows = was;
+        let old = self.deltas(db, key);
+        let mut rows = old;
         new.for_each(|index| rows.insert(index));
 
-        if rows != was {
+        if rows != old {
             self.set_deltas(db, key, rows);
-            fx.record(db, key, Edit::Deltas(was));
+            effects.record(db, key, Edit::Deltas(old));
         }
     }
 
     /// Deletes the delta rows of the keys that a mutation has just replaced or deleted.
     #[inline]
-    pub(super) fn delete_stale_deltas(&mut self, m: &Mutation<'_>, fx: &mut Effects) {
+    pub(super) fn delete_stale_deltas(&mut self, mutation: &Mutation<'_>, effects: &mut Effects) {
         if self.deltas_by_slot.is_empty() {
             return;
         }
 
-        match *m {
+        match *mutation {
             Mutation::StrSet { db, key, .. } | Mutation::Del { db, key } => {
-                self.delete_deltas(db, key, fx);
+                self.delete_deltas(db, key, effects);
             }
             Mutation::Rename { db, key, to_db, to } => {
-                self.delete_deltas(db, key, fx);
-                self.delete_deltas(to_db, to, fx);
+                self.delete_deltas(db, key, effects);
+                self.delete_deltas(to_db, to, effects);
             }
-            Mutation::Copy { to_db, to, .. } => self.delete_deltas(to_db, to, fx),
+            Mutation::Copy { to_db, to, .. } => self.delete_deltas(to_db, to, effects),
             Mutation::FlushDb { db } if self.delta_index(db).is_some() => {
                 let slot = self.dbs[db as usize].slot;
-                fx.rows
+                effects
+                    .rows
                     .delete_range(&slot_prefix(slot), &slot_prefix(slot + 1));
 
-                let was = std::mem::take(self.delta_index_mut(db));
-                fx.record(db, b"", Edit::DeltaIndex(Box::new(was)));
+                let old = std::mem::take(self.delta_index_mut(db));
+                effects.record(db, b"", Edit::DeltaIndex(Box::new(old)));
             }
             _ => {}
         }
     }
 
-    pub(super) fn delete_deltas(&mut self, db: u32, key: &[u8], fx: &mut Effects) {
-        let was = self.deltas(db, key);
-        if was.is_empty() {
+    pub(super) fn delete_deltas(&mut self, db: u32, key: &[u8], effects: &mut Effects) {
+        let old = self.deltas(db, key);
+        if old.is_empty() {
             return;
         }
 
         let slot = self.dbs[db as usize].slot;
-        if was.iter().count() >= rows::RANGE_DELETE_MIN {
+        if old.iter().count() >= rows::RANGE_DELETE_MIN {
             let end = row_key(slot, key, EXPIRY + 1);
-            fx.rows.delete_range(&row_key(slot, key, 0), &end);
+            effects.rows.delete_range(&row_key(slot, key, 0), &end);
         } else {
-            for index in was.iter() {
-                fx.rows.delete(&row_key(slot, key, index));
+            for index in old.iter() {
+                effects.rows.delete(&row_key(slot, key, index));
             }
         }
 
         self.set_deltas(db, key, RowSet::default());
-        fx.record(db, key, Edit::Deltas(was));
+        effects.record(db, key, Edit::Deltas(old));
     }
 
     fn deltas(&self, db: u32, key: &[u8]) -> RowSet {
         let index = self.delta_index(db);
-        let listed = index.and_then(|index| index.keys.find(self.seed.hash(key), key));
-        listed.map_or_else(RowSet::default, |listed| listed.rows)
+        let entry = index.and_then(|index| index.keys.find(self.seed.hash(key), key));
+        entry.map_or_else(RowSet::default, |entry| entry.rows)
     }
 
     pub(super) fn set_deltas(&mut self, db: u32, key: &[u8], rows: RowSet) {
@@ -181,7 +188,7 @@ impl Keyspace {
         } else {
             let key = Small::new(key);
             index.name_bytes += key.heap_bytes();
-            index.keys.insert(hash, Listed { key, rows }, &seed)
+            index.keys.insert(hash, IndexEntry { key, rows }, &seed)
         };
         index.name_bytes -= old.map_or(0, |old| old.key.heap_bytes());
 
@@ -215,9 +222,9 @@ impl Keyspace {
     pub(crate) fn delta_rows(&self) -> std::collections::BTreeSet<Box<[u8]>> {
         let mut rows = std::collections::BTreeSet::new();
         for (slot, index) in (0..).zip(&self.deltas_by_slot) {
-            for listed in index.keys.iter() {
-                let row = |index| row_key(slot, &listed.key, index)[..].into();
-                rows.extend(listed.rows.iter().map(row));
+            for entry in index.keys.iter() {
+                let row = |index| row_key(slot, &entry.key, index)[..].into();
+                rows.extend(entry.rows.iter().map(row));
             }
         }
         rows
@@ -371,7 +378,7 @@ impl KeyDeltas {
         true
     }
 
-    /// The key of the row that these override.
+    /// The key of the row that these deltas override.
     pub fn key_row(&self) -> &[u8] {
         &self.key_row
     }
@@ -399,14 +406,14 @@ impl KeyDeltas {
         }
     }
 
-    /// Applies the deltas to a key that was loaded from its row. Returns `None` if it is absent or
-    /// no string.
-    pub(crate) fn load_into(&self, ks: &mut Keyspace) -> Option<()> {
+    /// Applies the deltas to a key that was loaded from its row. Returns `None` if the key is
+    /// absent or is not a string.
+    pub(crate) fn load_into(&self, keyspace: &mut Keyspace) -> Option<()> {
         let (slot, key) = self.key_row[1..].split_first_chunk()?;
         let slot = u32::from_be_bytes(*slot);
-        let db = ks.dbs.iter().position(|db| db.slot == slot)? as u32;
+        let db = keyspace.dbs.iter().position(|db| db.slot == slot)? as u32;
 
-        ks.change(db, key, |entry| {
+        keyspace.change(db, key, |entry| {
             let Value::Str(string) = &mut entry.value else {
                 return None;
             };
@@ -418,15 +425,15 @@ impl KeyDeltas {
             Some(())
         })??;
 
-        let mut rows = ks.deltas(db, key);
+        let mut rows = keyspace.deltas(db, key);
         self.pieces
             .iter()
             .for_each(|(index, _)| rows.insert(*index));
         if let Some(at) = self.expire_at {
-            ks.set_expiry(db, key, at);
+            keyspace.set_expiry(db, key, at);
             rows.insert(EXPIRY);
         }
-        ks.set_deltas(db, key, rows);
+        keyspace.set_deltas(db, key, rows);
         Some(())
     }
 }

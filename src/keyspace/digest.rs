@@ -15,7 +15,7 @@ use super::{Keys, Keyspace, lists, rows, streams};
 use crate::types::Str;
 use crate::types::list::Label;
 
-/// Input of more bytes than this is hashed where it is. Shorter input is faster when copied.
+/// Longer input is hashed in place. Shorter input is faster to copy into one buffer first.
 const COPIED_LEN_MAX: usize = 2048;
 
 impl<T> Coll<T> {
@@ -83,7 +83,7 @@ pub(crate) fn string_range(string: &Str, range: Range<usize>) -> u64 {
     pieces(start, bytes.get(start..end).unwrap_or_default())
 }
 
-/// Sum of the digests of a long string's chunks from the one that holds `from` to the one that holds `to`.
+/// The sum of the digests of a long string's chunks that overlap the byte range `from..to`.
 pub fn chunks(bytes: &[u8], from: usize, to: usize) -> u64 {
     let first = from / STR_ROW_MAX;
     let end = to.min(bytes.len()).div_ceil(STR_ROW_MAX);
@@ -177,7 +177,7 @@ pub fn sum(value: &Value) -> u64 {
     }
 }
 
-/// Computes a value's element sum from scratch and keeps it.
+/// Recomputes a value's element sum and stores it in the value.
 pub fn resum(value: &mut Value) {
     let fresh = sum(value);
     match value {
@@ -250,7 +250,7 @@ impl Keyspace {
         if buf.is_empty() { 0 } else { xxh3_128(&buf) }
     }
 
-    /// The digest computed from scratch: what [`Keyspace::digest`] must equal.
+    /// Recomputes the digest from all keys, to check [`Keyspace::digest`].
     pub fn digest_slow(&self) -> u128 {
         let mut copy = Keyspace::new(self.databases(), self.seed);
         for (db, totals) in (0..).zip(&mut copy.dbs) {
@@ -260,7 +260,7 @@ impl Keyspace {
                 sum.wrapping_add(key(&entry))
             });
         }
-        copy.system = self.system.redigested();
+        copy.system = self.system.with_recomputed_digest();
         copy.digest()
     }
 }

@@ -1,4 +1,4 @@
-//! Undo steps for changes to a part of a value, beside those of [`Undo`](super::Undo).
+//! Undo steps for partial changes to a value, in addition to those of [`Undo`](super::Undo).
 //!
 //! One command can change millions of elements. Consecutive changes to one key's short elements
 //! therefore share a step, and their before-images lie end to end in an [`ElementLog`].
@@ -17,7 +17,7 @@ use crate::types::stream::Trimmed;
 /// step of its own.
 const LOGGED_LEN_MAX: usize = 128;
 /// Removed data of more bytes than this is freed in the background.
-const FREED_HERE_MAX: usize = 64 * 1024;
+const LAZY_FREE_THRESHOLD_BYTES: usize = 64 * 1024;
 
 /// The inverse of a change to one key.
 pub(crate) enum Edit {
@@ -34,7 +34,7 @@ pub(crate) enum Edit {
     },
     ListRelabelled {
         from: usize,
-        was: Vec<Label>,
+        old: Vec<Label>,
     },
     /// These elements were at one end, and the list had this sum.
     ListTrimmed {
@@ -75,7 +75,7 @@ pub(crate) struct ElementLog {
     pub shared: usize,
 }
 
-/// In place of a value's length: the element did not exist.
+/// The value length that marks an element that did not exist.
 const ABSENT: u8 = u8::MAX;
 
 impl ElementLog {
@@ -98,7 +98,7 @@ impl Effects {
             Edit::DeltaIndex(index) => index.heap_bytes(),
             _ => 0,
         };
-        if bytes > FREED_HERE_MAX {
+        if bytes > LAZY_FREE_THRESHOLD_BYTES {
             self.garbage.push(Box::new(edit), 0);
         }
     }
@@ -109,12 +109,12 @@ impl Effects {
         db: u32,
         key: &[u8],
         name: &[u8],
-        was: Option<&[u8]>,
+        old: Option<&[u8]>,
     ) -> bool {
         let Some(undo) = &mut self.undo else {
             return true;
         };
-        let value = was.unwrap_or_default();
+        let value = old.unwrap_or_default();
         if name.len().max(value.len()) > LOGGED_LEN_MAX {
             return false;
         }
@@ -122,7 +122,7 @@ impl Effects {
         let log = &mut undo.elements.bytes;
         log.extend_from_slice(name);
         log.extend_from_slice(value);
-        log.extend_from_slice(&[name.len() as u8, was.map_or(ABSENT, |was| was.len() as u8)]);
+        log.extend_from_slice(&[name.len() as u8, old.map_or(ABSENT, |old| old.len() as u8)]);
 
         if let Some(last) = undo.last_edit()
             && let Edit::Elements { count } = &mut last.edit
@@ -154,34 +154,34 @@ impl Keyspace {
                 }
             }
             Edit::ListInserted { index } => {
-                self.change_list(db, key, |c, limits| c.remove(index, limits));
+                self.change_list(db, key, |list, limits| list.remove(index, limits));
             }
             Edit::ListRemoved { place, value } => {
                 self.restore_element(db, key, &place, Some(&value));
             }
-            Edit::ListRelabelled { from, was } => {
-                self.change_list(db, key, |c, _| {
-                    c.relabel(from..from + was.len(), was.into_iter());
+            Edit::ListRelabelled { from, old } => {
+                self.change_list(db, key, |list, _| {
+                    list.relabel(from..from + old.len(), old.into_iter());
                     Some(())
                 });
             }
             Edit::ListTrimmed { front, taken, sum } => {
-                self.change_list(db, key, |c, _| {
-                    c.data.put_back(front, *taken);
-                    c.sum = sum;
+                self.change_list(db, key, |list, _| {
+                    list.data.put_back(front, *taken);
+                    list.sum = sum;
                     Some(())
                 });
             }
             Edit::StreamTrimmed(trimmed) => {
                 let limits = self.limits;
                 self.change(db, key, |entry| {
-                    if let Value::Stream(c) = &mut entry.value {
-                        streams::untrim(c, trimmed, &limits);
+                    if let Value::Stream(stream) = &mut entry.value {
+                        streams::untrim(stream, trimmed, &limits);
                     }
                 });
             }
-            Edit::Deltas(was) => self.set_deltas(db, key, was),
-            Edit::DeltaIndex(was) => *self.delta_index_mut(db) = *was,
+            Edit::Deltas(old) => self.set_deltas(db, key, old),
+            Edit::DeltaIndex(old) => *self.delta_index_mut(db) = *old,
         }
         None
     }
@@ -204,25 +204,25 @@ impl Keyspace {
         db: u32,
         key: &[u8],
         name: &[u8],
-        was: Option<&[u8]>,
+        old: Option<&[u8]>,
     ) -> Option<()> {
         let limits = self.limits;
         let mut unused = Effects::default();
 
         match self.entry(db, key)?.value {
             Value::Hash(_) => {
-                self.change_hash(db, key, |c| Some(c.set_field(name, was, &limits)))?;
+                self.change_hash(db, key, |hash| Some(hash.set_field(name, old, &limits)))?;
                 Some(())
             }
-            Value::Set(_) => self.set_change(db, key, name, was.is_some(), &mut unused),
+            Value::Set(_) => self.update_set_member(db, key, name, old.is_some(), &mut unused),
             Value::ZSet(_) => {
-                let score = was.and_then(|score| score.try_into().ok());
-                self.zset_change(db, key, name, score.map(f64::from_le_bytes), &mut unused)
+                let score = old.and_then(|score| score.try_into().ok());
+                self.update_zset_member(db, key, name, score.map(f64::from_le_bytes), &mut unused)
             }
-            _ => self.change_list(db, key, |c, limits| {
+            _ => self.change_list(db, key, |list, limits| {
                 let (index, label) = name.split_first_chunk()?;
                 let label = Label::from_le_bytes(label.try_into().ok()?);
-                c.insert(u64::from_le_bytes(*index) as usize, label, was?, limits);
+                list.insert(u64::from_le_bytes(*index) as usize, label, old?, limits);
                 Some(())
             }),
         }

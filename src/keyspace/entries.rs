@@ -31,7 +31,7 @@ impl Contents {
 impl Keyspace {
     /// Inserts an entry whose key is absent.
     pub(super) fn put_entry(&mut self, db: u32, entry: Box<Entry>) {
-        self.relist_hash(db, &entry.key, None, entry.value.earliest_field_expiry());
+        self.reindex_hash(db, &entry.key, None, entry.value.earliest_field_expiry());
         let totals = &mut self.dbs[db as usize];
         totals.digest = totals.digest.wrapping_add(digest::key(&entry));
         totals.generations += usize::from(entry.value.generation().is_some());
@@ -70,7 +70,7 @@ impl Keyspace {
 
         totals.digest = totals.digest.wrapping_sub(digest::key(&entry));
         totals.generations -= usize::from(entry.value.generation().is_some());
-        self.relist_hash(db, key, entry.value.earliest_field_expiry(), None);
+        self.reindex_hash(db, key, entry.value.earliest_field_expiry(), None);
         Some(entry)
     }
 

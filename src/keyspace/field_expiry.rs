@@ -13,16 +13,16 @@ use crate::{Diverged, Effects, Keys, Keyspace, Value};
 pub(super) type Hashes = BTreeSet<(u64, Small)>;
 
 /// The bytes of a hash's item in the index. B-tree nodes are about half full after appends.
-pub(super) fn listing_bytes(key: &Small) -> usize {
+pub(super) fn index_entry_bytes(key: &Small) -> usize {
     2 * size_of::<(u64, Small)>() + key.heap_bytes()
 }
 
 impl Keyspace {
-    fn listed_hashes(&self, db: u32) -> Option<&Hashes> {
+    fn indexed_hashes(&self, db: u32) -> Option<&Hashes> {
         self.hashes_by_slot.get(self.classic(db).slot as usize)
     }
 
-    pub(super) fn listed_hashes_mut(&mut self, db: u32) -> &mut Hashes {
+    pub(super) fn indexed_hashes_mut(&mut self, db: u32) -> &mut Hashes {
         let slot = self.dbs[db as usize].slot as usize;
         if slot >= self.hashes_by_slot.len() {
             self.hashes_by_slot.resize_with(slot + 1, Hashes::new);
@@ -32,13 +32,13 @@ impl Keyspace {
 
     /// Records that the earliest field time of a key has changed.
     #[inline]
-    pub(super) fn relist_hash(&mut self, db: u32, key: &[u8], was: Option<u64>, at: Option<u64>) {
-        if was == at {
+    pub(super) fn reindex_hash(&mut self, db: u32, key: &[u8], old: Option<u64>, at: Option<u64>) {
+        if old == at {
             return;
         }
-        let hashes = self.listed_hashes_mut(db);
-        if let Some(was) = was {
-            hashes.remove(&(was, Small::new(key)));
+        let hashes = self.indexed_hashes_mut(db);
+        if let Some(old) = old {
+            hashes.remove(&(old, Small::new(key)));
         }
         if let Some(at) = at {
             hashes.insert((at, Small::new(key)));
@@ -47,13 +47,13 @@ impl Keyspace {
 
     /// The number of hashes in a database that have expiring fields.
     pub fn expiring_hashes(&self, db: u32) -> usize {
-        self.listed_hashes(db).map_or(0, Hashes::len)
+        self.indexed_hashes(db).map_or(0, Hashes::len)
     }
 
     /// At most `max` hashes with a field that is due, soonest first in each database.
     pub fn due_hashes(&self, now_ms: u64, max: usize) -> Vec<(u32, Vec<u8>)> {
         let due = (0..self.databases()).flat_map(|db| {
-            let hashes = self.listed_hashes(db).into_iter().flatten();
+            let hashes = self.indexed_hashes(db).into_iter().flatten();
             hashes
                 .take_while(move |(at, _)| *at <= now_ms)
                 .map(move |(_, key)| (db, key.to_vec()))
@@ -63,7 +63,7 @@ impl Keyspace {
 
     /// Whether a key is a hash that still holds a field which clients must no longer see.
     pub fn has_due_fields(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
-        let first = self.listed_hashes(db).and_then(Hashes::first);
+        let first = self.indexed_hashes(db).and_then(Hashes::first);
         first.is_some_and(|(at, _)| *at <= now_ms)
             && self
                 .key(db, key)
@@ -77,11 +77,12 @@ impl Keyspace {
         db: u32,
         by_ms: u64,
         selected: impl Fn(&[u8]) -> bool,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Result<(), Diverged> {
-        let hashes = self.listed_hashes(db).into_iter().flatten();
+        let hashes = self.indexed_hashes(db).into_iter().flatten();
         let keys = hashes.map(|(_, key)| key).filter(|key| selected(key));
         let keys: Vec<Small> = keys.cloned().collect();
+
         for key in &keys {
             let Some(Value::Hash(hash)) = self.entry(db, key).map(|entry| &entry.value) else {
                 continue;
@@ -90,9 +91,10 @@ impl Keyspace {
             let mut fields: Vec<(u64, Small)> = fields.map(|(f, _, at)| (at, f.into())).collect();
             // Latest first: each move of a bucket's earliest field makes the index read the bucket.
             fields.sort_unstable_by_key(|(at, _)| std::cmp::Reverse(*at));
+
             for (at, field) in &fields {
                 let at = at.saturating_add(by_ms);
-                self.apply(&Mutation::HashExpire { db, key, field, at }, fx)?;
+                self.apply(&Mutation::HashExpire { db, key, field, at }, effects)?;
             }
         }
         Ok(())

@@ -25,29 +25,34 @@ pub struct Hints {
 impl Hints {
     /// Prefetches a group of keys, and replaces the hints by theirs.
     #[inline]
-    pub fn prefetch<'k>(&mut self, ks: &Keyspace, db: u32, keys: impl Iterator<Item = &'k [u8]>) {
+    pub fn prefetch<'k>(
+        &mut self,
+        keyspace: &Keyspace,
+        db: u32,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) {
         self.hashes.clear();
-        self.hashes.extend(keys.map(|key| ks.seed.hash(key)));
+        self.hashes.extend(keys.map(|key| keyspace.seed.hash(key)));
         self.slots.clear();
         self.db = db;
         self.next = 0;
 
-        match ks.compact.table(db) {
+        match keyspace.compact.table(db) {
             Some(table) => table.prefetch(&self.hashes, |slot| self.slots.push(slot)),
-            None => ks.fetch(db, &self.hashes),
+            None => keyspace.fetch(db, &self.hashes),
         }
     }
 
     /// Prepares the lookups of `key`, which must be the next key of the group: its hash is trusted.
     #[inline]
-    pub fn use_next(&mut self, ks: &mut Keyspace, key: &[u8]) {
+    pub fn use_next(&mut self, keyspace: &mut Keyspace, key: &[u8]) {
         let hash = self.hashes[self.next];
         let slot = self.slots.get(self.next).copied().flatten();
         self.next += 1;
-        debug_assert_eq!(hash, ks.seed.hash(key));
+        debug_assert_eq!(hash, keyspace.seed.hash(key));
 
         if let Some(slot) = slot
-            && let Some(table) = ks.compact.tables_mut().get_mut(self.db as usize)
+            && let Some(table) = keyspace.compact.tables_mut().get_mut(self.db as usize)
             && table.holds(slot, key)
         {
             table.remember(hash, slot);
@@ -65,7 +70,7 @@ mod tests {
     const GROUP: [&[u8]; 4] = [b"a", b"absent", b"b", b"c"];
 
     fn prefetched(layout: Layout) -> (Keyspace, Hints) {
-        let mut ks = layout.keyspace(2, Seed::new(1, 2));
+        let mut keyspace = layout.keyspace(2, Seed::new(1, 2));
         for (db, key) in [(0, b"a"), (0, b"b"), (0, b"c"), (1, b"b"), (1, b"a")] {
             let set = Mutation::StrSet {
                 db,
@@ -73,20 +78,20 @@ mod tests {
                 value: key,
                 expire_at: 0,
             };
-            ks.apply(&set, &mut Effects::default()).unwrap();
+            keyspace.apply(&set, &mut Effects::default()).unwrap();
         }
 
         let mut hints = Hints::default();
-        hints.prefetch(&ks, 0, GROUP.into_iter());
-        (ks, hints)
+        hints.prefetch(&keyspace, 0, GROUP.into_iter());
+        (keyspace, hints)
     }
 
     #[test]
     fn a_hint_saves_the_search_for_an_existing_key() {
-        let (mut ks, mut hints) = prefetched(Layout::Compact);
+        let (mut keyspace, mut hints) = prefetched(Layout::Compact);
         for key in GROUP {
-            hints.use_next(&mut ks, key);
-            let recalled = ks.compact.tables()[0].recall(key);
+            hints.use_next(&mut keyspace, key);
+            let recalled = keyspace.compact.tables()[0].find_recent(key);
             assert_eq!(recalled.is_some(), key != b"absent");
         }
     }
@@ -100,18 +105,18 @@ mod tests {
         ];
         for layout in [Layout::Classic, Layout::Compact] {
             for change in &changes {
-                let (mut ks, mut hints) = prefetched(layout);
-                ks.apply(change, &mut Effects::default()).unwrap();
+                let (mut keyspace, mut hints) = prefetched(layout);
+                keyspace.apply(change, &mut Effects::default()).unwrap();
 
                 for key in GROUP {
-                    hints.use_next(&mut ks, key);
+                    hints.use_next(&mut keyspace, key);
                     for other in GROUP {
-                        assert_eq!(ks.hash_of(0, other), ks.seed.hash(other));
+                        assert_eq!(keyspace.hash_of(0, other), keyspace.seed.hash(other));
                     }
 
-                    let (hash, found) = ks.seek(0, key);
-                    let name = found.map(|position| ks.key_at(0, position).name());
-                    assert_eq!(name, ks.position(0, hash, key).map(|_| key));
+                    let (hash, found) = keyspace.seek(0, key);
+                    let name = found.map(|position| keyspace.key_at(0, position).name());
+                    assert_eq!(name, keyspace.position(0, hash, key).map(|_| key));
                 }
             }
         }

@@ -169,7 +169,9 @@ impl<'a> KeyRef<'a> {
 /// The bytes of an entry's indexes, which [`Entry::bytes`] leaves out.
 fn index_bytes(entry: &Entry) -> usize {
     match &entry.value {
-        Value::Hash(hash) if hash.data.expiring() > 0 => field_expiry::listing_bytes(&entry.key),
+        Value::Hash(hash) if hash.data.expiring() > 0 => {
+            field_expiry::index_entry_bytes(&entry.key)
+        }
         Value::Stream(stream) => stream.data.index_bytes(),
         _ => 0,
     }
@@ -227,7 +229,7 @@ pub trait Keys {
     /// About `count` of a database's expiry times, for estimates.
     fn sample_expiries(&self, db: u32, count: usize) -> Vec<u64>;
 
-    /// What [`Keyspace::bytes`] would be in the classic layout, or slightly less.
+    /// The value of [`Keyspace::bytes`] in the classic layout, or slightly less.
     fn classic_bytes(&self) -> u64;
 
     /// [`Keyspace::bytes`] computed from scratch, for tests.
@@ -267,7 +269,10 @@ impl Keys for Keyspace {
 
     #[inline]
     fn hash_of(&self, db: u32, key: &[u8]) -> u64 {
-        let recent = self.compact.table(db).and_then(|table| table.recall(key));
+        let recent = self
+            .compact
+            .table(db)
+            .and_then(|table| table.find_recent(key));
         recent.map_or_else(|| self.seed.hash(key), |(hash, _)| hash)
     }
 

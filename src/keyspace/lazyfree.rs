@@ -6,52 +6,50 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::value::Entry;
 
-/// A value of more elements than that counts as one that was freed elsewhere (Redis: LAZYFREE_THRESHOLD).
-const ELEMENTS: usize = 64;
+/// A value with more elements counts as lazily freed, like Redis's `LAZYFREE_THRESHOLD`.
+const LAZYFREE_THRESHOLD: usize = 64;
 
-/// What is to be freed.
+/// Allocations that wait to be freed in the background.
 #[derive(Default)]
 pub struct Garbage {
-    heap: Vec<Box<dyn Any + Send>>,
-    /// The large values in it.
+    allocations: Vec<Box<dyn Any + Send>>,
+    /// The number of objects to report in INFO's lazy-free counters.
     objects: u64,
 }
 
 impl Garbage {
-    /// Takes something in which there are that many large values.
-    pub fn push(&mut self, what: Box<dyn Any + Send>, objects: u64) {
-        self.heap.push(what);
+    /// Adds an allocation that counts as `objects` lazily freed objects.
+    pub fn push(&mut self, allocation: Box<dyn Any + Send>, objects: u64) {
+        self.allocations.push(allocation);
         self.objects += objects;
     }
 
-    /// Takes all of another one.
     pub fn append(&mut self, mut other: Garbage) {
-        self.heap.append(&mut other.heap);
+        self.allocations.append(&mut other.allocations);
         self.objects += other.objects;
     }
 
-    /// How much there is, in pieces that were taken at once.
+    /// The number of allocations that were pushed.
     pub fn len(&self) -> usize {
-        self.heap.len()
+        self.allocations.len()
     }
 
-    /// Whether there is nothing.
     pub fn is_empty(&self) -> bool {
-        self.heap.is_empty()
+        self.allocations.is_empty()
     }
 
-    /// How many large values there are.
+    /// The number of objects to report in INFO's lazy-free counters.
     pub fn objects(&self) -> u64 {
         self.objects
     }
 }
 
-/// Whether a value counts, as a number.
-pub(super) fn objects_of(entry: &Entry) -> u64 {
-    u64::from(entry.value.elements() > ELEMENTS)
+/// Returns 1 if the value is large enough to count as a lazily freed object, and otherwise 0.
+pub(super) fn count_lazy_objects(entry: &Entry) -> u64 {
+    u64::from(entry.value.elements() > LAZYFREE_THRESHOLD)
 }
 
-/// Large values on their way to be freed, and those that were: lazyfree_pending_objects and lazyfreed_objects of INFO.
+/// The counters `lazyfree_pending_objects` and `lazyfreed_objects` of INFO.
 #[derive(Debug, Default)]
 pub struct Freed {
     pending: AtomicU64,
@@ -59,28 +57,28 @@ pub struct Freed {
 }
 
 impl Freed {
-    /// So many are on their way.
+    /// Counts objects that were queued for freeing.
     pub fn add(&self, objects: u64) {
         self.pending.fetch_add(objects, Relaxed);
     }
 
-    /// So many of them were freed.
+    /// Counts queued objects as freed.
     pub fn done(&self, objects: u64) {
         self.freed.fetch_add(objects, Relaxed);
         self.pending.fetch_sub(objects, Relaxed);
     }
 
-    /// Those that wait.
+    /// The number of objects that wait to be freed.
     pub fn pending(&self) -> u64 {
         self.pending.load(Relaxed)
     }
 
-    /// Those that were freed since the last reset.
+    /// The number of objects freed since the last reset.
     pub fn freed(&self) -> u64 {
         self.freed.load(Relaxed)
     }
 
-    /// Counts anew; what waits is counted once it is freed.
+    /// Resets the count of freed objects. Pending objects are still counted when they are freed.
     pub fn reset(&self) {
         self.freed.store(0, Relaxed);
     }

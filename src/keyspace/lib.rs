@@ -9,6 +9,8 @@
 pub mod apply;
 mod collections;
 mod compact;
+#[doc(hidden)]
+pub mod compat;
 pub mod deltas;
 pub mod digest;
 mod edits;
@@ -32,6 +34,8 @@ pub mod streams;
 pub mod strings;
 pub mod system;
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 pub mod types;
 pub mod undo;
@@ -44,7 +48,7 @@ use pontoon_common::write_batch::WriteBatch;
 use pontoon_resp::number::parse_u64;
 
 use crate::compact::Compact;
-use crate::types::{Keyed, Limits, Place, Seed, Small, Table};
+use crate::types::{Keyed, Limits, Seed, Small, Table};
 
 pub use apply::Diverged;
 pub use compact::defrag::DefragPass;
@@ -62,41 +66,41 @@ pub const IMPORT: &[u8] = b"pontoon:import";
 /// time until which key expiry is suspended.
 pub const IMPORT_LEASE: &[u8] = b"import";
 
-/// What applying a mutation leaves for others to do.
+/// The side effects of applying mutations, which the caller must process.
 #[derive(Default)]
 pub struct Effects {
     /// The rows that the store is to write, in order.
     pub rows: WriteBatch,
-    /// How to take the changes back, latest last; `None` where nothing will be undone.
+    /// The undo log, oldest step first. `None` if the changes will never be undone.
     pub undo: Option<Undos>,
-    /// What a new key's access clock or counter begins with; see `evict`.
+    /// The initial access word of new keys; see [`evict`].
     pub access: u32,
-    /// Values that were replaced and are large: to be freed away from requests.
+    /// Large replaced values, to be freed in the background.
     pub garbage: Garbage,
 }
 
 impl Effects {
-    /// Notes how a step is undone, where steps are.
-    fn undo_by(&mut self, step: impl FnOnce() -> Undo) {
+    /// Appends a step to the undo log, if there is one.
+    fn record_undo(&mut self, step: impl FnOnce() -> Undo) {
         if let Some(undo) = &mut self.undo {
             undo.push(step());
         }
     }
 
-    /// Likewise for a step of one element of the value of `key`.
-    fn undo_element_by(&mut self, key: &[u8], step: impl FnOnce(undo::Key) -> Undo) {
+    /// Like [`Self::record_undo`], for a step that restores one element of `key`.
+    fn record_element_undo(&mut self, key: &[u8], step: impl FnOnce(undo::Key) -> Undo) {
         if let Some(undo) = &mut self.undo {
             let key = undo.key(key);
             undo.push(step(key));
         }
     }
 
-    /// Bytes that the effects take, about.
+    /// The approximate size of the rows and the undo log, in bytes.
     pub fn weight(&self) -> usize {
         self.rows.len() + self.undo.as_ref().map_or(0, Undos::weight)
     }
 
-    /// Effects that can be taken back.
+    /// Creates effects that record an undo log.
     pub fn undoable() -> Self {
         Effects {
             undo: Some(Undos::default()),
@@ -115,9 +119,10 @@ pub struct Db {
     pub digest: u128,
     /// Estimated bytes of keys and values.
     pub bytes: u64,
-    /// Values that have rows under a generation.
+    /// The number of values that have a generation, and therefore element rows.
     pub generations: usize,
-    /// Under which number the store keeps this database's rows: databases swap without rewriting.
+    /// The number under which the store keeps this database's rows. This indirection lets SWAPDB
+    /// avoid rewriting them.
     pub slot: u32,
 }
 
@@ -133,7 +138,7 @@ impl Db {
         }
     }
 
-    /// The number of keys, expired ones that were not yet deleted included.
+    /// The number of keys, including expired keys that are not yet deleted.
     pub fn len(&self) -> usize {
         self.table.len()
     }
@@ -143,26 +148,26 @@ impl Db {
     }
 }
 
-/// The setting that says how many databases there are.
-const SETTING: &[u8] = b"databases";
+/// The name of the setting for the number of databases.
+const DATABASES_SETTING: &[u8] = b"databases";
 
 /// All databases of a service.
 pub struct Keyspace {
     /// Hash seed: the same at all nodes, so that a SCAN cursor means the same everywhere.
     pub seed: Seed,
-    /// Thresholds of the compact encodings. They shape memory, not meaning.
+    /// The thresholds of the compact encodings. They affect only the representation in memory.
     pub limits: Limits,
-    /// Scripts, functions, users.
+    /// The system tables, which hold scripts, functions, users and settings.
     pub system: System,
-    /// Those that were needed so far: they come when a key or the setting asks for them, and stay.
+    /// The databases allocated so far. The vector grows on demand and never shrinks.
     dbs: Vec<Db>,
-    /// What stands for one that nothing needed yet.
-    none: Db,
-    /// How many there are where no setting says otherwise.
+    /// Returned for reads of a database that is not allocated yet.
+    empty_db: Db,
+    /// The number of databases, unless the `databases` setting overrides it.
     configured: u32,
     next_gen: u64,
-    /// What the next eviction looks at again; see `evict`.
-    nearly_evicted: evict::Keys,
+    /// Eviction candidates kept from earlier samples, in the classic layout.
+    eviction_pool: evict::Candidates,
     usage: evict::Usage,
     /// The hashes with expiring fields, by the slot of their database.
     hashes_by_slot: Vec<field_expiry::Hashes>,
@@ -180,7 +185,7 @@ impl Keyed for Box<Entry> {
 }
 
 impl Keyspace {
-    /// An empty data set of that many databases, where no setting says otherwise.
+    /// Creates an empty data set. The `databases` setting can override the number of databases.
     pub fn new(databases: u32, seed: Seed) -> Self {
         Keyspace::with_layout(Layout::of_process(), databases, seed)
     }
@@ -191,16 +196,17 @@ impl Keyspace {
             limits: Limits::new(seed),
             system: System::default(),
             dbs: Vec::new(),
-            none: Db::new(u32::MAX),
+            empty_db: Db::new(u32::MAX),
             configured: databases,
             next_gen: 1,
-            nearly_evicted: evict::Keys::new(),
+            eviction_pool: evict::Candidates::new(),
             usage: evict::Usage::default(),
             hashes_by_slot: Vec::new(),
             deltas_by_slot: Vec::new(),
             layout,
             compact: Compact::default(),
         };
+
         keyspace.grow_to(databases);
         keyspace
     }
@@ -213,46 +219,42 @@ impl Keyspace {
         }
     }
 
-    /// Takes a hash seed; the data set must be empty.
+    /// Sets the hash seed. The data set must be empty.
     pub fn set_seed(&mut self, seed: Seed) {
         self.seed = seed;
         self.limits.seed = seed;
     }
 
-    /// How many databases may have keys: all of them are below this number.
+    /// The number of allocated databases. Any further database is empty.
     pub fn databases(&self) -> u32 {
         self.dbs.len() as u32
     }
 
-    /// How many databases there are without a setting.
+    /// The default number of databases, which applies without the `databases` setting.
     pub fn configured(&self) -> u32 {
         self.configured
     }
 
-    /// How many databases SELECT and its kin can choose from.
+    /// The number of databases that clients can use with SELECT, MOVE and similar commands.
     pub fn selectable(&self) -> u32 {
-        let set = self.system.get(system::Table::Settings, SETTING);
-        let set = set.and_then(|v| std::str::from_utf8(v).ok()?.parse().ok());
-        set.unwrap_or(self.configured).min(DATABASES_MAX)
+        let setting = self.system.get(system::Table::Settings, DATABASES_SETTING);
+        let setting = setting.and_then(|v| std::str::from_utf8(v).ok()?.parse().ok());
+        setting.unwrap_or(self.configured).min(DATABASES_MAX)
     }
 
-    /// Makes room for a database where that is one that a service may have. Whether it is.
-    fn room_for(&mut self, db: u32) -> bool {
-        let have = self.dbs.len() as u32;
-        if db >= have && db < DATABASES_MAX {
+    /// Allocates the databases up to `db`. Returns false if `db` exceeds the limit.
+    fn ensure_database(&mut self, db: u32) -> bool {
+        let allocated = self.dbs.len() as u32;
+        if db >= allocated && db < DATABASES_MAX {
             self.grow_to(db + 1);
         }
         (db as usize) < self.dbs.len()
     }
 
-    /// A database; an empty one stands for what nothing needed yet.
-    pub fn db(&self, db: u32) -> &Db {
-        self.classic(db)
-    }
-
+    /// A database's totals and, in the classic layout, its keys. An unallocated one is empty.
     #[inline]
     fn classic(&self, db: u32) -> &Db {
-        self.dbs.get(db as usize).unwrap_or(&self.none)
+        self.dbs.get(db as usize).unwrap_or(&self.empty_db)
     }
 
     /// The entry of a key, expired or not.
@@ -260,41 +262,23 @@ impl Keyspace {
         Some(self.unpack(db, self.locate(db, key)?))
     }
 
-    /// Whether a running import has suspended key expiry, so that its source decides when keys go.
+    /// Whether a running import has suspended key expiry, so that only its source expires keys.
     pub fn imports(&self, now_ms: u64) -> bool {
         let lease = self.system.get(system::Table::Source, IMPORT_LEASE);
         let until = lease.and_then(|row| parse_u64(row.split(|b| *b == b' ').next()?));
         until.is_some_and(|until| until > now_ms)
     }
 
-    /// Whether a key that expires then is gone for clients at a service time; 0: it never expires.
+    /// Whether an expiry time has taken effect at the cluster time `now_ms`. A time of 0 never
+    /// does.
     pub fn is_past(&self, expire_at: u64, now_ms: u64) -> bool {
         expire_at != 0 && expire_at <= now_ms && !self.imports(now_ms)
     }
 
-    /// Whether a key is still held, and gone for clients at a service time.
+    /// Whether a key is still stored but has expired at the cluster time `now_ms`.
     pub fn has_expired(&self, db: u32, key: &[u8], now_ms: u64) -> bool {
         let entry = self.key(db, key);
         entry.is_some_and(|e| e.expired(now_ms) && !self.imports(now_ms))
-    }
-
-    /// The entry of a key whose hash is known.
-    pub fn entry_at(&self, db: u32, hash: u64, key: &[u8]) -> Option<&Entry> {
-        Some(self.unpack(db, self.position(db, hash, key)?))
-    }
-
-    /// The entry at a place of a database, for noting an access; nothing else of it may be changed here.
-    pub fn entry_at_mut(&mut self, db: u32, place: Place) -> &mut Entry {
-        self.dbs[db as usize].table.at_mut(place)
-    }
-
-    /// The entry of a key for noting an access; nothing else of it may be changed here.
-    pub fn entry_mut(&mut self, db: u32, key: &[u8]) -> Option<&mut Entry> {
-        self.dbs
-            .get_mut(db as usize)?
-            .table
-            .find_mut(self.seed.hash(key), key)
-            .map(|e| &mut **e)
     }
 
     /// Prefetches the keys with these hashes and their values, so that the cache misses overlap.
@@ -329,12 +313,12 @@ impl Keyspace {
         self.dbs.iter().map(|db| db.bytes).sum::<u64>() + self.delta_bytes()
     }
 
-    /// The next generation number: each collection is stored under one of its own.
+    /// The next generation number. Each collection's rows are stored under a unique generation.
     pub fn next_gen(&self) -> u64 {
         self.next_gen
     }
 
-    /// Sets the number after an undo or a load.
+    /// Sets the next generation number after an undo or a load.
     pub fn set_next_gen(&mut self, next_gen: u64) {
         self.next_gen = next_gen;
     }

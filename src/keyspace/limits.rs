@@ -1,6 +1,6 @@
 //! The limits of this crate, each with what happens when it is reached.
 
-/// Keys sampled for one eviction, whatever maxmemory-samples says. More would delay clients without
+/// The cap on `maxmemory-samples`. Sampling more keys per eviction would delay clients without
 /// improving the choice.
 pub const EVICT_SAMPLES_MAX: usize = 64;
 /// Candidates that are kept for the next eviction, as many as in Redis.

@@ -34,15 +34,15 @@ impl Keyspace {
         key: &[u8],
         front: bool,
         value: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
-        self.change_list(db, key, |c, limits| {
-            let label = c.push(front, value, limits);
-            rows::put_labelled(c.generation, label, value, &mut fx.rows);
+        self.change_list(db, key, |list, limits| {
+            let label = list.push(front, value, limits);
+            rows::put_labelled(list.generation, label, value, &mut effects.rows);
             Some(())
         })?;
 
-        fx.undo_element_by(key, |key| Undo::ListPushed { db, key, front });
+        effects.record_element_undo(key, |key| Undo::ListPushed { db, key, front });
         Some(())
     }
 
@@ -52,16 +52,19 @@ impl Keyspace {
         key: &[u8],
         front: bool,
         count: usize,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
-        self.change_list(db, key, |c, limits| {
-            let left = c.data.len().checked_sub(count)?;
+        self.change_list(db, key, |list, limits| {
+            let left = list.data.len().checked_sub(count)?;
             let start = if front { 0 } else { left };
-            c.delete_rows(start..start + count, &mut fx.rows);
+            list.delete_rows(start..start + count, &mut effects.rows);
 
-            if count == 1 && !c.data.stores_labels() && c.data.get(start)?.len() <= COPIED_LEN_MAX {
-                let value = c.pop(front, limits)?;
-                fx.undo_element_by(key, |key| Undo::ListPopped {
+            if count == 1
+                && !list.data.stores_labels()
+                && list.data.get(start)?.len() <= COPIED_LEN_MAX
+            {
+                let value = list.pop(front, limits)?;
+                effects.record_element_undo(key, |key| Undo::ListPopped {
                     db,
                     key,
                     front,
@@ -70,14 +73,14 @@ impl Keyspace {
                 return Some(());
             }
 
-            let sum = c.sum;
-            let taken = Box::new(c.data.take_end(front, count, limits));
-            c.sum = if count <= left {
+            let sum = list.sum;
+            let taken = Box::new(list.data.take_end(front, count, limits));
+            list.sum = if count <= left {
                 sum.wrapping_sub(range_sum(&taken, 0..count))
             } else {
-                range_sum(&c.data, 0..left)
+                range_sum(&list.data, 0..left)
             };
-            fx.record(db, key, Edit::ListTrimmed { front, taken, sum });
+            effects.record(db, key, Edit::ListTrimmed { front, taken, sum });
             Some(())
         })
     }
@@ -88,19 +91,19 @@ impl Keyspace {
         key: &[u8],
         index: usize,
         value: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
-        let was = self.change_list(db, key, |c, limits| {
-            let (label, was) = c.set(index, value, limits)?;
-            rows::put_labelled(c.generation, label, value, &mut fx.rows);
-            Some(was)
+        let old = self.change_list(db, key, |list, limits| {
+            let (label, old) = list.set(index, value, limits)?;
+            rows::put_labelled(list.generation, label, value, &mut effects.rows);
+            Some(old)
         })?;
 
-        fx.undo_element_by(key, |key| Undo::ListSet {
+        effects.record_element_undo(key, |key| Undo::ListSet {
             db,
             key,
             index,
-            was,
+            was: old,
         });
         Some(())
     }
@@ -111,21 +114,21 @@ impl Keyspace {
         key: &[u8],
         index: usize,
         value: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let partial_writes = self.has_partial_writes();
-        self.change_list(db, key, |c, limits| {
-            let len = c.data.len();
+        self.change_list(db, key, |list, limits| {
+            let len = list.data.len();
             if index > len {
                 return None;
             }
 
-            if shifts(&c.data, partial_writes) {
-                let first_pos = c.data.first_pos();
+            if shifts(&list.data, partial_writes) {
+                let first_pos = list.data.first_pos();
                 let new_first = first_pos - i64::from(index < len / 2);
-                let moved = c.insert_shifting(index, value, new_first, limits);
-                c.put_rows(moved, &mut fx.rows);
-                fx.undo_element_by(key, |key| Undo::ListInserted {
+                let moved = list.insert_shifting(index, value, new_first, limits);
+                list.put_rows(moved, &mut effects.rows);
+                effects.record_element_undo(key, |key| Undo::ListInserted {
                     db,
                     key,
                     index,
@@ -134,14 +137,14 @@ impl Keyspace {
                 return Some(());
             }
 
-            let label = spacing::label_for(&c.data, index).or_else(|| {
-                let edit = c.make_room(index, &mut fx.rows);
-                fx.record(db, key, edit);
-                spacing::label_for(&c.data, index)
+            let label = spacing::label_for(&list.data, index).or_else(|| {
+                let edit = list.make_room(index, &mut effects.rows);
+                effects.record(db, key, edit);
+                spacing::label_for(&list.data, index)
             })?;
-            c.insert(index, label, value, limits);
-            rows::put_labelled(c.generation, label, value, &mut fx.rows);
-            fx.record(db, key, Edit::ListInserted { index });
+            list.insert(index, label, value, limits);
+            rows::put_labelled(list.generation, label, value, &mut effects.rows);
+            effects.record(db, key, Edit::ListInserted { index });
             Some(())
         })
     }
@@ -151,36 +154,36 @@ impl Keyspace {
         db: u32,
         key: &[u8],
         index: usize,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let partial_writes = self.has_partial_writes();
-        self.change_list(db, key, |c, limits| {
-            let len = c.data.len();
+        self.change_list(db, key, |list, limits| {
+            let len = list.data.len();
             if index >= len {
                 return None;
             }
 
-            if !shifts(&c.data, partial_writes) {
-                let (label, value) = c.remove(index, limits)?;
-                rows::delete_labelled(c.generation, label, &mut fx.rows);
+            if !shifts(&list.data, partial_writes) {
+                let (label, value) = list.remove(index, limits)?;
+                rows::delete_labelled(list.generation, label, &mut effects.rows);
 
                 let place = list_place(index, label);
-                if !fx.log_element(db, key, &place, Some(&value)) {
-                    fx.record(db, key, Edit::ListRemoved { place, value });
+                if !effects.log_element(db, key, &place, Some(&value)) {
+                    effects.record(db, key, Edit::ListRemoved { place, value });
                 }
                 return Some(());
             }
 
-            let first_pos = c.data.first_pos();
+            let first_pos = list.data.first_pos();
             let front = index < len / 2;
-            c.delete_rows(if front { 0..1 } else { len - 1..len }, &mut fx.rows);
-            let (was, moved) = c.remove_shifting(index, first_pos + i64::from(front), limits)?;
-            c.put_rows(moved, &mut fx.rows);
-            fx.undo_element_by(key, |key| Undo::ListRemoved {
+            list.delete_rows(if front { 0..1 } else { len - 1..len }, &mut effects.rows);
+            let (old, moved) = list.remove_shifting(index, first_pos + i64::from(front), limits)?;
+            list.put_rows(moved, &mut effects.rows);
+            effects.record_element_undo(key, |key| Undo::ListRemoved {
                 db,
                 key,
                 index,
-                was,
+                was: old,
                 first_pos,
             });
             Some(())
@@ -191,11 +194,11 @@ impl Keyspace {
         &mut self,
         db: u32,
         key: &[u8],
-        f: impl FnOnce(&mut Coll<List>, &Limits) -> Option<R>,
+        edit: impl FnOnce(&mut Coll<List>, &Limits) -> Option<R>,
     ) -> Option<R> {
         let limits = self.limits;
         self.change(db, key, |entry| match &mut entry.value {
-            Value::List(c) => f(c, &limits),
+            Value::List(list) => edit(list, &limits),
             _ => None,
         })?
     }
@@ -242,13 +245,13 @@ impl Coll<List> {
         value: &[u8],
         limits: &Limits,
     ) -> Option<(Label, Box<[u8]>)> {
-        let was = self.data.set(index, value, limits)?;
+        let old = self.data.set(index, value, limits)?;
         let label = self.data.label(index);
         self.replace_term(
-            digest::labelled(label, &was),
+            digest::labelled(label, &old),
             digest::labelled(label, value),
         );
-        Some((label, was))
+        Some((label, old))
     }
 
     pub(super) fn insert(&mut self, index: usize, label: Label, value: &[u8], limits: &Limits) {
@@ -318,12 +321,12 @@ impl Coll<List> {
     fn make_room(&mut self, index: usize, rows: &mut WriteBatch) -> Edit {
         let (range, labels) = spacing::spread(&self.data, index);
         let from = range.start;
-        let was = self.data.labels_from(from).take(range.len()).collect();
+        let old = self.data.labels_from(from).take(range.len()).collect();
 
         self.delete_rows(range.clone(), rows);
         self.relabel(range.clone(), labels);
         self.put_rows(range, rows);
-        Edit::ListRelabelled { from, was }
+        Edit::ListRelabelled { from, old }
     }
 
     pub(super) fn put_rows(&self, range: Range<usize>, rows: &mut WriteBatch) {

@@ -20,7 +20,7 @@ use super::{Keyspace, Layout, digest, lists, streams, strings};
 use crate::types::hash_table::{self, Table};
 use crate::types::{Hash, Limits, List, Seed, Set, Small, Str, Stream, ZSet};
 
-/// Rows that do not make a data set.
+/// The store's rows do not form a valid data set.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the store has a malformed row: {0}")]
@@ -37,20 +37,20 @@ fn malformed(key: &[u8]) -> Error {
     Error::Malformed(String::from_utf8_lossy(key).into_owned())
 }
 
-/// The rows of one part.
+/// The rows read from one key range of the store.
 pub struct Part {
     seed: Seed,
     slots: Vec<(u32, u32)>,
     strings: BTreeMap<u32, Strings>,
-    owners: Vec<(u32, Box<Entry>)>,
+    collections: Vec<(u32, Box<Entry>)>,
     elements: Vec<(u64, Elements)>,
     system: Vec<(u8, Row)>,
     deltas: Vec<KeyDeltas>,
 }
 
-/// The keys of one slot that need no other row, and what a database knows of its keys.
+/// The short strings of one slot, which have no element rows, and their totals.
 struct Strings {
-    /// By [`Table::part`], with their hashes.
+    /// The entries and their hashes, partitioned by [`Table::part`].
     items: Vec<Vec<(u64, Box<Entry>)>>,
     expires: Vec<(u64, Small)>,
     digest: u128,
@@ -69,7 +69,7 @@ impl Default for Strings {
 }
 
 impl Strings {
-    fn take(&mut self, hash: u64, entry: Box<Entry>) {
+    fn add(&mut self, hash: u64, entry: Box<Entry>) {
         self.digest = self.digest.wrapping_add(digest::key(&entry));
         self.bytes += entry.bytes();
         if entry.expire_at != 0 {
@@ -82,18 +82,19 @@ impl Strings {
         self.digest = self.digest.wrapping_add(other.digest);
         self.bytes += other.bytes;
         self.expires.extend(other.expires);
-        for (mine, theirs) in self.items.iter_mut().zip(other.items) {
+
+        for (items, other_items) in self.items.iter_mut().zip(other.items) {
             background::maybe_yield();
-            if mine.is_empty() {
-                *mine = theirs
+            if items.is_empty() {
+                *items = other_items
             } else {
-                mine.extend(theirs)
+                items.extend(other_items)
             }
         }
     }
 }
 
-/// The elements of one generation that one part saw.
+/// The element rows of one generation within one [`Part`].
 #[derive(Default)]
 struct Elements(Vec<Row>);
 
@@ -101,21 +102,21 @@ struct Elements(Vec<Row>);
 type Row = (Box<[u8]>, Box<[u8]>);
 
 impl Part {
-    /// Of a data set whose keys are hashed with `seed`.
+    /// Creates an empty part of a data set whose keys are hashed with `seed`.
     pub fn new(seed: Seed) -> Part {
         Part {
             seed,
             slots: Vec::new(),
             strings: BTreeMap::new(),
-            owners: Vec::new(),
+            collections: Vec::new(),
             elements: Vec::new(),
             system: Vec::new(),
             deltas: Vec::new(),
         }
     }
 
-    /// Takes one row.
-    pub fn row(&mut self, key: &[u8], value: &[u8], now_access: u32) -> Result<(), Error> {
+    /// Adds a row. A key gets `access` as its access word.
+    pub fn row(&mut self, key: &[u8], value: &[u8], access: u32) -> Result<(), Error> {
         match key.first() {
             Some(&rows::SLOT) => {
                 let db = key
@@ -127,12 +128,12 @@ impl Part {
             }
             Some(&rows::KEY) if key.len() >= 5 => {
                 let slot = u32::from_be_bytes([key[1], key[2], key[3], key[4]]);
-                let entry = Box::new(empty_entry(key, value, now_access)?);
+                let entry = Box::new(empty_entry(key, value, access)?);
                 match entry.value.generation() {
-                    Some(_) => self.owners.push((slot, entry)),
+                    Some(_) => self.collections.push((slot, entry)),
                     None => {
                         let hash = self.seed.hash(entry.key.as_bytes());
-                        self.strings.entry(slot).or_default().take(hash, entry);
+                        self.strings.entry(slot).or_default().add(hash, entry);
                     }
                 }
             }
@@ -164,7 +165,7 @@ impl Part {
     }
 }
 
-/// What was recorded with the rows.
+/// The metadata that the store recorded with the rows.
 #[derive(Debug, Clone, Copy)]
 pub struct Recorded {
     pub databases: u32,
@@ -173,8 +174,8 @@ pub struct Recorded {
     pub digest: u128,
 }
 
-fn room_for(ks: &mut Keyspace, db: u32) -> Result<(), Error> {
-    if ks.room_for(db) {
+fn ensure_database(keyspace: &mut Keyspace, db: u32) -> Result<(), Error> {
+    if keyspace.ensure_database(db) {
         Ok(())
     } else {
         Err(Error::Databases(db, DATABASES_MAX))
@@ -188,34 +189,39 @@ fn without_keys(
     recorded: &Recorded,
     limits: Limits,
 ) -> Result<Keyspace, Error> {
-    let mut ks = layout.keyspace(recorded.databases, recorded.seed);
-    ks.limits = limits;
-    ks.limits.seed = recorded.seed;
-    ks.next_gen = recorded.next_gen;
+    let mut keyspace = layout.keyspace(recorded.databases, recorded.seed);
+    keyspace.limits = limits;
+    keyspace.limits.seed = recorded.seed;
+    keyspace.next_gen = recorded.next_gen;
+
     for &(db, slot) in parts.iter().flat_map(|p| &p.slots) {
-        room_for(&mut ks, db.max(slot))?;
-        ks.dbs[db as usize].slot = slot;
+        ensure_database(&mut keyspace, db.max(slot))?;
+        keyspace.dbs[db as usize].slot = slot;
     }
     for (table, (name, value)) in parts.iter_mut().flat_map(|p| p.system.drain(..)) {
-        ks.system.set(table, &name, Some(value.into()));
+        keyspace.system.set(table, &name, Some(value.into()));
     }
-    Ok(ks)
+    Ok(keyspace)
 }
 
-fn databases_by_slot(ks: &Keyspace) -> HashMap<u32, u32> {
-    ks.dbs.iter().map(|db| db.slot).zip(0..).collect()
+fn databases_by_slot(keyspace: &Keyspace) -> HashMap<u32, u32> {
+    keyspace.dbs.iter().map(|db| db.slot).zip(0..).collect()
 }
 
-fn database_of(ks: &mut Keyspace, by_slot: &HashMap<u32, u32>, slot: u32) -> Result<u32, Error> {
+fn database_of(
+    keyspace: &mut Keyspace,
+    by_slot: &HashMap<u32, u32>,
+    slot: u32,
+) -> Result<u32, Error> {
     match by_slot.get(&slot) {
         Some(db) => Ok(*db),
         // A database beyond the configured ones that was never swapped.
-        None => room_for(ks, slot).map(|()| slot),
+        None => ensure_database(keyspace, slot).map(|()| slot),
     }
 }
 
-fn check_digest(ks: &Keyspace, recorded: &Recorded) -> Result<(), Error> {
-    let found = ks.digest();
+fn check_digest(keyspace: &Keyspace, recorded: &Recorded) -> Result<(), Error> {
+    let found = keyspace.digest();
     if found != recorded.digest {
         return Err(Error::Digest {
             found,
@@ -225,61 +231,75 @@ fn check_digest(ks: &Keyspace, recorded: &Recorded) -> Result<(), Error> {
     Ok(())
 }
 
-/// Builds the data set of all parts, in the order of their key ranges.
+/// Builds the data set from all parts, which must be in the order of their key ranges.
 pub fn build(mut parts: Vec<Part>, recorded: &Recorded, limits: Limits) -> Result<Keyspace, Error> {
-    let mut ks = without_keys(Layout::Classic, &mut parts, recorded, limits)?;
-    let by_slot = databases_by_slot(&ks);
-    let database = |ks: &mut Keyspace, slot: u32| database_of(ks, &by_slot, slot);
+    let mut keyspace = without_keys(Layout::Classic, &mut parts, recorded, limits)?;
+    let by_slot = databases_by_slot(&keyspace);
+    let database = |keyspace: &mut Keyspace, slot: u32| database_of(keyspace, &by_slot, slot);
+
     let mut strings: BTreeMap<u32, Strings> = BTreeMap::new();
-    let mut owners: HashMap<u64, (u32, Box<Entry>)> = HashMap::new();
+    let mut collections: HashMap<u64, (u32, Box<Entry>)> = HashMap::new();
     let mut elements = Vec::new();
     let mut deltas = Vec::new();
     for part in parts {
         for (slot, more) in part.strings {
             strings
-                .entry(database(&mut ks, slot)?)
+                .entry(database(&mut keyspace, slot)?)
                 .or_default()
                 .append(more);
         }
-        for (slot, entry) in part.owners {
+        for (slot, entry) in part.collections {
             if let Some(generation) = entry.value.generation() {
-                owners.insert(generation, (database(&mut ks, slot)?, entry));
+                collections.insert(generation, (database(&mut keyspace, slot)?, entry));
             }
         }
         elements.extend(part.elements);
         deltas.extend(part.deltas);
     }
+
     for (db, strings) in strings {
-        let db = &mut ks.dbs[db as usize];
+        let db = &mut keyspace.dbs[db as usize];
         db.table = Table::of_parts(strings.items);
         db.expires = strings.expires.into_iter().collect();
         db.digest = strings.digest;
         db.bytes = strings.bytes;
     }
+
     for (generation, part) in elements {
         background::step();
-        // Elements without a key: a deletion of theirs that was not written with the key's. Ignored.
-        if let Some((_, entry)) = owners.get_mut(&(generation & !rows::EXPIRY_BIT)) {
+        // Rows without a key belong to a deleted collection, and are ignored.
+        if let Some((_, entry)) = collections.get_mut(&(generation & !rows::EXPIRY_BIT)) {
             for (name, value) in part.0 {
-                fill(&mut entry.value, generation, &name, &value, &ks.limits)
-                    .ok_or_else(|| malformed(&entry.key))?;
+                add_element_row(
+                    &mut entry.value,
+                    generation,
+                    &name,
+                    &value,
+                    &keyspace.limits,
+                )
+                .ok_or_else(|| malformed(&entry.key))?;
             }
         }
     }
-    for (_, (db, mut entry)) in owners {
+
+    for (_, (db, mut entry)) in collections {
         background::step();
         digest::resum(&mut entry.value);
-        ks.put_entry(db, entry);
+        keyspace.put_entry(db, entry);
     }
-    apply_deltas(&mut ks, deltas.into_iter())?;
-    check_digest(&ks, recorded)?;
-    Ok(ks)
+
+    apply_deltas(&mut keyspace, deltas.into_iter())?;
+    check_digest(&keyspace, recorded)?;
+    Ok(keyspace)
 }
 
-fn apply_deltas(ks: &mut Keyspace, mut all: impl Iterator<Item = KeyDeltas>) -> Result<(), Error> {
+fn apply_deltas(
+    keyspace: &mut Keyspace,
+    mut all: impl Iterator<Item = KeyDeltas>,
+) -> Result<(), Error> {
     all.try_for_each(|deltas| {
         deltas
-            .load_into(ks)
+            .load_into(keyspace)
             .ok_or_else(|| malformed(deltas.key_row()))
     })
 }
@@ -290,6 +310,7 @@ fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
     let (name, (expire_at, kind)) = name
         .zip(rows::read_key(value))
         .ok_or_else(|| malformed(key))?;
+
     let value = match kind {
         Kind::Str(s) => Value::Str(Str::new(s)),
         Kind::Long { generation, len } => {
@@ -297,12 +318,13 @@ fn empty_entry(key: &[u8], value: &[u8], access: u32) -> Result<Entry, Error> {
             let zeros = vec![0; len as usize];
             Value::Long(Box::new(Coll::new(generation, Str::buffer(zeros))))
         }
-        Kind::List(g) => Value::List(Box::new(Coll::new(g, List::new()))),
-        Kind::Set(g) => Value::Set(Box::new(Coll::new(g, Set::new()))),
-        Kind::Hash(g) => Value::Hash(Box::new(Coll::new(g, Hash::new()))),
-        Kind::ZSet(g) => Value::ZSet(Box::new(Coll::new(g, ZSet::new()))),
-        Kind::Stream(g) => Value::Stream(Box::new(Coll::new(g, Stream::new()))),
+        Kind::List(generation) => Value::List(Box::new(Coll::new(generation, List::new()))),
+        Kind::Set(generation) => Value::Set(Box::new(Coll::new(generation, Set::new()))),
+        Kind::Hash(generation) => Value::Hash(Box::new(Coll::new(generation, Hash::new()))),
+        Kind::ZSet(generation) => Value::ZSet(Box::new(Coll::new(generation, ZSet::new()))),
+        Kind::Stream(generation) => Value::Stream(Box::new(Coll::new(generation, Stream::new()))),
     };
+
     Ok(Entry {
         key: Small::new(name),
         value,
@@ -319,14 +341,14 @@ fn split_element_row(key: &[u8]) -> Option<(u64, &[u8])> {
 
 /// Adds one element row to a value. Rows must arrive in key order. Returns `None` for a malformed
 /// row.
-fn fill(
-    into: &mut Value,
+fn add_element_row(
+    target: &mut Value,
     generation: u64,
     name: &[u8],
     value: &[u8],
     limits: &Limits,
 ) -> Option<()> {
-    match into {
+    match target {
         // Expiry times sort after all fields.
         Value::Hash(c) if generation & rows::EXPIRY_BIT != 0 => {
             c.data.set_expiry(name, rows::read_field_expiry(value)?)?;

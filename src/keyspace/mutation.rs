@@ -4,13 +4,14 @@
 //! members already chosen. Applying the same mutations in the same order to equal data gives equal
 //! data, with no clock, randomness or script involved. A node stops if it meets an unknown kind.
 //!
-//! To add one: add a variant here, encode it in `codec.rs`, apply and undo it in `apply.rs`, and
-//! assign its cluster version in `version.rs` (a new version if the newest has been released). The
-//! mutation is refused until every member supports that version, so existing features must work
-//! without it until then.
+//! To add one: add a variant here, number it in `kind.rs`, encode it in `codec.rs`, apply and undo
+//! it in `apply.rs`, and assign its cluster version in `version.rs` (a new version if the newest
+//! has been released). The mutation is refused until every member supports that version, so
+//! existing features must work without it until then.
 
 pub mod codec;
 pub mod entry;
+mod kind;
 pub mod version;
 
 pub use entry::{Entry, Header};
@@ -19,124 +20,124 @@ pub use entry::{Entry, Header};
 /// any other value is a time in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Mutation<'a> {
-    /// The key holds this string, whatever it held before.
+    /// Sets the key to a string, replacing a value of any type.
     StrSet {
         db: u32,
         key: &'a [u8],
         value: &'a [u8],
         expire_at: u64,
     },
-    /// Bytes of a string from `offset` on are these; the string grows, zero-filled, where it was
-    /// shorter or absent. An append is a range at the end.
+    /// Overwrites the bytes of a string from `offset` on. A shorter or absent string is first
+    /// padded with zeros. An append is a range at the end.
     StrRange {
         db: u32,
         key: &'a [u8],
         offset: u64,
         bytes: &'a [u8],
     },
-    /// The key is gone.
+    /// Deletes the key.
     Del { db: u32, key: &'a [u8] },
-    /// The key expires then; 0: never.
+    /// Sets the key's expiry time, or clears it if `at` is 0.
     Expire { db: u32, key: &'a [u8], at: u64 },
-    /// The value and its expiry move to another key or database, replacing what is there.
+    /// Moves the value and its expiry time to another key or database, replacing the destination.
     Rename {
         db: u32,
         key: &'a [u8],
         to_db: u32,
         to: &'a [u8],
     },
-    /// A copy of the value and its expiry is at another key, replacing what is there.
+    /// Copies the value and its expiry time to another key, replacing the destination.
     Copy {
         db: u32,
         key: &'a [u8],
         to_db: u32,
         to: &'a [u8],
     },
-    /// A database is empty.
+    /// Deletes all keys of a database.
     FlushDb { db: u32 },
-    /// Two databases change places.
+    /// Swaps two databases.
     SwapDb { a: u32, b: u32 },
-    /// A hash's field has this value, and no expiry time.
+    /// Sets a hash field and clears its expiry time.
     HashSet {
         db: u32,
         key: &'a [u8],
         field: &'a [u8],
         value: &'a [u8],
     },
-    /// A hash's field is gone; the key too, with its last field.
+    /// Deletes a hash field, and the key if the hash becomes empty.
     HashDel {
         db: u32,
         key: &'a [u8],
         field: &'a [u8],
     },
-    /// A set has this member.
+    /// Adds a member to a set.
     SetAdd {
         db: u32,
         key: &'a [u8],
         member: &'a [u8],
     },
-    /// A set's member is gone; the key too, with its last member.
+    /// Removes a member from a set, and deletes the key if the set becomes empty.
     SetDel {
         db: u32,
         key: &'a [u8],
         member: &'a [u8],
     },
-    /// A sorted set's member has this score.
+    /// Adds a member to a sorted set, or updates its score.
     ZSetAdd {
         db: u32,
         key: &'a [u8],
         member: &'a [u8],
         score: f64,
     },
-    /// A sorted set's member is gone; the key too, with its last member.
+    /// Removes a member from a sorted set, and deletes the key if the set becomes empty.
     ZSetDel {
         db: u32,
         key: &'a [u8],
         member: &'a [u8],
     },
-    /// A list has one more element at an end.
+    /// Adds an element at one end of a list.
     ListPush {
         db: u32,
         key: &'a [u8],
         front: bool,
         value: &'a [u8],
     },
-    /// A list has lost that many elements at an end; the key is gone with the last one.
+    /// Removes `count` elements from one end of a list, and deletes the key if none remain.
     ListPop {
         db: u32,
         key: &'a [u8],
         front: bool,
         count: u64,
     },
-    /// A list's element at an index (from 0) is this one.
+    /// Replaces the list element at a zero-based index.
     ListSet {
         db: u32,
         key: &'a [u8],
         index: u64,
         value: &'a [u8],
     },
-    /// A list has one more element, before the one at that index.
+    /// Inserts a list element before the one at `index`.
     ListInsert {
         db: u32,
         key: &'a [u8],
         index: u64,
         value: &'a [u8],
     },
-    /// A list's element at that index is gone; the key too, with the last one.
+    /// Removes the list element at `index`, and deletes the key if the list becomes empty.
     ListRemove { db: u32, key: &'a [u8], index: u64 },
-    /// A stream has one more entry, above its last id; `fields` are names and values in turn,
-    /// each with its length.
+    /// Appends a stream entry, whose ID must exceed the last ID. `fields` holds alternating names
+    /// and values, each prefixed with its length.
     StreamAdd {
         db: u32,
         key: &'a [u8],
         id: u128,
         fields: &'a [u8],
     },
-    /// A stream's entry is gone; the key stays.
+    /// Deletes a stream entry. An empty stream keeps its key.
     StreamDel { db: u32, key: &'a [u8], id: u128 },
-    /// A stream's first entries are gone; the key stays.
+    /// Deletes the oldest `count` entries of a stream. An empty stream keeps its key.
     StreamTrim { db: u32, key: &'a [u8], count: u64 },
-    /// A stream has this last id, greatest deleted id and count of entries ever added.
+    /// Sets a stream's last ID, greatest deleted ID and count of entries ever added.
     StreamSet {
         db: u32,
         key: &'a [u8],
@@ -144,7 +145,8 @@ pub enum Mutation<'a> {
         max_deleted: u128,
         added: u64,
     },
-    /// A stream's group stands there; `read` entries were read, or nobody knows.
+    /// Creates or updates a consumer group. `last` is its last delivered ID, and `read` its count
+    /// of entries read, if known.
     StreamGroup {
         db: u32,
         key: &'a [u8],
@@ -152,13 +154,13 @@ pub enum Mutation<'a> {
         last: u128,
         read: Option<u64>,
     },
-    /// A stream's group is gone, with all that is in it.
+    /// Deletes a consumer group with its consumers and pending entries.
     StreamGroupDel {
         db: u32,
         key: &'a [u8],
         group: &'a [u8],
     },
-    /// A group's consumer was last seen and last active then.
+    /// Creates or updates a consumer, with the times when it was last seen and last active.
     StreamConsumer {
         db: u32,
         key: &'a [u8],
@@ -167,14 +169,14 @@ pub enum Mutation<'a> {
         seen: u64,
         active: Option<u64>,
     },
-    /// A group's consumer is gone, with what is pending with it.
+    /// Deletes a consumer and its pending entries.
     StreamConsumerDel {
         db: u32,
         key: &'a [u8],
         group: &'a [u8],
         consumer: &'a [u8],
     },
-    /// An entry is pending with a consumer, delivered at `time` for the `count`th time.
+    /// Marks an entry as pending for a consumer, with its last delivery time and delivery count.
     StreamPending {
         db: u32,
         key: &'a [u8],
@@ -184,30 +186,31 @@ pub enum Mutation<'a> {
         time: u64,
         count: u64,
     },
-    /// An entry is not pending any more.
+    /// Removes an entry from a group's pending entries.
     StreamAck {
         db: u32,
         key: &'a [u8],
         group: &'a [u8],
         id: u128,
     },
-    /// An entry of a table beside the databases (`keyspace::system`) has this value.
+    /// Sets an entry of a system table; see [`crate::system`].
     SystemPut {
         table: u8,
         name: &'a [u8],
         value: &'a [u8],
     },
-    /// An entry of a table beside the databases is gone.
+    /// Deletes an entry of a system table.
     SystemDel { table: u8, name: &'a [u8] },
-    /// An existing field of a hash expires at this time; 0: never. Since cluster version 2.
+    /// Sets the expiry time of an existing hash field, or clears it if `at` is 0. Requires cluster
+    /// version 2.
     HashExpire {
         db: u32,
         key: &'a [u8],
         field: &'a [u8],
         at: u64,
     },
-    /// An entry is pending without a consumer, last in its group's release order, and was delivered
-    /// `count` times. Since cluster version 2.
+    /// Marks an entry as pending without a consumer, last in its group's release order. `count` is
+    /// its delivery count. Requires cluster version 2.
     StreamNack {
         db: u32,
         key: &'a [u8],
@@ -218,13 +221,14 @@ pub enum Mutation<'a> {
 }
 
 impl<'a> Mutation<'a> {
-    /// The version of the vocabulary since which this kind is there.
+    /// The cluster version that introduced this kind of mutation.
     #[inline]
     pub fn since(&self) -> u32 {
         version::since(codec::kind_of(self))
     }
 
-    /// The key that is changed and its database; `None` for whole databases.
+    /// The database and key that the mutation applies to. `None` if it changes whole databases or a
+    /// system table.
     pub fn key(&self) -> Option<(u32, &'a [u8])> {
         use Mutation::*;
         match *self {

@@ -43,7 +43,7 @@ pub trait Spill {
     fn read(&self, range: Range<u64>, buffer_len: usize) -> Box<dyn BufRead + '_>;
 }
 
-/// A key's row.
+/// The row of a key that owns element rows.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     pub generation: u64,
@@ -61,28 +61,30 @@ impl Owner {
     }
 
     fn read(run: &mut dyn BufRead) -> io::Result<Option<Owner>> {
-        fn number(run: &mut dyn BufRead) -> io::Result<u64> {
+        fn read_u64(run: &mut dyn BufRead) -> io::Result<u64> {
             let mut bytes = [0; 8];
             run.read_exact(&mut bytes)?;
             Ok(u64::from_le_bytes(bytes))
         }
-        fn part(run: &mut dyn BufRead) -> io::Result<Vec<u8>> {
-            let mut bytes = vec![0; number(run)? as usize];
+
+        fn read_bytes(run: &mut dyn BufRead) -> io::Result<Vec<u8>> {
+            let mut bytes = vec![0; read_u64(run)? as usize];
             run.read_exact(&mut bytes)?;
             Ok(bytes)
         }
+
         if run.fill_buf()?.is_empty() {
             return Ok(None);
         }
         Ok(Some(Owner {
-            generation: number(run)?,
-            row_key: part(run)?,
-            row_value: part(run)?,
+            generation: read_u64(run)?,
+            row_key: read_bytes(run)?,
+            row_value: read_bytes(run)?,
         }))
     }
 }
 
-/// The keys, as they are collected and then read.
+/// An external merge sort of key rows by generation.
 pub struct Owners<S> {
     /// Bytes that are sorted in memory.
     limit: usize,
@@ -113,6 +115,7 @@ impl<S: Spill> Owners<S> {
         if self.newest_bytes < self.limit {
             return Ok(());
         }
+
         let run = self.take_run();
         self.file.append(&run)?;
         let start = self.runs.last().map_or(0, |run| run.end);

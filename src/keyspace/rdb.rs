@@ -34,9 +34,10 @@ pub use value::{Value, ValueRef};
 /// The version of Redis 7.2, the last that Redis and Valkey have in common.
 pub const VERSION: u16 = 11;
 
-/// What a stream of Redis 8.6 or later remembers to recognize a repeated XADD. It is not kept.
+/// Names the state with which a stream of Redis 8.6 or later detects a repeated XADD. Decoding
+/// drops it.
 pub const PRODUCER_STATE: &str = "idempotent-producer state";
-/// What a module attached to a key in Redis 8.6 or later. It is not kept.
+/// Names the metadata that modules attach to a key in Redis 8.6 or later. Decoding drops it.
 pub const KEY_METADATA: &str = "module key metadata";
 
 /// The type bytes of values and the opcodes of an RDB file. Redis and Valkey have assigned numbers
@@ -93,13 +94,12 @@ pub mod kind {
     pub const EOF: u8 = 255;
 }
 
-/// Why bytes could not be read.
+/// An error in decoding RDB data.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// They end too early.
     #[error("the data is truncated")]
     Short,
-    /// They contradict the format.
+    /// The data violates the format.
     #[error("corrupt: {0}")]
     Corrupt(&'static str),
     /// A collection without elements, which no key can hold.
@@ -111,16 +111,13 @@ pub enum Error {
     /// A module's value, which only that module can read.
     #[error("unsupported value of the module {0}")]
     Module(String),
-    /// It would take more memory than a value may.
+    /// The decoded value would exceed the size limit.
     #[error("the value exceeds the size limit")]
     TooLarge,
-    /// Not the bytes of an RDB file.
     #[error("not an RDB file")]
     NotRdb,
-    /// The checksum is not that of the bytes.
     #[error("checksum mismatch: the data is corrupt")]
     Checksum,
-    /// They could not be had.
     #[error(transparent)]
     Io(std::io::Error),
 }

@@ -23,10 +23,10 @@ const STREAM_HEADER: u8 = 0;
 const STREAM_CONSUMER: u8 = 3;
 const STREAM_PENDING: u8 = 4;
 
-/// What became of a row.
+/// The result of adding a row.
 pub enum Added {
     Done,
-    /// It is a key's row, which needs the elements of this generation; see [`KeyDigest`].
+    /// The row is a key that still needs the elements of this generation; see [`KeyDigest`].
     NeedsElements(u64),
 }
 
@@ -64,7 +64,7 @@ impl RowDigest {
                 }
             }
             [rows::SLOT, db @ ..] => {
-                self.databases.insert(number(value)?, number(db)?);
+                self.databases.insert(parse_u32(value)?, parse_u32(db)?);
             }
             [rows::SYSTEM, table, name @ ..] => {
                 let value = Bytes::copy_from_slice(value);
@@ -86,7 +86,7 @@ impl RowDigest {
     pub fn finish(mut self) -> Option<(u128, u64)> {
         for (slot, sum) in self.sums {
             let db = self.databases.get(&slot).copied().unwrap_or(slot);
-            self.keyspace.room_for(db).then_some(())?;
+            self.keyspace.ensure_database(db).then_some(())?;
             let total = &mut self.keyspace.dbs[db as usize].digest;
             *total = total.wrapping_add(sum);
         }
@@ -94,7 +94,7 @@ impl RowDigest {
     }
 }
 
-fn number(bytes: &[u8]) -> Option<u32> {
+fn parse_u32(bytes: &[u8]) -> Option<u32> {
     bytes.try_into().ok().map(u32::from_be_bytes)
 }
 
@@ -123,7 +123,7 @@ impl<'a> KeyDigest<'a> {
         };
 
         Some(KeyDigest {
-            slot: number(slot)?,
+            slot: parse_u32(slot)?,
             name,
             expire_at,
             kind,
@@ -172,7 +172,7 @@ impl<'a> KeyDigest<'a> {
         Some(())
     }
 
-    /// Also adds the chunks of zeros before it, which have no rows.
+    /// Adds a chunk, and the chunks of zeros before it, which have no rows.
     fn add_stored_chunk(&mut self, string_len: u64, chunk: &Chunk) {
         while self.len < chunk.start as u64 {
             self.add_chunk(string_len, &[]);
@@ -277,31 +277,4 @@ impl<'a> KeyDigest<'a> {
         bytes.extend_from_slice(&self.len.to_le_bytes());
         xxh3_128(&bytes)
     }
-}
-
-/// The digest and the number of keys of rows in memory.
-#[cfg(test)]
-pub(crate) fn of_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128, u64)> {
-    let elements = |generation| {
-        let [from, to] = [generation, generation + 1].map(|g| rows::element_row(g, &[]));
-        all.range(from..to).map(|(row, value)| (&row[9..], value))
-    };
-
-    let mut digest = RowDigest::default();
-    let mut overlay = crate::deltas::Overlay::new(all.iter()).ok()?;
-    for (row, value) in all.iter().filter(|(row, _)| row[0] > rows::ELEMENT) {
-        let value = &overlay.resolve(row, value).ok()?;
-        if let Added::NeedsElements(generation) = digest.add_row(row, value)? {
-            let mut key = KeyDigest::new(row, value)?;
-            for (name, value) in elements(generation) {
-                key.add_element(name, value)?;
-            }
-            for (field, value) in elements(rows::expiry_generation(generation)) {
-                key.add_field_expiry(field, value)?;
-            }
-            digest.add_key(key);
-        }
-    }
-    overlay.finish().ok()?;
-    digest.finish()
 }

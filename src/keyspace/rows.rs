@@ -40,7 +40,7 @@ pub fn key_row(slot: u32, key: &[u8]) -> Box<[u8]> {
     row.into()
 }
 
-/// The row key of an entry of a table beside the databases.
+/// The row key of a system table entry.
 pub fn system_row(table: u8, name: &[u8]) -> Box<[u8]> {
     let mut row = Vec::with_capacity(2 + name.len());
     row.extend_from_slice(&[SYSTEM, table]);
@@ -86,12 +86,7 @@ pub(super) fn delete_field_expiries(end: u64, rows: &mut WriteBatch) {
     rows.delete_range(&from, &to);
 }
 
-/// The row key of a list's element: positions in order as bytes.
-pub fn list_row(generation: u64, position: i64) -> Box<[u8]> {
-    element_row(generation, &((position as u64) ^ (1 << 63)).to_be_bytes())
-}
-
-/// The position in a list's row.
+/// The position in a list's row. Its sign bit is stored flipped, so that rows sort by position.
 pub fn list_position(element: [u8; 8]) -> i64 {
     (u64::from_be_bytes(element) ^ (1 << 63)) as i64
 }
@@ -135,7 +130,7 @@ pub fn delete_generations(generations: impl IntoIterator<Item = u64>, rows: &mut
     }
 }
 
-/// Deletes all elements of all generations before one.
+/// Deletes the elements of all generations before `end`.
 pub fn delete_generations_before(end: u64, rows: &mut WriteBatch) {
     rows.delete_range(&element_row(0, &[]), &element_row(end, &[]));
 }
@@ -145,7 +140,7 @@ pub fn delete_slot(slot: u32, rows: &mut WriteBatch) {
     rows.delete_range(&key_row(slot, &[]), &key_row(slot + 1, &[]));
 }
 
-/// Says under which slot a database's rows are.
+/// Records the slot under which a database's rows are stored.
 pub fn put_slot(db: u32, slot: u32, rows: &mut WriteBatch) {
     rows.put_with(&[&[SLOT], &db.to_be_bytes()], |value| {
         value.extend_from_slice(&slot.to_be_bytes());
@@ -160,7 +155,7 @@ const TYPE_HASH: u8 = 4;
 const TYPE_ZSET: u8 = 5;
 const TYPE_STREAM: u8 = 6;
 
-/// What a key's row says.
+/// The type in a key's row, with the short string or the generation of the elements.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Kind<'a> {
     Str(&'a [u8]),
@@ -186,6 +181,7 @@ pub fn put_key(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
             Value::Stream(_) => TYPE_STREAM,
         });
         put_u64(value, entry.expire_at);
+
         match &entry.value {
             Value::Str(s) => value.extend_from_slice(&s.as_bytes()),
             other => put_u64(value, other.generation().unwrap_or(0)),
@@ -226,7 +222,8 @@ pub(crate) fn delete_element(generation: u64, element: &[u8], rows: &mut WriteBa
     rows.delete(&row);
 }
 
-/// Reads the row of a key: its expiry and kind; `None` where it is malformed.
+/// Decodes the value of a key's row into the expiry time and kind. Returns `None` if it is
+/// malformed.
 pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
     let (&kind, tail) = value.split_first()?;
     value = tail;
@@ -234,6 +231,7 @@ pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
     if kind == TYPE_STR {
         return Some((expire_at, Kind::Str(value)));
     }
+
     let generation = get_u64(&mut value).ok()?;
     let kind = match kind {
         TYPE_LONG => Kind::Long {
@@ -250,14 +248,9 @@ pub fn read_key(mut value: &[u8]) -> Option<(u64, Kind<'_>)> {
     Some((expire_at, kind))
 }
 
-/// Sets the row of a list's element.
-pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut WriteBatch) {
-    let position = ((position as u64) ^ (1 << 63)).to_be_bytes();
-    put_element(generation, &position, value, rows);
-}
-
-/// The rows of a long string's chunks that hold bytes `from..to`, each without the zeros that it ends with: one bit
-/// far out is a quarter of a GiB of them. The key's row has the length.
+/// Writes the rows of a long string's chunks that overlap `from..to`. Trailing zeros are omitted,
+/// because one SETBIT at a high offset creates hundreds of MiB of them. The key's row has the
+/// length.
 pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &mut WriteBatch) {
     for i in from / STR_ROW_MAX..to.min(bytes.len()).div_ceil(STR_ROW_MAX) {
         let chunk = &bytes[i * STR_ROW_MAX..bytes.len().min((i + 1) * STR_ROW_MAX)];
@@ -266,7 +259,7 @@ pub fn put_chunks(generation: u64, bytes: &[u8], from: usize, to: usize, rows: &
     }
 }
 
-/// The same rows for a whole string, without copying its bytes.
+/// Like [`put_chunks`] for a whole string, but shares its bytes instead of copying them.
 fn share_chunks(generation: u64, bytes: &Arc<Vec<u8>>, rows: &mut WriteBatch) {
     for (i, chunk) in bytes.chunks(STR_ROW_MAX).enumerate() {
         let key = element_row(generation, &(i as u32).to_be_bytes());
@@ -283,7 +276,7 @@ pub(crate) fn trimmed_len(mut chunk: &[u8]) -> usize {
     chunk.iter().rposition(|&b| b != 0).map_or(0, |at| at + 1)
 }
 
-/// All rows of a key and its elements.
+/// Writes the rows of a key and of all its elements.
 pub fn put_all(slot: u32, entry: &Entry, rows: &mut WriteBatch) {
     put_key(slot, entry, rows);
     match &entry.value {

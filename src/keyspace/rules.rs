@@ -1,8 +1,9 @@
 //! A service's rules: its users with their passwords, and its settings, the allow-list included.
 //!
-//! Rules are rows of the data set, so a backup or a lagging disk holds old ones. This file
-//! replaces them in a keyspace. Always: their values never appear in a message, because they
-//! include secrets.
+//! Rules are rows of the data set, so a backup or a lagging disk holds old ones. This file replaces
+//! them in a keyspace.
+//!
+//! Invariant: the values of rules never appear in a message, because they include secrets.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ pub type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 pub struct Rules {
     pub users: Entries,
     pub settings: Entries,
-    /// `settings` has only some of them: a node of an earlier release cannot list them all.
+    /// `settings` is incomplete, because a node of an earlier release cannot list all settings.
     pub partial: bool,
 }
 
@@ -50,16 +51,16 @@ pub struct Replacement {
 #[derive(Clone, Default)]
 pub struct Installed {
     pub rules: Rules,
-    /// False if they came with the data.
+    /// False if the rules are those stored with the data, rather than the current ones.
     pub is_current: bool,
     /// Adjustments that the operator should know about.
     pub notes: Vec<String>,
 }
 
 impl Rules {
-    fn in_keyspace(ks: &Keyspace) -> Rules {
+    fn in_keyspace(keyspace: &Keyspace) -> Rules {
         let table = |table| {
-            let entries = ks.system.iter(table);
+            let entries = keyspace.system.iter(table);
             entries.map(|(k, v)| (k.to_vec(), v.to_vec())).collect()
         };
         Rules {
@@ -87,16 +88,17 @@ impl Rules {
             _ if table == Table::Settings as u8 => &mut self.settings,
             _ => return,
         };
+
         match value {
             Some(value) => entries.insert(name.to_vec(), value.to_vec()),
             None => entries.remove(name),
         };
     }
 
-    /// Makes these the rules of `ks`.
-    pub fn write(&self, ks: &mut Keyspace, fx: &mut Effects) -> anyhow::Result<()> {
-        write_table(ks, fx, Table::Users, &self.users)?;
-        write_table(ks, fx, Table::Settings, &self.settings)
+    /// Makes these the rules of `keyspace`.
+    pub fn write(&self, keyspace: &mut Keyspace, effects: &mut Effects) -> anyhow::Result<()> {
+        write_table(keyspace, effects, Table::Users, &self.users)?;
+        write_table(keyspace, effects, Table::Settings, &self.settings)
     }
 
     fn reset_default_password(&mut self) {
@@ -120,17 +122,18 @@ impl Replacement {
         current.filter(|_| !self.read_at.is_some_and(is_outdated))
     }
 
-    /// Replaces the rules of `ks`, whose data ends at the log entry `last`.
+    /// Replaces the rules of `keyspace`, whose data ends at the log entry `last`.
     pub fn install(
         &self,
-        ks: &mut Keyspace,
-        fx: &mut Effects,
+        keyspace: &mut Keyspace,
+        effects: &mut Effects,
         last: LogId,
     ) -> anyhow::Result<Installed> {
-        let old = Rules::in_keyspace(ks);
+        let old = Rules::in_keyspace(keyspace);
         let is_current = self.applicable(last).is_some() || self.current.as_ref() == Some(&old);
         let mut rules = self.applicable(last).unwrap_or(&old).clone();
         let mut notes = Vec::new();
+
         if std::mem::take(&mut rules.partial) {
             let listed = std::mem::replace(&mut rules.settings, old.settings.clone());
             rules.settings.extend(listed);
@@ -142,25 +145,29 @@ impl Replacement {
                     .to_string(),
             );
         }
+
         if self.new_password {
             rules.reset_default_password();
         }
         if rules.settings.get(REPLICAOF) != old.settings.get(REPLICAOF) {
-            notes.extend(forget_source(ks, fx)?);
+            notes.extend(forget_source(keyspace, effects)?);
         }
+
         // The first primary of a restored service must not report a crash of its predecessor.
-        ks.system_set(Table::Source as u8, ASYNC_MARKER, None, fx);
-        rules.write(ks, fx)?;
-        // Otherwise no client could reach these keys.
-        let last_used = (0..ks.databases()).rfind(|db| ks.db_size(*db).keys > 0);
-        if let Some(db) = last_used.filter(|db| *db >= ks.selectable()) {
+        keyspace.update_system_entry(Table::Source as u8, ASYNC_MARKER, None, effects);
+        rules.write(keyspace, effects)?;
+
+        // Raise the `databases` setting if necessary, so that clients can reach every key.
+        let last_used = (0..keyspace.databases()).rfind(|db| keyspace.db_size(*db).keys > 0);
+        if let Some(db) = last_used.filter(|db| *db >= keyspace.selectable()) {
             let count = (db + 1).to_string();
             notes.push(format!(
                 "the setting databases was raised to {count}, because database {db} has keys"
             ));
             rules.settings.insert(DATABASES.into(), count.into());
-            rules.write(ks, fx)?;
+            rules.write(keyspace, effects)?;
         }
+
         Ok(Installed {
             rules,
             is_current,
@@ -170,36 +177,37 @@ impl Replacement {
 }
 
 /// Does what `REPLICAOF NO ONE` does: forgets the replication offset and drops an unfinished copy.
-fn forget_source(ks: &mut Keyspace, fx: &mut Effects) -> anyhow::Result<Option<String>> {
-    let was_copying = ks.system.get(Table::Source, COPYING).is_some();
-    write_table(ks, fx, Table::Source, &Entries::new())?;
+fn forget_source(keyspace: &mut Keyspace, effects: &mut Effects) -> anyhow::Result<Option<String>> {
+    let was_copying = keyspace.system.get(Table::Source, COPYING).is_some();
+    write_table(keyspace, effects, Table::Source, &Entries::new())?;
     if !was_copying {
         return Ok(None);
     }
-    for db in 0..ks.databases() {
-        if ks.db_size(db).keys > 0 {
-            ks.apply(&Mutation::FlushDb { db }, fx)?;
+
+    for db in 0..keyspace.databases() {
+        if keyspace.db_size(db).keys > 0 {
+            keyspace.apply(&Mutation::FlushDb { db }, effects)?;
         }
     }
-    write_table(ks, fx, Table::Libraries, &Entries::new())?;
+    write_table(keyspace, effects, Table::Libraries, &Entries::new())?;
     let note = "the data is empty, because it was an unfinished copy of a Redis server";
     Ok(Some(note.into()))
 }
 
 fn write_table(
-    ks: &mut Keyspace,
-    fx: &mut Effects,
+    keyspace: &mut Keyspace,
+    effects: &mut Effects,
     table: Table,
     entries: &Entries,
 ) -> anyhow::Result<()> {
-    let names = ks.system.iter(table).map(|(name, _)| name.to_vec());
+    let names = keyspace.system.iter(table).map(|(name, _)| name.to_vec());
     let removed: Vec<_> = names.filter(|name| !entries.contains_key(name)).collect();
     let table = table as u8;
     for name in &removed {
-        ks.apply(&Mutation::SystemDel { table, name }, fx)?;
+        keyspace.apply(&Mutation::SystemDel { table, name }, effects)?;
     }
     for (name, value) in entries {
-        ks.apply(&Mutation::SystemPut { table, name, value }, fx)?;
+        keyspace.apply(&Mutation::SystemPut { table, name, value }, effects)?;
     }
     Ok(())
 }

@@ -12,26 +12,26 @@ use crate::mutation::Header;
 pub struct Sequence {
     /// The current epoch; 0 before the first.
     pub epoch: u64,
-    /// The number of the last batch that took effect in it.
+    /// The number of the last batch that took effect in the epoch.
     pub number: u64,
-    /// Service time, milliseconds since 1970: never goes back, across leaders too.
+    /// The cluster time in milliseconds since 1970. It never decreases, even across leaders.
     pub time_ms: u64,
 }
 
 impl Sequence {
-    /// An epoch begins.
+    /// Starts an epoch.
     pub fn open(&mut self, epoch: u64, time_ms: u64) {
         self.epoch = epoch;
         self.number = 0;
         self.time_ms = self.time_ms.max(time_ms);
     }
 
-    /// Whether the batch (or the next part of it) takes effect. Says nothing else; see [`Sequence::advance`].
+    /// Whether a batch, or a part of one, takes effect. Call [`Sequence::advance`] once it has.
     pub fn accepts(&self, header: &Header) -> bool {
         header.epoch == self.epoch && header.sequence == self.number + 1
     }
 
-    /// The batch took effect.
+    /// Records that a batch took effect.
     pub fn advance(&mut self, header: &Header) {
         self.number = header.sequence;
         self.time_ms = self.time_ms.max(header.time_ms);
@@ -55,21 +55,23 @@ mod tests {
     }
 
     #[test]
-    fn only_the_next_batch_of_the_current_epoch() {
-        let mut at = Sequence::default();
-        assert!(!at.accepts(&header(1, 1)), "no epoch is open");
-        at.open(7, 50);
-        assert!(at.accepts(&header(7, 1)));
-        at.advance(&header(7, 1));
+    fn accepts_only_the_next_batch_of_the_current_epoch() {
+        let mut sequence = Sequence::default();
+        assert!(!sequence.accepts(&header(1, 1)), "no epoch is open");
+
+        sequence.open(7, 50);
+        assert!(sequence.accepts(&header(7, 1)));
+        sequence.advance(&header(7, 1));
         assert!(
-            !at.accepts(&header(7, 1)),
+            !sequence.accepts(&header(7, 1)),
             "a batch that was applied already"
         );
-        assert!(!at.accepts(&header(7, 3)), "a gap");
-        assert!(!at.accepts(&header(6, 2)), "an older epoch");
-        at.open(8, 10);
-        assert_eq!(at.time_ms, 100, "service time does not go back");
-        assert!(!at.accepts(&header(7, 2)), "the epoch that ended");
-        assert!(at.accepts(&header(8, 1)));
+        assert!(!sequence.accepts(&header(7, 3)), "a gap");
+        assert!(!sequence.accepts(&header(6, 2)), "an older epoch");
+
+        sequence.open(8, 10);
+        assert_eq!(sequence.time_ms, 100, "cluster time never decreases");
+        assert!(!sequence.accepts(&header(7, 2)), "the epoch that ended");
+        assert!(sequence.accepts(&header(8, 1)));
     }
 }

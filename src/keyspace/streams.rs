@@ -38,15 +38,15 @@ const PENDING: u8 = 4;
 /// A pending entry and its place in the claim order.
 type Placed = (Pending, Place);
 
-/// What a step of a stream found, to be restored.
+/// The undo step of a stream mutation, which holds the previous state.
 pub enum Step {
-    /// The header, an entry that was added, entries that were taken away.
+    /// The previous header, and the entries that were added or deleted.
     Entries {
         header: Header,
         added: Option<Id>,
         gone: Vec<(Id, Box<[u8]>)>,
     },
-    /// A group's position; `None`: the group was made.
+    /// A group's previous position, or `None` if the group was created.
     Position {
         group: Box<[u8]>,
         was: Option<(Id, Option<u64>)>,
@@ -55,7 +55,7 @@ pub enum Step {
         group: Box<[u8]>,
         was: Box<OrderedGroup>,
     },
-    /// A consumer's times; `None`: the consumer was made.
+    /// A consumer's previous seen and active times, or `None` if the consumer was created.
     Times {
         group: Box<[u8]>,
         consumer: Box<[u8]>,
@@ -76,7 +76,7 @@ pub enum Step {
 
 // ---- rows ----------------------------------------------------------------------------------------
 
-/// A row's name behind the generation: its kind, the group it is in, and what tells it from others.
+/// The part of a row key after the generation: the kind, the enclosing group, and an ID or name.
 fn name(kind: u8, group: Option<&[u8]>, rest: &[u8]) -> Vec<u8> {
     let mut name = vec![kind];
     if let Some(group) = group {
@@ -101,26 +101,27 @@ fn times_value(seen: u64, active: Option<u64>) -> Vec<u8> {
     value
 }
 
-fn pending_value(p: &Pending, release_rank: Option<u64>) -> Vec<u8> {
+fn pending_value(pending: &Pending, release_rank: Option<u64>) -> Vec<u8> {
     let mut value = Vec::new();
-    put_u64(&mut value, p.time);
-    put_u64(&mut value, p.count);
-    put_bytes(&mut value, &p.consumer);
+    put_u64(&mut value, pending.time);
+    put_u64(&mut value, pending.count);
+    put_bytes(&mut value, &pending.consumer);
     if let Some(rank) = release_rank {
         put_u64(&mut value, rank);
     }
     value
 }
 
-fn delete(generation: u64, name: &[u8], rows: &mut WriteBatch) {
+fn delete_row(generation: u64, name: &[u8], rows: &mut WriteBatch) {
     rows.delete(&element_row(generation, name));
 }
 
-/// Deletes the rows of that kind in a group.
-fn delete_in(generation: u64, kind: u8, group: &[u8], rows: &mut WriteBatch) {
+/// Deletes a group's rows of one kind.
+fn delete_group_rows(generation: u64, kind: u8, group: &[u8], rows: &mut WriteBatch) {
     let from = element_row(generation, &name(kind, Some(group), &[]));
     let mut to = from.to_vec();
-    // The kind comes before and is not 0xff: something is left.
+    // Increment the prefix to get the end of the range. The kind byte is never 0xff, so this stops
+    // before `to` is empty.
     while to.pop_if(|last| *last == 0xff).is_some() {}
     if let Some(last) = to.last_mut() {
         *last += 1;
@@ -152,34 +153,37 @@ fn place(stream: &Stream, group: &[u8], id: Id) -> Option<Place> {
     stream.order(group)?.place(id)
 }
 
-/// Calls for each row of groups, consumers and pending entries.
-fn each_in_groups(stream: &Stream, mut f: impl FnMut(&[u8], Vec<u8>)) {
-    for (group, g) in stream.groups() {
-        f(&name(GROUP, None, group), position_value(g.last, g.read));
-        for (consumer, c) in &g.consumers {
-            let times = times_value(c.seen, c.active);
-            f(&name(CONSUMER, Some(group), consumer), times);
+/// Visits the row of each group, consumer and pending entry.
+fn for_each_group_row(stream: &Stream, mut visit: impl FnMut(&[u8], Vec<u8>)) {
+    for (group, group_state) in stream.groups() {
+        visit(
+            &name(GROUP, None, group),
+            position_value(group_state.last, group_state.read),
+        );
+        for (consumer, state) in &group_state.consumers {
+            let times = times_value(state.seen, state.active);
+            visit(&name(CONSUMER, Some(group), consumer), times);
         }
-        for (id, p) in &g.pending {
+        for (id, pending) in &group_state.pending {
             let row = name(PENDING, Some(group), &id.to_be_bytes());
             let rank = place(stream, group, *id).and_then(Place::release_rank);
-            f(&row, pending_value(p, rank));
+            visit(&row, pending_value(pending, rank));
         }
     }
 }
 
-/// All rows of a stream.
-pub(super) fn put_all(c: &Coll<Stream>, rows: &mut WriteBatch) {
-    put_header(c.generation, c.data.header, rows);
-    for (id, fields) in c.data.iter() {
-        put_entry(c.generation, id, 0, fields, rows);
+/// Writes all rows of a stream.
+pub(super) fn put_all(stream: &Coll<Stream>, rows: &mut WriteBatch) {
+    put_header(stream.generation, stream.data.header, rows);
+    for (id, fields) in stream.data.iter() {
+        put_entry(stream.generation, id, 0, fields, rows);
     }
-    each_in_groups(&c.data, |name, value| {
-        put_element(c.generation, name, &value, rows);
+    for_each_group_row(&stream.data, |name, value| {
+        put_element(stream.generation, name, &value, rows);
     });
 }
 
-/// Takes one row, in the order of their names; `None` where it is malformed.
+/// Adds a row to a stream. Rows must arrive in key order. Returns `None` if the row is malformed.
 pub fn load_row(stream: &mut Stream, name: &[u8], mut value: &[u8], limits: &Limits) -> Option<()> {
     let (&kind, mut rest) = name.split_first()?;
     let value = &mut value;
@@ -189,6 +193,7 @@ pub fn load_row(stream: &mut Stream, name: &[u8], mut value: &[u8], limits: &Lim
         rest = tail;
         Some(group)
     };
+
     match kind {
         HEADER => {
             stream.header = Header {
@@ -249,23 +254,23 @@ fn times_digest(group: &[u8], consumer: &[u8], (seen, active): (u64, Option<u64>
 }
 
 /// The rank of a released entry is left out, because DUMP and RESTORE renumber the ranks.
-fn pending_digest(group: &[u8], id: Id, p: &Pending, place: Option<Place>) -> u64 {
+fn pending_digest(group: &[u8], id: Id, pending: &Pending, place: Option<Place>) -> u64 {
     let name = name(PENDING, Some(group), &id.to_be_bytes());
     let released = place.and_then(Place::release_rank).map(|_| 0);
-    digest::element(&[&name, &pending_value(p, released)])
+    digest::element(&[&name, &pending_value(pending, released)])
 }
 
 /// The digests of a group's elements, added up; 0 if there is no such group.
 fn group_digest(stream: &Stream, group: &[u8]) -> u64 {
-    let Some(g) = stream.group(group) else {
+    let Some(group_state) = stream.group(group) else {
         return 0;
     };
-    let mut sum = position_digest(group, (g.last, g.read));
-    for (consumer, c) in &g.consumers {
-        sum = sum.wrapping_add(times_digest(group, consumer, (c.seen, c.active)));
+    let mut sum = position_digest(group, (group_state.last, group_state.read));
+    for (consumer, state) in &group_state.consumers {
+        sum = sum.wrapping_add(times_digest(group, consumer, (state.seen, state.active)));
     }
-    for (&id, p) in &g.pending {
-        sum = sum.wrapping_add(pending_digest(group, id, p, place(stream, group, id)));
+    for (&id, pending) in &group_state.pending {
+        sum = sum.wrapping_add(pending_digest(group, id, pending, place(stream, group, id)));
     }
     sum
 }
@@ -280,122 +285,128 @@ pub(super) fn sum(stream: &Stream) -> u64 {
 // ---- changes -------------------------------------------------------------------------------------
 
 fn set_position(
-    c: &mut Coll<Stream>,
+    stream: &mut Coll<Stream>,
     group: &[u8],
     to: (Id, Option<u64>),
 ) -> Option<(Id, Option<u64>)> {
-    let was = c.data.set_group(group, to.0, to.1);
-    let digest_was = was.map_or(0, |was| position_digest(group, was));
-    c.replace_term(digest_was, position_digest(group, to));
-    was
+    let old = stream.data.set_group(group, to.0, to.1);
+    let old_digest = old.map_or(0, |old| position_digest(group, old));
+    stream.replace_term(old_digest, position_digest(group, to));
+    old
 }
 
 fn set_times(
-    c: &mut Coll<Stream>,
+    stream: &mut Coll<Stream>,
     group: &[u8],
     consumer: &[u8],
     to: (u64, Option<u64>),
 ) -> Option<Option<(u64, Option<u64>)>> {
-    let was = c.data.set_consumer(group, consumer, to.0, to.1)?;
-    let digest_was = was.map_or(0, |was| times_digest(group, consumer, was));
-    c.replace_term(digest_was, times_digest(group, consumer, to));
-    Some(was)
+    let old = stream.data.set_consumer(group, consumer, to.0, to.1)?;
+    let old_digest = old.map_or(0, |old| times_digest(group, consumer, old));
+    stream.replace_term(old_digest, times_digest(group, consumer, to));
+    Some(old)
 }
 
 fn set_pending(
-    c: &mut Coll<Stream>,
+    stream: &mut Coll<Stream>,
     group: &[u8],
     id: Id,
     (to, at): &Placed,
 ) -> Option<Option<Placed>> {
-    let was_at = place(&c.data, group, id);
+    let old_place = place(&stream.data, group, id);
     let state = (&*to.consumer, to.time, to.count);
-    let was = c.data.put_pending(group, id, state, *at)?;
-    let digest_was = was.as_ref().map(|p| pending_digest(group, id, p, was_at));
+    let old = stream.data.put_pending(group, id, state, *at)?;
+    let old_digest = old
+        .as_ref()
+        .map(|p| pending_digest(group, id, p, old_place));
     let digest = pending_digest(group, id, to, Some(*at));
-    c.replace_term(digest_was.unwrap_or(0), digest);
-    Some(was.zip(was_at))
+    stream.replace_term(old_digest.unwrap_or(0), digest);
+    Some(old.zip(old_place))
 }
 
 /// Sets a pending entry and writes its row.
 fn write_pending(
-    c: &mut Coll<Stream>,
+    stream: &mut Coll<Stream>,
     group: &[u8],
     id: Id,
     to: &Placed,
     rows: &mut WriteBatch,
 ) -> Option<Step> {
-    let was = set_pending(c, group, id, to)?;
+    let old = set_pending(stream, group, id, to)?;
     let name = name(PENDING, Some(group), &id.to_be_bytes());
     let value = pending_value(&to.0, to.1.release_rank());
-    put_element(c.generation, &name, &value, rows);
+    put_element(stream.generation, &name, &value, rows);
     let group = group.into();
-    Some(Step::Pending { group, id, was })
+    Some(Step::Pending {
+        group,
+        id,
+        was: old,
+    })
 }
 
-fn remove_pending(c: &mut Coll<Stream>, group: &[u8], id: Id) -> Option<Placed> {
-    let at = place(&c.data, group, id)?;
-    let was = c.data.remove_pending(group, id)?;
-    c.replace_term(pending_digest(group, id, &was, Some(at)), 0);
-    Some((was, at))
+fn remove_pending(stream: &mut Coll<Stream>, group: &[u8], id: Id) -> Option<Placed> {
+    let at = place(&stream.data, group, id)?;
+    let old = stream.data.remove_pending(group, id)?;
+    stream.replace_term(pending_digest(group, id, &old, Some(at)), 0);
+    Some((old, at))
 }
 
 fn remove_consumer(
-    c: &mut Coll<Stream>,
+    stream: &mut Coll<Stream>,
     group: &[u8],
     consumer: &[u8],
 ) -> Option<(Consumer, Vec<(Id, Placed)>)> {
-    let owned = &c.data.group(group)?.consumers.get(consumer)?.pending;
+    let owned = &stream.data.group(group)?.consumers.get(consumer)?.pending;
     let ids: Vec<Id> = owned.iter().copied().collect();
-    let remove = |id| Some((id, remove_pending(c, group, id)?));
+    let remove = |id| Some((id, remove_pending(stream, group, id)?));
     let pending = ids.into_iter().filter_map(remove).collect();
-    let (was, _) = c.data.remove_consumer(group, consumer)?;
-    c.replace_term(times_digest(group, consumer, (was.seen, was.active)), 0);
-    Some((was, pending))
+    let (old, _) = stream.data.remove_consumer(group, consumer)?;
+    stream.replace_term(times_digest(group, consumer, (old.seen, old.active)), 0);
+    Some((old, pending))
 }
 
-fn remove_group(c: &mut Coll<Stream>, group: &[u8]) -> Option<Box<OrderedGroup>> {
-    let digest = group_digest(&c.data, group);
-    c.replace_term(digest, 0);
-    c.data.take_group(group)
+fn remove_group(stream: &mut Coll<Stream>, group: &[u8]) -> Option<Box<OrderedGroup>> {
+    let digest = group_digest(&stream.data, group);
+    stream.replace_term(digest, 0);
+    stream.data.take_group(group)
 }
 
-fn remove(c: &mut Coll<Stream>, id: Id) -> Option<Box<[u8]>> {
-    let fields = c.data.remove(id)?;
-    c.replace_term(entry_digest(id, &fields), 0);
+fn remove_entry(stream: &mut Coll<Stream>, id: Id) -> Option<Box<[u8]>> {
+    let fields = stream.data.remove(id)?;
+    stream.replace_term(entry_digest(id, &fields), 0);
     Some(fields)
 }
 
-fn trim(c: &mut Coll<Stream>, count: usize, rows: &mut WriteBatch) -> Option<Trimmed> {
-    let left = c.data.len().checked_sub(count)?;
-    let trimmed = c.data.trim(count);
+fn trim(stream: &mut Coll<Stream>, count: usize, rows: &mut WriteBatch) -> Option<Trimmed> {
+    let left = stream.data.len().checked_sub(count)?;
+    let trimmed = stream.data.trim(count);
 
-    let row = |id: Id| element_row(c.generation, &name(ENTRY, None, &id.to_be_bytes()));
+    let row = |id: Id| element_row(stream.generation, &name(ENTRY, None, &id.to_be_bytes()));
     match trimmed.bounds() {
         Some((first, last)) if count >= RANGE_DELETE_MIN => {
             rows.delete_range(&row(first), &[&row(last)[..], &[0]].concat());
         }
         _ => trimmed.iter().for_each(|(id, _)| rows.delete(&row(id))),
     }
-    put_header(c.generation, c.data.header, rows);
+    put_header(stream.generation, stream.data.header, rows);
 
     // Hash what was removed or what remains, whichever is less.
-    let mut in_groups = c
+    let mut in_groups = stream
         .data
         .groups()
         .map(|(_, g)| 1 + g.consumers.len() + g.pending.len());
     let spare = count.checked_sub(left);
     let remains_less = spare.and_then(|spare| in_groups.try_fold(spare, usize::checked_sub));
-    c.sum = match remains_less {
-        Some(_) => sum(&c.data),
-        None => c.sum.wrapping_sub(trimmed_sum(&trimmed)),
+    stream.sum = match remains_less {
+        Some(_) => sum(&stream.data),
+        None => stream.sum.wrapping_sub(trimmed_sum(&trimmed)),
     };
     Some(trimmed)
 }
 
-pub(super) fn untrim(c: &mut Coll<Stream>, trimmed: Trimmed, limits: &Limits) {
-    c.replace_term(0, trimmed_sum(&trimmed));
-    c.data.untrim(trimmed, limits);
+pub(super) fn untrim(stream: &mut Coll<Stream>, trimmed: Trimmed, limits: &Limits) {
+    stream.replace_term(0, trimmed_sum(&trimmed));
+    stream.data.untrim(trimmed, limits);
 }
 
 fn trimmed_sum(trimmed: &Trimmed) -> u64 {
@@ -404,90 +415,98 @@ fn trimmed_sum(trimmed: &Trimmed) -> u64 {
 }
 
 impl Step {
-    /// Restores what the step found.
-    pub(super) fn undo(self, c: &mut Coll<Stream>, limits: &Limits) {
+    /// Restores the stream's previous state.
+    pub(super) fn undo(self, stream: &mut Coll<Stream>, limits: &Limits) {
         match self {
             Step::Entries {
                 header,
                 added,
                 gone,
             } => {
-                if let Some((id, fields)) = added.and_then(|id| Some((id, c.data.take_back(id)?))) {
-                    c.replace_term(entry_digest(id, &fields), 0);
+                if let Some((id, fields)) =
+                    added.and_then(|id| Some((id, stream.data.take_back(id)?)))
+                {
+                    stream.replace_term(entry_digest(id, &fields), 0);
                 }
                 for (id, fields) in gone {
-                    c.data.put_back(id, &fields, limits);
-                    c.replace_term(0, entry_digest(id, &fields));
+                    stream.data.put_back(id, &fields, limits);
+                    stream.replace_term(0, entry_digest(id, &fields));
                 }
-                c.data.header = header;
+                stream.data.header = header;
             }
-            Step::Position { group, was } => match was {
-                Some(was) => drop(set_position(c, &group, was)),
-                None => drop(remove_group(c, &group)),
+            Step::Position { group, was: old } => match old {
+                Some(old) => drop(set_position(stream, &group, old)),
+                None => drop(remove_group(stream, &group)),
             },
-            Step::GroupGone { group, was } => {
-                c.data.restore_group(&group, was);
-                let digest = group_digest(&c.data, &group);
-                c.replace_term(0, digest);
+            Step::GroupGone { group, was: old } => {
+                stream.data.restore_group(&group, old);
+                let digest = group_digest(&stream.data, &group);
+                stream.replace_term(0, digest);
             }
             Step::Times {
                 group,
                 consumer,
-                was,
-            } => match was {
-                Some(was) => drop(set_times(c, &group, &consumer, was)),
-                None => drop(remove_consumer(c, &group, &consumer)),
+                was: old,
+            } => match old {
+                Some(old) => drop(set_times(stream, &group, &consumer, old)),
+                None => drop(remove_consumer(stream, &group, &consumer)),
             },
             Step::ConsumerGone {
                 group,
                 consumer,
-                was,
+                was: old,
                 pending,
             } => {
-                set_times(c, &group, &consumer, (was.seen, was.active));
+                set_times(stream, &group, &consumer, (old.seen, old.active));
                 for (id, p) in pending {
-                    set_pending(c, &group, id, &p);
+                    set_pending(stream, &group, id, &p);
                 }
             }
-            Step::Pending { group, id, was } => match was {
-                Some(was) => drop(set_pending(c, &group, id, &was)),
-                None => drop(remove_pending(c, &group, id)),
+            Step::Pending {
+                group,
+                id,
+                was: old,
+            } => match old {
+                Some(old) => drop(set_pending(stream, &group, id, &old)),
+                None => drop(remove_pending(stream, &group, id)),
             },
         }
     }
 }
 
-/// Makes the change and says which rows it writes; `None`, with nothing changed, where it does not fit.
-fn step(
-    c: &mut Coll<Stream>,
-    m: &Mutation<'_>,
+/// Applies a mutation, writes its rows, and returns its undo step. Returns `None`, with nothing
+/// changed, if the mutation cannot be applied.
+fn apply_mutation(
+    stream: &mut Coll<Stream>,
+    mutation: &Mutation<'_>,
     rows: &mut WriteBatch,
     limits: &Limits,
 ) -> Option<Step> {
     use Mutation::*;
-    let header = c.data.header;
-    let generation = c.generation;
+    let header = stream.data.header;
+    let generation = stream.generation;
     let entry_row = |id: Id| name(ENTRY, None, &id.to_be_bytes());
     let entries = |added, gone| Step::Entries {
         header,
         added,
         gone,
     };
-    Some(match *m {
+
+    Some(match *mutation {
         StreamAdd { id, fields, .. } => {
             if id <= header.last {
                 return None;
             }
-            c.data.insert(id, fields, limits);
-            c.replace_term(0, entry_digest(id, fields));
-            c.data.header.last = id;
-            c.data.header.added = header.added.wrapping_add(1);
-            put_entry(generation, id, c.data.header.added, fields, rows);
+            stream.data.insert(id, fields, limits);
+            stream.replace_term(0, entry_digest(id, fields));
+            stream.data.header.last = id;
+            stream.data.header.added = header.added.wrapping_add(1);
+            put_entry(generation, id, stream.data.header.added, fields, rows);
             entries(Some(id), Vec::new())
         }
         StreamDel { id, .. } => {
-            let fields = remove(c, id)?;
-            delete(generation, &entry_row(id), rows);
+            let fields = remove_entry(stream, id)?;
+            delete_row(generation, &entry_row(id), rows);
             put_header(generation, header, rows);
             entries(None, vec![(id, fields)])
         }
@@ -497,36 +516,36 @@ fn step(
             added,
             ..
         } => {
-            if c.data.top().is_some_and(|top| last < top) {
+            if stream.data.top().is_some_and(|top| last < top) {
                 return None;
             }
-            c.data.header = Header {
+            stream.data.header = Header {
                 last,
                 max_deleted,
                 added,
             };
-            put_header(generation, c.data.header, rows);
+            put_header(generation, stream.data.header, rows);
             entries(None, Vec::new())
         }
         StreamGroup {
             group, last, read, ..
         } => {
-            let was = set_position(c, group, (last, read));
+            let old = set_position(stream, group, (last, read));
             let value = position_value(last, read);
             put_element(generation, &name(GROUP, None, group), &value, rows);
             Step::Position {
                 group: group.into(),
-                was,
+                was: old,
             }
         }
         StreamGroupDel { group, .. } => {
-            let was = remove_group(c, group)?;
-            delete(generation, &name(GROUP, None, group), rows);
-            delete_in(generation, CONSUMER, group, rows);
-            delete_in(generation, PENDING, group, rows);
+            let old = remove_group(stream, group)?;
+            delete_row(generation, &name(GROUP, None, group), rows);
+            delete_group_rows(generation, CONSUMER, group, rows);
+            delete_group_rows(generation, PENDING, group, rows);
             Step::GroupGone {
                 group: group.into(),
-                was,
+                was: old,
             }
         }
         StreamConsumer {
@@ -536,28 +555,28 @@ fn step(
             active,
             ..
         } => {
-            let was = set_times(c, group, consumer, (seen, active))?;
+            let old = set_times(stream, group, consumer, (seen, active))?;
             let name = name(CONSUMER, Some(group), consumer);
             put_element(generation, &name, &times_value(seen, active), rows);
             Step::Times {
                 group: group.into(),
                 consumer: consumer.into(),
-                was,
+                was: old,
             }
         }
         StreamConsumerDel {
             group, consumer, ..
         } => {
-            let (was, pending) = remove_consumer(c, group, consumer)?;
-            delete(generation, &name(CONSUMER, Some(group), consumer), rows);
+            let (old, pending) = remove_consumer(stream, group, consumer)?;
+            delete_row(generation, &name(CONSUMER, Some(group), consumer), rows);
             for (id, _) in &pending {
                 let name = name(PENDING, Some(group), &id.to_be_bytes());
-                delete(generation, &name, rows);
+                delete_row(generation, &name, rows);
             }
             Step::ConsumerGone {
                 group: group.into(),
                 consumer: consumer.into(),
-                was,
+                was: old,
                 pending,
             }
         }
@@ -574,8 +593,8 @@ fn step(
                 time,
                 count,
             };
-            let place = c.data.next_delivery(group, time)?;
-            write_pending(c, group, id, &(pending, place), rows)?
+            let place = stream.data.next_delivery(group, time)?;
+            write_pending(stream, group, id, &(pending, place), rows)?
         }
         StreamNack {
             group, id, count, ..
@@ -585,17 +604,17 @@ fn step(
                 time: 0,
                 count,
             };
-            let place = c.data.order(group)?.next_release();
-            write_pending(c, group, id, &(pending, place), rows)?
+            let place = stream.data.order(group)?.next_release();
+            write_pending(stream, group, id, &(pending, place), rows)?
         }
         StreamAck { group, id, .. } => {
-            let was = remove_pending(c, group, id)?;
+            let old = remove_pending(stream, group, id)?;
             let name = name(PENDING, Some(group), &id.to_be_bytes());
-            delete(generation, &name, rows);
+            delete_row(generation, &name, rows);
             Step::Pending {
                 group: group.into(),
                 id,
-                was: Some(was),
+                was: Some(old),
             }
         }
         _ => return None,
@@ -603,23 +622,27 @@ fn step(
 }
 
 impl Keyspace {
-    /// Applies a stream's mutation to a stream that is there.
-    pub(super) fn stream_change(&mut self, m: &Mutation<'_>, fx: &mut Effects) -> Option<()> {
-        let (db, key) = m.key()?;
+    /// Applies a stream mutation to an existing stream.
+    pub(super) fn update_stream(
+        &mut self,
+        mutation: &Mutation<'_>,
+        effects: &mut Effects,
+    ) -> Option<()> {
+        let (db, key) = mutation.key()?;
         let limits = self.limits;
         self.change(db, key, |entry| {
-            let Value::Stream(c) = &mut entry.value else {
+            let Value::Stream(stream) = &mut entry.value else {
                 return None;
             };
 
-            if let Mutation::StreamTrim { count, .. } = *m {
-                let trimmed = trim(c, count.try_into().ok()?, &mut fx.rows)?;
-                fx.record(db, key, Edit::StreamTrimmed(trimmed));
+            if let Mutation::StreamTrim { count, .. } = *mutation {
+                let trimmed = trim(stream, count.try_into().ok()?, &mut effects.rows)?;
+                effects.record(db, key, Edit::StreamTrimmed(trimmed));
                 return Some(());
             }
 
-            let step = step(c, m, &mut fx.rows, &limits)?;
-            fx.undo_element_by(key, |key| Undo::Stream {
+            let step = apply_mutation(stream, mutation, &mut effects.rows, &limits)?;
+            effects.record_element_undo(key, |key| Undo::Stream {
                 db,
                 key,
                 step: Box::new(step),

@@ -42,27 +42,27 @@ pub(crate) fn piece(bytes: &[u8], number: usize) -> &[u8] {
 
 impl Keyspace {
     /// A long string under a new generation. Its bytes before `zeros` are known to be zero.
-    pub(super) fn long_string(&mut self, mut string: Str, zeros: usize) -> Value {
+    pub(super) fn new_long_string(&mut self, mut string: Str, zeros: usize) -> Value {
         let mut from = 0;
         if self.has_partial_writes() {
             string.set_digested_by_piece();
             from = zeros;
         }
 
-        let mut c = Coll::new(self.new_generation(), string);
-        c.sum = digest::string_range(&c.data, from..c.data.len());
-        Value::Long(Box::new(c))
+        let mut long = Coll::new(self.new_generation(), string);
+        long.sum = digest::string_range(&long.data, from..long.data.len());
+        Value::Long(Box::new(long))
     }
 
     /// Writes into a string in place. Returns `None`, with nothing changed, if the key must be
-    /// replaced instead: it is absent, no string, very short, or about to become long.
+    /// replaced instead: it is absent, not a string, very short, or about to become long.
     pub(super) fn write_in_place(
         &mut self,
         db: u32,
         key: &[u8],
         offset: usize,
         bytes: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let end = offset.checked_add(bytes.len())?;
         let partial_writes = self.has_partial_writes();
@@ -73,10 +73,10 @@ impl Keyspace {
             return None;
         }
 
-        let (was, delta_pieces) = self.change(db, key, |entry| {
+        let (old, delta_pieces) = self.change(db, key, |entry| {
             let string = entry.value.as_str()?;
             let overwritten = offset.min(old_len)..end.min(old_len);
-            let was = fx
+            let old = effects
                 .undo
                 .as_ref()
                 .map(|_| string.as_bytes()[overwritten].into());
@@ -90,57 +90,57 @@ impl Keyspace {
             let pieces = pieces_of(from..end);
 
             match &mut entry.value {
-                Value::Long(c) => {
-                    c.write(offset, bytes);
-                    c.put_rows(offset..end, old_len, partial_writes, &mut fx.rows);
+                Value::Long(long) => {
+                    long.write(offset, bytes);
+                    long.put_rows(offset..end, old_len, partial_writes, &mut effects.rows);
                     if end <= old_len {
-                        return Some((was, None));
+                        return Some((old, None));
                     }
                 }
                 Value::Str(string) => {
                     string.set_range(offset, bytes);
                     let string = string.as_bytes();
                     if partial_writes
-                        && deltas::put_pieces(slot, key, &string, &pieces, &mut fx.rows)
+                        && deltas::put_pieces(slot, key, &string, &pieces, &mut effects.rows)
                     {
-                        return Some((was, Some(pieces)));
+                        return Some((old, Some(pieces)));
                     }
                 }
                 _ => return None,
             }
 
-            rows::put_key(slot, entry, &mut fx.rows);
-            Some((was, None))
+            rows::put_key(slot, entry, &mut effects.rows);
+            Some((old, None))
         })??;
 
         match delta_pieces {
-            Some(pieces) => self.note_deltas(db, key, pieces, fx),
-            None => self.delete_deltas(db, key, fx),
+            Some(pieces) => self.index_deltas(db, key, pieces, effects),
+            None => self.delete_deltas(db, key, effects),
         }
-        fx.undo_by(|| Undo::LongRange {
+        effects.record_undo(|| Undo::LongRange {
             db,
             key: Small::new(key),
             offset: offset.min(old_len),
-            was: was.unwrap_or_default(),
+            was: old.unwrap_or_default(),
             old_len,
         });
         Some(())
     }
 }
 
-/// Reverses a write in place: the string had `old_len` bytes, and `was` from `offset` on.
-pub(super) fn restore(value: &mut Value, offset: usize, was: &[u8], old_len: usize) {
+/// Reverses a write in place: the string had `old_len` bytes, and `old` from `offset` on.
+pub(super) fn restore(value: &mut Value, offset: usize, old: &[u8], old_len: usize) {
     match value {
-        Value::Long(c) => {
-            c.write(offset, was);
+        Value::Long(long) => {
+            long.write(offset, old);
 
-            let appended = old_len..c.data.len();
-            let before = digest::string_range(&c.data, appended.clone());
-            c.data.truncate(old_len);
-            c.replace_term(before, digest::string_range(&c.data, appended));
+            let appended = old_len..long.data.len();
+            let before = digest::string_range(&long.data, appended.clone());
+            long.data.truncate(old_len);
+            long.replace_term(before, digest::string_range(&long.data, appended));
         }
         Value::Str(string) => {
-            string.set_range(offset, was);
+            string.set_range(offset, old);
             // An earlier step may need `Str::overwrite`, which refuses a buffer.
             *string = Str::plain(&string.as_bytes()[..old_len]);
         }

@@ -32,7 +32,7 @@ pub enum Table {
     /// State that clients do not set: the position in the Redis that the service follows, an
     /// import's lease, and [`ASYNC_MARKER`].
     Source = 5,
-    /// Which version of the mutations is in force: `mutation::version`.
+    /// The cluster version; see [`crate::mutation::version`].
     Vocabulary = 6,
 }
 
@@ -46,10 +46,10 @@ type Name = (u8, Box<[u8]>);
 pub struct System {
     entries: BTreeMap<Name, Bytes>,
     digest: u128,
-    /// What is known of each table, by its number.
+    /// The size and version of each table, by table number.
     tables: BTreeMap<u8, Summary>,
-    /// The version of the mutations that its table has, where it says one.
-    vocabulary: Option<u32>,
+    /// The cluster version, cached from its table entry.
+    cluster_version: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -59,7 +59,7 @@ struct Summary {
     version: u64,
 }
 
-/// Versions of tables of this process.
+/// A process-wide counter, so that table versions stay unique when the data set is replaced.
 static VERSIONS: AtomicU64 = AtomicU64::new(0);
 
 fn digest_of(table: u8, name: &[u8], value: &[u8]) -> u128 {
@@ -86,16 +86,16 @@ impl System {
             .map(|((_, name), value)| (&**name, value))
     }
 
-    /// Changes with every change of a table, also where all data is replaced: what is derived from it can be cached.
-    /// 0: it has always been empty.
+    /// A number that changes whenever the table does, even if the whole data set is replaced. Use
+    /// it to invalidate caches. It is 0 if the table has always been empty.
     pub fn version(&self, table: Table) -> u64 {
         self.tables.get(&(table as u8)).map_or(0, |t| t.version)
     }
 
-    /// The version of the mutations that is in force.
+    /// The current cluster version.
     #[inline]
     pub fn vocabulary(&self) -> u32 {
-        self.vocabulary.unwrap_or(1)
+        self.cluster_version.unwrap_or(1)
     }
 
     /// How many entries a table has, and the bytes of their values.
@@ -122,8 +122,8 @@ impl System {
         digest
     }
 
-    /// Empty, with the digest computed from scratch.
-    pub(super) fn redigested(&self) -> System {
+    /// Returns a `System` that holds only this one's digest, recomputed from the entries.
+    pub(super) fn with_recomputed_digest(&self) -> System {
         let digest = self.entries.iter().fold(0, |sum: u128, ((t, name), v)| {
             sum.wrapping_add(digest_of(*t, name, v))
         });
@@ -133,11 +133,12 @@ impl System {
         }
     }
 
-    /// Sets or removes an entry; gives what was there.
+    /// Sets an entry, or removes it for `None`. Returns the old value.
     pub(super) fn set(&mut self, table: u8, name: &[u8], value: Option<Bytes>) -> Option<Bytes> {
         if table == Table::Vocabulary as u8 {
-            self.vocabulary = value.as_deref().map(version::of_entry);
+            self.cluster_version = value.as_deref().map(version::of_entry);
         }
+
         let summary = self.tables.entry(table).or_default();
         summary.version = 1 + VERSIONS.fetch_add(1, Relaxed);
         if let Some(value) = &value {
@@ -145,17 +146,18 @@ impl System {
             summary.bytes += value.len();
             self.digest = self.digest.wrapping_add(digest_of(table, name, value));
         }
-        let was = match value {
+
+        let old = match value {
             Some(value) => self.entries.insert((table, name.into()), value),
             None => self.entries.remove(&(table, Box::from(name))),
         };
-        if let Some(was) = &was {
+        if let Some(old) = &old {
             let summary = self.tables.entry(table).or_default();
             summary.entries -= 1;
-            summary.bytes -= was.len();
-            self.digest = self.digest.wrapping_sub(digest_of(table, name, was));
+            summary.bytes -= old.len();
+            self.digest = self.digest.wrapping_sub(digest_of(table, name, old));
         }
-        was
+        old
     }
 }
 
@@ -168,35 +170,38 @@ impl Keyspace {
             .set(Table::Vocabulary as u8, version::NAME, Some(entry));
     }
 
-    /// Whether cluster version [`version::PARTIAL_WRITES`] is in force.
+    /// Whether the cluster version is at least [`version::PARTIAL_WRITES`].
     pub(super) fn has_partial_writes(&self) -> bool {
         self.system.vocabulary() >= version::PARTIAL_WRITES
     }
 
-    /// Applies a change of a table; `None` where what is to be removed is not there.
-    pub(super) fn system_set(
+    /// Sets or removes an entry, and records its row and undo step. Returns `None` if the entry to
+    /// remove does not exist.
+    pub(super) fn update_system_entry(
         &mut self,
         table: u8,
         name: &[u8],
         value: Option<&[u8]>,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let removes = value.is_none();
-        let was = self
+        let old = self
             .system
             .set(table, name, value.map(Bytes::copy_from_slice));
-        if removes && was.is_none() {
+        if removes && old.is_none() {
             return None;
         }
+
         let key = rows::system_row(table, name);
         match value {
-            Some(value) => fx.rows.put(&key, value),
-            None => fx.rows.delete(&key),
+            Some(value) => effects.rows.put(&key, value),
+            None => effects.rows.delete(&key),
         }
-        fx.undo_by(|| Undo::System {
+
+        effects.record_undo(|| Undo::System {
             table,
             name: name.into(),
-            was,
+            was: old,
         });
         Some(())
     }

@@ -1,28 +1,24 @@
 //! Property tests with random mutations: the incremental digest equals the recomputed one, undo
 //! restores everything, and a standby and a load from rows produce the same data.
 
-use std::collections::BTreeMap;
-
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use pontoon_common::write_batch::RowOp;
-
-use super::load::streaming::{Load, OnRow, RowSource};
 use super::load::{Part, Recorded, build};
 use super::*;
 use crate::mutation::Mutation;
 use crate::mutation::codec::{Reader, Writer};
+use crate::testing::{Rows, digest_rows, empty, empty_in, lists_expiring_hashes};
 
-/// Mutations, some of which do not fit the data: those must be refused and change nothing.
-fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
+/// Returns a random mutation. Some are invalid for the data, and must fail without changing it.
+fn random_mutation<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     let names: [&[u8]; 4] = [
         b"a",
         b"b",
         b"a key that is longer than what fits in place",
         b"d",
     ];
-    // Two of one length: the second is written over the first.
+    // Two values have the same length, to exercise overwriting in place.
     let values: [&[u8]; 6] = [b"", b"1", b"value", &long[..300], &long[1..301], long];
     let db = rng.random_range(0..2);
     let key = names[rng.random_range(0..4)];
@@ -35,6 +31,7 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     let table = 1 + u8::from(front);
     let id = rng.random_range(0..9);
     let count = rng.random_range(0..4);
+
     match rng.random_range(0..38) {
         37 => Mutation::StreamNack {
             db,
@@ -191,145 +188,14 @@ fn random<'a>(rng: &mut SmallRng, long: &'a [u8]) -> Mutation<'a> {
     }
 }
 
-/// A store that keeps the rows in a map.
-#[derive(Default)]
-pub(crate) struct Rows(BTreeMap<Box<[u8]>, Box<[u8]>>);
-
-impl RowSource for Rows {
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()> {
-        let rows = self.0.range(Box::<[u8]>::from(from)..);
-        for (key, value) in rows.take_while(|(key, _)| to.is_none_or(|to| ***key < *to)) {
-            on_row(key, value)?;
-        }
-        Ok(())
-    }
-}
-
-impl deltas::RowCursor for std::collections::btree_map::Iter<'_, Box<[u8]>, Box<[u8]>> {
-    fn row(&self) -> Option<(&[u8], &[u8])> {
-        self.clone().next().map(|(key, value)| (&**key, &**value))
-    }
-
-    fn advance(&mut self) -> std::io::Result<()> {
-        self.next();
-        Ok(())
-    }
-}
-
-impl Rows {
-    pub(crate) fn write(&mut self, rows: pontoon_common::write_batch::WriteBatch) {
-        for row in rows.iter() {
-            match row {
-                RowOp::Put { key, value } => drop(self.0.insert(key.into(), value.into())),
-                RowOp::Delete { key } => drop(self.0.remove(key)),
-                RowOp::DeleteRange { from, to } => {
-                    self.0.retain(|k, _| **k < *from || **k >= *to);
-                }
-            }
-        }
-    }
-
-    pub(crate) fn load(&self, like: &Keyspace) -> Keyspace {
-        let verified = row_digest::of_rows(&self.0);
-        assert_eq!(verified, Some((like.digest(), like.len() as u64)));
-
-        // Cut anywhere, as files are: within a key's elements, too.
-        let mut parts = Vec::new();
-        for (i, (key, value)) in self.0.iter().enumerate() {
-            if i % 3 == 0 {
-                parts.push(Part::new(like.seed));
-            }
-            let part: &mut Part = parts.last_mut().expect("there is one");
-            part.row(key, value, 0).expect("a sound row");
-        }
-        let recorded = Recorded {
-            databases: like.databases(),
-            seed: like.seed,
-            next_gen: like.next_gen(),
-            digest: like.digest(),
-        };
-        let classic = build(parts, &recorded, like.limits).expect("the recorded digest");
-        let compact = self
-            .load_compact(recorded, like.limits)
-            .expect("the recorded digest");
-        match like.layout() {
-            Layout::Classic => classic,
-            Layout::Compact => compact,
-        }
-    }
-
-    fn load_compact(&self, recorded: Recorded, limits: Limits) -> anyhow::Result<Keyspace> {
-        let cuts: Vec<_> = self.0.keys().step_by(3).map(|key| key.to_vec()).collect();
-        let load = Load {
-            source: self,
-            cuts: &cuts,
-            threads: 2,
-            recorded,
-            limits,
-            access: 0,
-        };
-        load.run()
-    }
-
-    /// Whether every row belongs to this data. A load would ignore rows that have no key.
-    pub(crate) fn hold_only(&self, ks: &Keyspace) -> bool {
-        let mut batch = WriteBatch::default();
-        let mut expected = Rows::default();
-        for (number, db) in (0..).zip(&ks.dbs) {
-            for key in ks.keys(number) {
-                super::rows::put_all(db.slot, &key.to_entry(), &mut batch);
-            }
-        }
-        expected.write(batch);
-        let of_data = |row: &&[u8]| [super::rows::KEY, super::rows::ELEMENT].contains(&row[0]);
-        let mut found = self.0.keys().map(|row| &**row).filter(of_data);
-        // A piece of a long string follows the row of its chunk.
-        let is_piece = |row: &[u8]| {
-            matches!(row, [super::rows::ELEMENT, .., 0..128] if row.len() == 14)
-                && expected.0.contains_key(&row[..13])
-        };
-        let deltas = self.0.keys().filter(|row| row[0] == super::deltas::DELTA);
-
-        found.all(|row| expected.0.contains_key(row) || is_piece(row))
-            && deltas.eq(&ks.delta_rows())
-    }
-}
-
-/// Whether each database knows how many of its values have elements in the store.
-fn counts_generations(ks: &Keyspace) -> bool {
-    (0..).zip(&ks.dbs).all(|(number, db)| {
-        let stored = ks
+/// Whether each database has the correct count of values with element rows.
+fn counts_generations(keyspace: &Keyspace) -> bool {
+    (0..).zip(&keyspace.dbs).all(|(number, db)| {
+        let stored = keyspace
             .keys(number)
             .filter(|k| k.to_entry().value.generation().is_some());
         stored.count() == db.generations
     })
-}
-
-/// Whether the index lists exactly the hashes with expiring fields, each under its earliest time.
-pub(crate) fn lists_expiring_hashes(ks: &Keyspace) -> bool {
-    let mut expected = Vec::new();
-    for db in 0..ks.databases() {
-        for entry in ks.keys(db).map(KeyRef::to_entry) {
-            let earliest = entry.value.earliest_field_expiry();
-            expected.extend(earliest.map(|at| (db, at, entry.key.to_vec())));
-        }
-    }
-    expected.sort();
-    (0..4).all(|now| {
-        let due = expected.iter().filter(|(_, at, _)| *at <= now);
-        let due = due.map(|(db, _, key)| (*db, key.clone()));
-        due.eq(ks.due_hashes(now, usize::MAX))
-    })
-}
-
-pub(crate) fn empty() -> Keyspace {
-    empty_in(Layout::Compact)
-}
-
-pub(crate) fn empty_in(layout: Layout) -> Keyspace {
-    let mut ks = layout.keyspace(2, Seed::new(1, 2));
-    ks.limits.stream_node_max_entries = 2;
-    ks
 }
 
 #[test]
@@ -337,47 +203,59 @@ fn digests_undos_followers_and_loads_agree() {
     let long: Vec<u8> = (0..50_000u32).map(|i| (i % 251) as u8).collect();
     for seed in 0..120 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        // Each layout is the model of the other.
+        // The leader and the follower use different layouts, so each checks the other.
         let layouts = [Layout::Compact, Layout::Classic];
         let mut leader = empty_in(layouts[seed as usize % 2]);
         let mut follower = empty_in(layouts[1 - seed as usize % 2]);
         let mut rows = Rows::default();
+
         for batch in 0..60 {
             let digest = leader.digest();
             let generation = leader.next_gen();
             let bytes = leader.bytes();
-            let mut fx = Effects::undoable();
+            let mut effects = Effects::undoable();
             let mut log = Writer::default();
+
             for i in 0..rng.random_range(1..12) {
-                let m = if i == 0 && batch == seed / 2 {
+                let mutation = if i == 0 && batch == seed / 2 {
                     Mutation::SystemPut {
                         table: system::Table::Vocabulary as u8,
                         name: mutation::version::NAME,
                         value: b"3 test",
                     }
                 } else {
-                    random(&mut rng, &long)
+                    random_mutation(&mut rng, &long)
                 };
+
                 let before = leader.digest();
-                match leader.apply(&m, &mut fx) {
-                    Ok(()) => log.push(&m),
-                    Err(_) => assert_eq!(leader.digest(), before, "seed {seed}: refused {m:?}"),
+                match leader.apply(&mutation, &mut effects) {
+                    Ok(()) => log.push(&mutation),
+                    Err(_) => {
+                        assert_eq!(leader.digest(), before, "seed {seed}: refused {mutation:?}")
+                    }
                 }
                 assert_eq!(
                     leader.digest(),
                     leader.digest_slow(),
-                    "seed {seed}: after {m:?}"
+                    "seed {seed}: after {mutation:?}"
                 );
                 assert_eq!(
                     leader.bytes(),
                     leader.recount_bytes(),
-                    "seed {seed}: after {m:?}"
+                    "seed {seed}: after {mutation:?}"
                 );
-                assert!(counts_generations(&leader), "seed {seed}: after {m:?}");
-                assert!(lists_expiring_hashes(&leader), "seed {seed}: after {m:?}");
+                assert!(
+                    counts_generations(&leader),
+                    "seed {seed}: after {mutation:?}"
+                );
+                assert!(
+                    lists_expiring_hashes(&leader),
+                    "seed {seed}: after {mutation:?}"
+                );
             }
+
             if rng.random_ratio(1, 3) {
-                leader.undo(fx.undo.take().expect("undoable"));
+                leader.undo(effects.undo.take().expect("undoable"));
                 leader.set_next_gen(generation);
                 assert_eq!(leader.digest(), digest, "seed {seed}: undone");
                 assert_eq!(leader.digest_slow(), digest, "seed {seed}: undone");
@@ -386,20 +264,22 @@ fn digests_undos_followers_and_loads_agree() {
                 assert_eq!(
                     leader.is_empty(),
                     bytes == 0,
-                    "seed {seed}: bytes of nothing"
+                    "seed {seed}: only an empty keyspace has no bytes"
                 );
                 continue;
             }
-            rows.write(fx.rows);
+
+            rows.write(effects.rows);
             assert_eq!(
-                crate::row_digest::of_rows(&rows.0),
+                digest_rows(&rows.0),
                 Some((leader.digest(), leader.len() as u64)),
                 "seed {seed}: the digest of the rows"
             );
-            let mut fx = Effects::default();
-            for m in Reader::new(log.bytes()) {
+
+            let mut effects = Effects::default();
+            for mutation in Reader::new(log.bytes()) {
                 follower
-                    .apply(&m.expect("as written"), &mut fx)
+                    .apply(&mutation.expect("as written"), &mut effects)
                     .expect("what the leader applied");
             }
             assert_eq!(
@@ -408,6 +288,7 @@ fn digests_undos_followers_and_loads_agree() {
                 "seed {seed}: the follower"
             );
         }
+
         let loaded = rows.load(&leader);
         assert_eq!(
             loaded.digest_slow(),
@@ -421,8 +302,8 @@ fn digests_undos_followers_and_loads_agree() {
 }
 
 #[test]
-fn a_step_to_take_back_is_small() {
-    // Each write makes one, whatever it writes.
+fn an_undo_step_is_small() {
+    // Every write records a step, so its size affects all commands.
     assert!(
         size_of::<undo::Step>() <= 96,
         "{} bytes",
@@ -431,72 +312,82 @@ fn a_step_to_take_back_is_small() {
 }
 
 #[test]
-fn a_flush_deletes_elements_one_by_one_only_beside_those_of_others() {
-    let mut ks = empty();
+fn a_flush_deletes_by_generation_only_if_other_databases_have_elements() {
+    let mut keyspace = empty();
     let mut rows = Rows::default();
-    let mut flushed = |keys_beside: u32| {
-        for (db, keys) in [(0, 100), (1, keys_beside)] {
+    let mut flushed = |other_keys: u32| {
+        for (db, keys) in [(0, 100), (1, other_keys)] {
             for n in 0..keys {
-                let mut fx = Effects::default();
+                let mut effects = Effects::default();
                 let key = n.to_be_bytes();
                 let add = Mutation::SetAdd {
                     db,
                     key: &key,
                     member: b"m",
                 };
-                ks.apply(&add, &mut fx).expect("fits");
-                rows.write(fx.rows);
+                keyspace
+                    .apply(&add, &mut effects)
+                    .expect("the mutation applies");
+                rows.write(effects.rows);
             }
         }
-        let mut fx = Effects::default();
+
+        let mut effects = Effects::default();
         let flush = Mutation::FlushDb { db: 0 };
-        ks.apply(&flush, &mut fx).expect("fits");
-        let steps = fx.rows.iter().count();
-        rows.write(fx.rows);
-        assert_eq!(rows.load(&ks).digest(), ks.digest());
+        keyspace
+            .apply(&flush, &mut effects)
+            .expect("the mutation applies");
+        let steps = effects.rows.iter().count();
+        rows.write(effects.rows);
+
+        assert_eq!(rows.load(&keyspace).digest(), keyspace.digest());
         let elements = rows.0.keys().filter(|row| row[0] == super::rows::ELEMENT);
-        assert_eq!(elements.count(), keys_beside as usize);
+        assert_eq!(elements.count(), other_keys as usize);
         steps
     };
+
     assert_eq!((flushed(0), flushed(1)), (2, 101));
 }
 
 #[test]
 fn a_load_notices_a_lost_row() {
-    let mut ks = empty();
+    let mut keyspace = empty();
     let mut rows = Rows::default();
-    let mut fx = Effects::default();
+    let mut effects = Effects::default();
     for field in [&b"f"[..], b"g"] {
-        ks.apply(
-            &Mutation::HashSet {
-                db: 0,
-                key: b"h",
-                field,
-                value: b"v",
-            },
-            &mut fx,
-        )
-        .expect("fits");
+        keyspace
+            .apply(
+                &Mutation::HashSet {
+                    db: 0,
+                    key: b"h",
+                    field,
+                    value: b"v",
+                },
+                &mut effects,
+            )
+            .expect("the mutation applies");
     }
-    rows.write(fx.rows);
+    rows.write(effects.rows);
+
     rows.0.pop_first();
-    let mut part = Part::new(ks.seed);
+    let mut part = Part::new(keyspace.seed);
     for (key, value) in &rows.0 {
-        part.row(key, value, 0).expect("a sound row");
+        part.row(key, value, 0).expect("a valid row");
     }
     let recorded = Recorded {
         databases: 2,
-        seed: ks.seed,
-        next_gen: ks.next_gen(),
-        digest: ks.digest(),
+        seed: keyspace.seed,
+        next_gen: keyspace.next_gen(),
+        digest: keyspace.digest(),
     };
+
     assert!(matches!(
-        build(vec![part], &recorded, ks.limits),
+        build(vec![part], &recorded, keyspace.limits),
         Err(load::Error::Digest { .. })
     ));
 
     let error = rows
-        .load_compact(recorded, ks.limits)
+        .load_compact(recorded, keyspace.limits)
         .err()
         .expect("a row is lost");
     assert!(matches!(error.downcast(), Ok(load::Error::Digest { .. })));
@@ -504,8 +395,8 @@ fn a_load_notices_a_lost_row() {
 
 #[test]
 fn expiry_is_shifted_by_slices() {
-    let mut ks = empty();
-    let mut fx = Effects::default();
+    let mut keyspace = empty();
+    let mut effects = Effects::default();
     let mut rows = Rows::default();
     for n in 0..200u32 {
         let key = format!("key:{n}").into_bytes();
@@ -519,17 +410,26 @@ fn expiry_is_shifted_by_slices() {
             value,
             expire_at,
         };
-        ks.apply(&set, &mut fx).expect("fits");
+        keyspace
+            .apply(&set, &mut effects)
+            .expect("the mutation applies");
     }
+
     for slice in 0..3 {
-        ks.shift_expiry(5000, (slice, 3), &mut fx).expect("fits");
+        keyspace
+            .shift_expiry(5000, (slice, 3), &mut effects)
+            .expect("the mutation applies");
     }
-    rows.write(fx.rows);
+    rows.write(effects.rows);
+
     for n in 0..200u32 {
         let key = format!("key:{n}").into_bytes();
         let expected = if n % 4 == 0 { 0 } else { 6000 + u64::from(n) };
-        assert_eq!(ks.entry(n % 2, &key).map(|e| e.expire_at), Some(expected));
+        assert_eq!(
+            keyspace.entry(n % 2, &key).map(|e| e.expire_at),
+            Some(expected)
+        );
     }
-    assert_eq!((ks.expired(6000), ks.expired(6099)), (0, 75));
-    assert_eq!(rows.load(&ks).digest(), ks.digest());
+    assert_eq!((keyspace.expired(6000), keyspace.expired(6099)), (0, 75));
+    assert_eq!(rows.load(&keyspace).digest(), keyspace.digest());
 }

@@ -12,11 +12,12 @@ use super::entries::Contents;
 use super::value::{Entry, Value};
 use super::{Db, Effects, Keyspace, lazyfree, streams, strings};
 
-/// Bytes of images in one batch. Further records are saved one by one, because a growing vector
-/// would need twice its size.
+/// The limit on a batch's before-images, in bytes. Further records get allocations of their own,
+/// because growing the vector would double its size.
 const IMAGES_LEN_MAX: usize = 1 << 20;
 
-/// The key of a step of one element. A long one is shared by the steps of a command, of which there may be a million.
+/// The key in an undo step for one element. A command can record a million steps, so they share a
+/// long key.
 pub enum Key {
     Short(Small),
     Long(Arc<[u8]>),
@@ -34,13 +35,13 @@ impl Key {
 /// The inverse of one step. Undone in the reverse order of execution, they restore the data, the
 /// digest and the generation counter exactly (the counter is restored by the batch).
 pub enum Undo {
-    /// The key held this, or nothing.
+    /// The key's previous entry, or `None` if the key did not exist.
     Entry {
         db: u32,
         key: Small,
         entry: Option<Box<Entry>>,
     },
-    /// A short string was overwritten where it is by one of the same length: its bytes, which are the last of the
+    /// A short string was overwritten in place. Its old value is the last `len` bytes of the
     /// batch's images.
     StrBytes {
         db: u32,
@@ -55,7 +56,7 @@ pub enum Undo {
         expire_at: u64,
         was: Str,
     },
-    /// A value moved here; what it replaced.
+    /// A key was renamed. `replaced` is the previous entry at the destination.
     Rename {
         db: u32,
         key: Small,
@@ -102,13 +103,13 @@ pub enum Undo {
         member: Small,
         was: Option<f64>,
     },
-    /// A list was pushed to: pop.
+    /// An element was pushed onto a list.
     ListPushed {
         db: u32,
         key: Key,
         front: bool,
     },
-    /// A list was popped: push back, in the order in which they were popped.
+    /// These values were popped from a list, in this order.
     ListPopped {
         db: u32,
         key: Key,
@@ -134,13 +135,13 @@ pub enum Undo {
         was: Box<[u8]>,
         first_pos: i64,
     },
-    /// A step of a stream. Apart, since it is larger than the others, of which a turn has thousands.
+    /// A change to a stream. It is boxed so that it does not enlarge all other steps.
     Stream {
         db: u32,
         key: Key,
         step: Box<streams::Step>,
     },
-    /// An entry of a table beside the databases had this value, or was not there.
+    /// The previous value of a system table entry, or `None` if it did not exist.
     System {
         table: u8,
         name: Box<[u8]>,
@@ -169,7 +170,7 @@ impl Undo {
             | Undo::Rename {
                 replaced: Some(was),
                 ..
-            } => lazyfree::objects_of(was),
+            } => lazyfree::count_lazy_objects(was),
             _ => 0,
         }
     }
@@ -200,28 +201,28 @@ impl Step {
     fn objects(&self) -> u64 {
         match self {
             Step::Released(step) => step.objects(),
-            // Each key counts, as in Redis.
+            // As in Redis, every flushed key counts as a lazily freed object.
             Step::Flushed { was, .. } => was.keys() as u64,
             _ => 0,
         }
     }
 }
 
-/// The steps of a batch, in the order of their execution.
+/// The undo log of a batch: its steps in the order of execution.
 #[derive(Default)]
 pub struct Undos {
     steps: Vec<Step>,
     /// The bytes that steps restore, end to end, so that a step needs no allocation of its own.
     images: Vec<u8>,
     pub(super) elements: ElementLog,
-    /// The large values in the steps.
+    /// See [`Undos::objects`].
     objects: u64,
-    /// The last long key of a step.
-    long: Option<Arc<[u8]>>,
+    /// The most recent long key, which the next step can share.
+    last_long_key: Option<Arc<[u8]>>,
 }
 
 impl Undos {
-    /// An empty list with room for as much as this one holds.
+    /// An empty log with the capacity for as much as this one holds.
     pub fn of_same_size(&self) -> Undos {
         Undos {
             steps: Vec::with_capacity(self.steps.len()),
@@ -230,7 +231,7 @@ impl Undos {
         }
     }
 
-    /// How many steps there are.
+    /// The number of changes, which serves as a savepoint for [`Keyspace::undo_down_to`].
     pub fn len(&self) -> usize {
         self.steps.len() + self.elements.shared
     }
@@ -251,19 +252,19 @@ impl Undos {
         self.steps.is_empty()
     }
 
-    /// How many large values the steps have, which are freed with them.
+    /// The number of large values that the steps own, for the lazy-free counters.
     pub fn objects(&self) -> u64 {
         self.objects
     }
 
-    /// A key for a step of one element.
+    /// Copies a key for a step, or shares the previous long key if it is equal.
     pub(super) fn key(&mut self, key: &[u8]) -> Key {
         if key.len() <= INLINE_MAX {
             return Key::Short(Small::new(key));
         }
-        let known = self.long.take().filter(|known| **known == *key);
+        let known = self.last_long_key.take().filter(|known| **known == *key);
         let key = known.unwrap_or_else(|| key.into());
-        self.long = Some(key.clone());
+        self.last_long_key = Some(key.clone());
         Key::Long(key)
     }
 
@@ -305,7 +306,7 @@ impl Undos {
         self.push_step(Step::Flushed { db, was });
     }
 
-    /// Notes the bytes of a string that is about to be overwritten.
+    /// Saves the bytes of a string that is about to be overwritten.
     pub(super) fn push_bytes(&mut self, db: u32, key: &[u8], expire_at: u64, bytes: &[u8]) {
         self.images.extend_from_slice(bytes);
         self.push(Undo::StrBytes {
@@ -318,12 +319,12 @@ impl Undos {
 }
 
 impl Keyspace {
-    /// Takes back the steps of a batch, the last one first.
+    /// Undoes all steps of a batch, in reverse order.
     pub fn undo(&mut self, mut steps: Undos) {
         self.undo_down_to(&mut steps, 0);
     }
 
-    /// Takes back the last steps of a batch, so that the first `len` are left.
+    /// Undoes the latest steps of a batch until only `len` remain.
     pub fn undo_down_to(&mut self, undos: &mut Undos, len: usize) {
         while undos.len() > len
             && let Some(step) = undos.steps.pop()
@@ -340,7 +341,7 @@ impl Keyspace {
                 let rest = self.undo_edit(edit, &mut undos.elements);
                 undos.steps.extend(rest.map(Step::Edit));
             }
-            Step::Released(step) => self.undo_one(step, images),
+            Step::Released(step) => self.undo_released_step(step, images),
             Step::Created { db, len } => {
                 let start = images.len() - len;
                 self.take_entry(db, &images[start..]);
@@ -357,7 +358,7 @@ impl Keyspace {
         }
     }
 
-    fn undo_one(&mut self, step: Undo, images: &mut Vec<u8>) {
+    fn undo_released_step(&mut self, step: Undo, images: &mut Vec<u8>) {
         match step {
             Undo::StrBytes {
                 db,
@@ -424,21 +425,21 @@ impl Keyspace {
                 was,
             } => {
                 let limits = self.limits;
-                self.change_hash(db, key.as_bytes(), |c| {
-                    Some(c.set_field(&field, was.as_deref(), &limits))
+                self.change_hash(db, key.as_bytes(), |hash| {
+                    Some(hash.set_field(&field, was.as_deref(), &limits))
                 });
             }
             Undo::FieldExpiry { db, key, field, at } => {
-                self.change_hash(db, key.as_bytes(), |c| c.set_field_expiry(&field, at));
+                self.change_hash(db, key.as_bytes(), |hash| hash.set_field_expiry(&field, at));
             }
-            Undo::ExpiringHashes { db, was } => *self.listed_hashes_mut(db) = was,
+            Undo::ExpiringHashes { db, was } => *self.indexed_hashes_mut(db) = was,
             Undo::SetMember {
                 db,
                 key,
                 member,
                 was,
             } => {
-                self.set_change(db, key.as_bytes(), &member, was, &mut Effects::default());
+                self.update_set_member(db, key.as_bytes(), &member, was, &mut Effects::default());
             }
             Undo::ZSetMember {
                 db,
@@ -446,18 +447,18 @@ impl Keyspace {
                 member,
                 was,
             } => {
-                self.zset_change(db, key.as_bytes(), &member, was, &mut Effects::default());
+                self.update_zset_member(db, key.as_bytes(), &member, was, &mut Effects::default());
             }
             Undo::Stream { db, key, step } => {
                 let limits = self.limits;
                 self.change(db, key.as_bytes(), |entry| {
-                    if let Value::Stream(c) = &mut entry.value {
-                        step.undo(c, &limits);
+                    if let Value::Stream(stream) = &mut entry.value {
+                        step.undo(stream, &limits);
                     }
                 });
             }
             Undo::ListPushed { db, key, front } => {
-                self.change_list(db, key.as_bytes(), |c, limits| c.pop(front, limits));
+                self.change_list(db, key.as_bytes(), |list, limits| list.pop(front, limits));
             }
             Undo::ListPopped {
                 db,
@@ -466,8 +467,8 @@ impl Keyspace {
                 values,
             } => {
                 for value in values.iter().rev() {
-                    self.change_list(db, key.as_bytes(), |c, limits| {
-                        Some(c.push(front, value, limits))
+                    self.change_list(db, key.as_bytes(), |list, limits| {
+                        Some(list.push(front, value, limits))
                     });
                 }
             }
@@ -477,7 +478,9 @@ impl Keyspace {
                 index,
                 was,
             } => {
-                self.change_list(db, key.as_bytes(), |c, limits| c.set(index, &was, limits));
+                self.change_list(db, key.as_bytes(), |list, limits| {
+                    list.set(index, &was, limits)
+                });
             }
             Undo::ListInserted {
                 db,
@@ -485,8 +488,8 @@ impl Keyspace {
                 index,
                 first_pos,
             } => {
-                self.change_list(db, key.as_bytes(), |c, limits| {
-                    c.remove_shifting(index, first_pos, limits)
+                self.change_list(db, key.as_bytes(), |list, limits| {
+                    list.remove_shifting(index, first_pos, limits)
                 });
             }
             Undo::ListRemoved {
@@ -496,17 +499,23 @@ impl Keyspace {
                 was,
                 first_pos,
             } => {
-                self.change_list(db, key.as_bytes(), |c, limits| {
-                    Some(c.insert_shifting(index, &was, first_pos, limits))
+                self.change_list(db, key.as_bytes(), |list, limits| {
+                    Some(list.insert_shifting(index, &was, first_pos, limits))
                 });
             }
         }
     }
 
-    fn restore_str(&mut self, db: u32, key: &Small, expire_at: u64, f: impl FnOnce(&mut Str)) {
+    fn restore_str(
+        &mut self,
+        db: u32,
+        key: &Small,
+        expire_at: u64,
+        restore: impl FnOnce(&mut Str),
+    ) {
         self.change(db, key.as_bytes(), |entry| {
             if let Value::Str(str) = &mut entry.value {
-                f(str);
+                restore(str);
             }
         });
         self.set_expiry(db, key.as_bytes(), expire_at);

@@ -8,10 +8,10 @@ pub const STR_ROW_MAX: usize = 16 * 1024;
 /// A key's share of the classic layout's hash table.
 pub(crate) const TABLE_SLOT_BYTES: usize = 14;
 
-/// A collection, or a string kept in chunks: data with what the store and the digest need.
+/// A collection or a long string, with its metadata for the store and the digest.
 #[derive(Debug, Clone)]
 pub struct Coll<T> {
-    /// Its rows in the store carry this number, so renaming it rewrites one row.
+    /// Element rows are keyed by this number instead of the key, so RENAME need not rewrite them.
     pub generation: u64,
     /// Sum of its elements' digests, wrapping.
     pub sum: u64,
@@ -68,7 +68,7 @@ impl Value {
         }
     }
 
-    /// The generation under which rows beside the key's own are stored; `None` where there are none.
+    /// The generation of the value's element rows, or `None` for a short string, which has none.
     pub fn generation(&self) -> Option<u64> {
         match self {
             Value::Str(_) => None,
@@ -100,7 +100,7 @@ impl Value {
         }
     }
 
-    /// Gives the value a generation of its own (a copy's).
+    /// Assigns a new generation, as a copied value needs.
     pub fn set_generation(&mut self, generation: u64) {
         match self {
             Value::Str(_) => {}
@@ -126,7 +126,7 @@ impl Value {
         }
     }
 
-    /// The elements of a collection (of a stream, which outlives its last one: entries); 1 for a string.
+    /// The number of elements: 1 for a string, and the entries for a stream.
     pub fn elements(&self) -> usize {
         match self {
             Value::Str(_) | Value::Long(_) => 1,
@@ -148,14 +148,15 @@ impl Value {
     }
 }
 
-/// A key and what it holds.
+/// A key with its value and metadata.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub key: Small,
     pub value: Value,
-    /// When it expires, milliseconds since 1970; 0: never.
+    /// The expiry time in milliseconds since 1970, or 0 for none.
     pub expire_at: u64,
-    /// Access clock (LRU) or counter and minute (LFU), see `evict`. Not replicated.
+    /// The access word: the recency or frequency data of the eviction policy; see `evict`. It is
+    /// local to each node.
     pub access: u32,
 }
 

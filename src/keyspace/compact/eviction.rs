@@ -24,12 +24,12 @@ use crate::types::hash_table::below;
 const ROUND_EVICTIONS_MAX: usize = 16;
 /// A full round samples this many neighboring slots at once, which mostly share a page of memory.
 const RUN_LEN: usize = 4;
-/// A round has one eviction for this many keys, so that a small data set is sampled afresh for each.
+/// A round serves one eviction per this many keys, so a small data set is resampled every time.
 const KEYS_PER_ROUND_EVICTION: usize = 1024;
 
 #[derive(Default)]
 pub struct Pool {
-    /// The idlest is last.
+    /// Sorted by rank, with the idlest candidate last.
     candidates: Vec<Candidate>,
     evictions_left: usize,
     policy: Policy,

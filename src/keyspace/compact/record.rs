@@ -15,13 +15,13 @@ use crate::value::{Coll, Entry, TABLE_SLOT_BYTES, Value};
 use crate::{compact::slab, digest};
 
 /// The longest record, in bytes. Most commands work on an unpacked copy, so this bounds their cost.
-pub const RECORD_LEN_MAX: usize = 8192;
+pub(crate) const RECORD_LEN_MAX: usize = 8192;
 /// The longest packed value that is edited in parts, in bytes. Each edit copies it twice.
 const EDITED_LEN_MAX: usize = 512;
 /// A collection of up to this many elements does not store its sum.
 const RESUMMED_ELEMENTS_MAX: usize = 4;
 
-pub const ACCESS_LEN: usize = 4;
+pub(crate) const ACCESS_LEN: usize = 4;
 const FIXED_LEN: usize = ACCESS_LEN + 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,12 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// A string as SET stores it; `None` if it is better kept as an entry.
     #[inline]
-    pub fn of_string(key: &'a [u8], value: &'a [u8], expire_at: u64, access: u32) -> Option<Self> {
+    pub fn from_string(
+        key: &'a [u8],
+        value: &'a [u8],
+        expire_at: u64,
+        access: u32,
+    ) -> Option<Self> {
         let record = Record {
             kind: Kind::String,
             key,
@@ -142,7 +147,7 @@ impl<'a> Record<'a> {
         rest[..self.payload.len()].copy_from_slice(self.payload);
     }
 
-    pub fn append_to(&self, out: &mut Vec<u8>) {
+    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + self.encoded_len(), 0);
         self.write(&mut out[start..]);
@@ -177,8 +182,8 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// What the classic layout counts for this key. For a collection it is a close lower bound,
-    /// because the spare capacity of its vector is unknown.
+    /// The bytes that the classic layout counts for this key. For a collection this is a close
+    /// lower bound, because the spare capacity of its vector is unknown.
     #[inline]
     pub fn classic_bytes(&self) -> usize {
         let spilled = |bytes: &[u8]| match bytes.len() {
@@ -216,16 +221,16 @@ pub fn read_key(record: &[u8]) -> &[u8] {
 }
 
 #[inline]
-pub fn read_access(record: &[u8]) -> u32 {
+pub(crate) fn read_access(record: &[u8]) -> u32 {
     u32::from_le_bytes(*record.first_chunk().expect("a record has an access word"))
 }
 
 #[inline]
-pub fn write_access(record: &mut [u8], access: u32) {
+pub(crate) fn write_access(record: &mut [u8], access: u32) {
     record[..ACCESS_LEN].copy_from_slice(&access.to_le_bytes());
 }
 
-/// Reads what [`write_len`] wrote, and returns the offset after it as well.
+/// Reads a length written by [`write_len`]. Also returns the offset after it.
 #[inline]
 fn read_len(bytes: &[u8], at: usize) -> (usize, usize) {
     match usize::from(bytes[at]) {

@@ -22,12 +22,12 @@ const PREFETCH_LEN_MAX: usize = 512;
 
 /// The slot size for a record: steps of 4 bytes up to 128, and then 16 steps to each doubling.
 #[inline]
-pub fn slot_len(record_len: usize) -> usize {
+pub(crate) fn slot_len(record_len: usize) -> usize {
     let step = (record_len.next_power_of_two() / 32).max(4);
     (record_len + step - 1) & !(step - 1)
 }
 
-/// A key on its way into a slab.
+/// A key and its value, ready to be stored in a slab.
 pub enum Item<'a> {
     Record(Record<'a>),
     Entry(Entry),
@@ -43,9 +43,9 @@ impl Item<'_> {
     }
 }
 
-/// What the keys of one slab have in common.
+/// The properties that all keys of a slab share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Class {
+pub(crate) struct Class {
     /// The slot size of its records, or 0 for entries.
     slot_len: u16,
     pub expires: bool,
@@ -64,9 +64,9 @@ impl Class {
     }
 }
 
-pub struct Slab {
+pub(crate) struct Slab {
     pub class: Class,
-    /// Empty unless the class expires.
+    /// The keys' expiry times. Empty unless `class.expires` is set.
     pub times: Times,
     slots: Slots,
 }
@@ -97,7 +97,7 @@ impl Slab {
     }
 
     /// The bytes that a slab takes regardless of its keys, approximately.
-    pub fn fixed_bytes(&self) -> usize {
+    pub(crate) fn fixed_bytes(&self) -> usize {
         let vector_of_vectors = alloc_size(4 * size_of::<Chunked<u64>>());
         let vectors = if self.class.expires { 4 } else { 1 };
         size_of::<Slab>() + vectors * vector_of_vectors
@@ -106,7 +106,7 @@ impl Slab {
     /// The average unused space at the end of a slab of this length. The exact figure would change
     /// in steps of a page, so that most deletions would seem to free nothing.
     #[inline]
-    pub fn slack_bytes(&self) -> usize {
+    pub(crate) fn slack_bytes(&self) -> usize {
         const SLACK_MAX: usize = 4096;
         (self.len() * usize::from(self.class.slot_len) / 8).min(SLACK_MAX)
     }
@@ -170,7 +170,7 @@ impl Slab {
     }
 
     #[inline]
-    pub fn prefetch_access(&self, index: usize) {
+    pub(crate) fn prefetch_access(&self, index: usize) {
         match &self.slots {
             Slots::Records(pages) => prefetch(&pages.slot(index)[0]),
             Slots::Entries(entries) => prefetch(&entries.at(index).access),

@@ -15,18 +15,18 @@ impl Keyspace {
         key: &[u8],
         value: &[u8],
         expire_at: u64,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let table = self.compact.tables_mut().get_mut(db as usize)?;
         let totals = &mut self.dbs[db as usize];
-        let mut record = Record::of_string(key, value, expire_at, fx.access)?;
+        let mut record = Record::from_string(key, value, expire_at, effects.access)?;
         let (hash, handle) = table.locate(&self.seed, key);
 
         if let Some(handle) = handle {
             let old = packed_string(table.at(handle))?;
             record.access = old.access;
             totals.digest = totals.digest.wrapping_sub(digest_of(&old));
-            if let Some(undo) = &mut fx.undo {
+            if let Some(undo) = &mut effects.undo {
                 undo.push_record(db, &old);
             }
 
@@ -36,7 +36,7 @@ impl Keyspace {
                 table.replace(hash, handle, Item::Record(record), &self.seed);
             }
         } else {
-            if let Some(undo) = &mut fx.undo {
+            if let Some(undo) = &mut effects.undo {
                 undo.push_created(db, key);
             }
             table.insert(hash, Item::Record(record), &self.seed);
@@ -44,7 +44,7 @@ impl Keyspace {
 
         totals.digest = totals.digest.wrapping_add(digest_of(&record));
         totals.bytes = table.bytes();
-        rows::put_string(totals.slot, key, value, expire_at, &mut fx.rows);
+        rows::put_string(totals.slot, key, value, expire_at, &mut effects.rows);
         Some(())
     }
 
@@ -52,7 +52,7 @@ impl Keyspace {
         &mut self,
         db: u32,
         key: &[u8],
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Option<()> {
         let table = self.compact.tables_mut().get_mut(db as usize)?;
         let totals = &mut self.dbs[db as usize];
@@ -61,10 +61,10 @@ impl Keyspace {
         let old = packed_string(table.at(handle))?;
 
         totals.digest = totals.digest.wrapping_sub(digest_of(&old));
-        if let Some(undo) = &mut fx.undo {
+        if let Some(undo) = &mut effects.undo {
             undo.push_record(db, &old);
         }
-        fx.rows.delete(&rows::key_row(totals.slot, key));
+        effects.rows.delete(&rows::key_row(totals.slot, key));
 
         table.remove(hash, handle, &self.seed);
         totals.bytes = table.bytes();

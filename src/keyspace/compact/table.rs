@@ -11,7 +11,7 @@ use super::record::Record;
 use super::slab::{Class, Item, Slab};
 use crate::keys::KeyRef;
 use crate::types::Seed;
-use crate::types::hash_table::Raw;
+use crate::types::hash_table::RawTable;
 use crate::value::Entry;
 
 /// The slot of a key. It is valid until the table changes.
@@ -67,8 +67,8 @@ impl Usage {
 }
 
 #[derive(Default)]
-pub struct CompactTable {
-    pub(super) index: Raw<Handle>,
+pub(crate) struct CompactTable {
+    pub(super) index: RawTable<Handle>,
     /// In the order of their first use. There are fewer than 300 classes.
     pub(super) slabs: Vec<Slab>,
     /// The number of each class's slab, sorted by class.
@@ -90,7 +90,7 @@ impl CompactTable {
 
     /// The bytes that belong to no single key.
     #[inline]
-    pub fn overhead_bytes(&self) -> usize {
+    pub(crate) fn overhead_bytes(&self) -> usize {
         self.index.heap_bytes() + self.slab_bytes
     }
 
@@ -105,8 +105,8 @@ impl CompactTable {
         self.index.find(hash, is_key).copied()
     }
 
-    /// Finds a key whose name is not known.
-    pub fn find_hash(&self, seed: &Seed, hash: u64) -> Option<Handle> {
+    /// Finds a key by its hash alone.
+    pub(crate) fn find_hash(&self, seed: &Seed, hash: u64) -> Option<Handle> {
         let has_hash = |handle: &Handle| seed.hash(name(&self.slabs, *handle)) == hash;
         self.index.find(hash, has_hash).copied()
     }
@@ -114,7 +114,7 @@ impl CompactTable {
     /// A key's hash, and its slot if it exists.
     #[inline]
     pub fn locate(&self, seed: &Seed, key: &[u8]) -> (u64, Option<Handle>) {
-        if let Some((hash, handle)) = self.recall(key) {
+        if let Some((hash, handle)) = self.find_recent(key) {
             return (hash, Some(handle));
         }
         let hash = seed.hash(key);
@@ -123,7 +123,7 @@ impl CompactTable {
 
     /// A key's hash and slot, if it is the one that was used last.
     #[inline]
-    pub fn recall(&self, key: &[u8]) -> Option<(u64, Handle)> {
+    pub(crate) fn find_recent(&self, key: &[u8]) -> Option<(u64, Handle)> {
         self.recent
             .filter(|(_, handle)| name(&self.slabs, *handle) == key)
     }
@@ -233,8 +233,8 @@ impl CompactTable {
     }
 
     /// Indexes all stored items at once; see [`crate::types::Table::of_parts`].
-    pub fn build_index(&mut self, parts: Vec<Vec<(u64, Handle)>>) {
-        self.index = Raw::of_parts(parts);
+    pub(crate) fn build_index(&mut self, parts: Vec<Vec<(u64, Handle)>>) {
+        self.index = RawTable::of_parts(parts);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = KeyRef<'_>> {
@@ -259,13 +259,13 @@ impl CompactTable {
         self.index.random(rng).map(|handle| self.at(*handle))
     }
 
-    pub fn earliest_expiry(&self) -> Option<u64> {
+    pub(crate) fn earliest_expiry(&self) -> Option<u64> {
         let slabs = self.slabs.iter();
         slabs.filter_map(|slab| slab.times.earliest()).min()
     }
 
     /// Visits the keys that expire at or before `now_ms`, in no particular order.
-    pub fn visit_due<B>(
+    pub(crate) fn visit_due<B>(
         &self,
         now_ms: u64,
         mut visit: impl FnMut(Handle) -> ControlFlow<B>,

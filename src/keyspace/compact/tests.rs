@@ -7,7 +7,7 @@ use tikv_jemalloc_ctl::{Access, AsName, thread};
 
 use crate::evict::{self, Policy};
 use crate::mutation::{Mutation, version};
-use crate::tests::Rows;
+use crate::testing::Rows;
 use crate::types::Seed;
 use crate::{DefragPass, Effects, Keys, Keyspace, Layout};
 
@@ -120,7 +120,7 @@ fn empty(layout: Layout) -> Keyspace {
 fn apply(keyspace: &mut Keyspace, mutation: Mutation<'_>) {
     keyspace
         .apply(&mutation, &mut Effects::default())
-        .expect("the mutation fits");
+        .expect("the mutation applies");
 }
 
 /// The bytes that this thread has allocated and not freed.
@@ -175,6 +175,7 @@ fn counted_bytes_follow_allocated_bytes_for_every_type() {
                 }
                 .add(|m| apply(&mut keyspace, m));
             }
+
             let at = rng.random_range(0..3);
             apply(&mut keyspace, Mutation::Expire { db: 0, key, at });
             sizes.push((elements, len));
@@ -211,7 +212,7 @@ fn counted_bytes_follow_allocated_bytes_for_every_type() {
 fn a_load_counts_no_more_than_the_data_did_before() {
     for shape in SHAPES {
         let mut keyspace = Layout::Compact.keyspace(1, Seed::new(1, 2));
-        let mut fx = Effects::default();
+        let mut effects = Effects::default();
         for key in 0..40 {
             for number in 0..140 + 7 * usize::from(key) {
                 let element = Element {
@@ -220,12 +221,16 @@ fn a_load_counts_no_more_than_the_data_did_before() {
                     number,
                     len: 9,
                 };
-                element.add(|m| keyspace.apply(&m, &mut fx).expect("the mutation fits"));
+                element.add(|m| {
+                    keyspace
+                        .apply(&m, &mut effects)
+                        .expect("the mutation applies")
+                });
             }
         }
 
         let mut rows = Rows::default();
-        rows.write(fx.rows);
+        rows.write(effects.rows);
         let ratio = rows.load(&keyspace).bytes() as f64 / keyspace.bytes() as f64;
         // The spare capacity of hash buckets depends on the order of insertion.
         assert!(ratio < 1.02, "{shape:?}: {ratio:.3}");
@@ -236,6 +241,7 @@ fn a_load_counts_no_more_than_the_data_did_before() {
 fn describe(keyspace: &Keyspace) -> Vec<(Vec<u8>, u64, u32, &'static str, &'static str)> {
     let mut keys = Vec::new();
     let mut cursor = 0;
+
     loop {
         cursor = keyspace.scan(0, cursor, 100, |key| {
             let entry = keyspace.entry(0, key.name()).expect("SCAN returned it");
@@ -265,11 +271,14 @@ fn thousands_of_changing_keys_match_the_classic_layout() {
     for step in 0..40_000 {
         let mut apply_to_both = |mutation: Mutation<'_>| {
             let [ours, model] = [&mut compact, &mut classic].map(|keyspace| {
-                let mut fx = Effects {
+                let mut effects = Effects {
                     access: step,
                     ..Effects::default()
                 };
-                keyspace.apply(&mutation, &mut fx).ok().map(|()| fx.rows)
+                keyspace
+                    .apply(&mutation, &mut effects)
+                    .ok()
+                    .map(|()| effects.rows)
             });
             assert_eq!(ours.is_some(), model.is_some(), "step {step}");
             rows.write(ours.unwrap_or_default());
@@ -380,6 +389,7 @@ fn defragmentation_returns_the_pages_of_removed_elements() {
     for shape in [Shape::Hash, Shape::Set, Shape::SortedSet] {
         for keys in [1, 4000] {
             let mut keyspace = empty(Layout::Compact);
+
             for remove in [false, true] {
                 for number in (0..4000).filter(|number| !remove || number % 5 != 0) {
                     let key = &usize::to_le_bytes(number % keys);
@@ -402,6 +412,7 @@ fn defragmentation_returns_the_pages_of_removed_elements() {
                 active_bytes(arena) > 3 * counted,
                 "{shape:?} is not fragmented"
             );
+
             defragment(&mut keyspace);
             let active = active_bytes(arena);
             assert!(

@@ -19,7 +19,7 @@ pub struct Times {
 
 impl Times {
     /// Bytes per key, with the tree's share rounded up.
-    pub const BYTES_PER_KEY: usize = 9;
+    pub(crate) const BYTES_PER_KEY: usize = 9;
 
     #[inline]
     pub fn at(&self, index: usize) -> &u64 {
@@ -89,7 +89,7 @@ impl Times {
     }
 
     /// Visits the indexes of the times up to `now_ms`, from the highest down.
-    pub fn visit_due<B>(
+    pub(crate) fn visit_due<B>(
         &self,
         now_ms: u64,
         visit: &mut impl FnMut(usize) -> ControlFlow<B>,

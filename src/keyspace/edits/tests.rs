@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::mutation::{Mutation, version};
 use crate::system::Table;
-use crate::tests::{Rows, empty_in};
+use crate::testing::{Rows, empty_in};
 use crate::types::List;
 use crate::{Effects, Keyspace, Layout, Value};
 
@@ -45,32 +45,33 @@ impl Service {
 
     /// Applies a batch everywhere, and returns the bytes of its rows and undo steps.
     fn commit(&mut self, batch: &[Mutation<'_>]) -> usize {
-        let mut fx = Effects::undoable();
+        let mut effects = Effects::undoable();
         let mut standby = Effects::default();
-        for m in batch {
-            self.primary.apply(m, &mut fx).unwrap();
-            self.standby.apply(m, &mut standby).unwrap();
+        for mutation in batch {
+            self.primary.apply(mutation, &mut effects).unwrap();
+            self.standby.apply(mutation, &mut standby).unwrap();
         }
         assert_eq!(self.primary.digest(), self.standby.digest());
-        assert!(fx.rows.iter().eq(standby.rows.iter()));
+        assert!(effects.rows.iter().eq(standby.rows.iter()));
 
-        let weight = fx.weight();
-        self.rows.write(fx.rows);
+        let weight = effects.weight();
+        self.rows.write(effects.rows);
         weight
     }
 
     /// Applies a batch on the primary, and undoes it one mutation at a time.
     fn roll_back(&mut self, batch: &[Mutation<'_>]) {
         let generation = self.primary.next_gen();
-        let mut fx = Effects::undoable();
+        let mut effects = Effects::undoable();
         let mut savepoints = Vec::new();
-        for m in batch {
-            savepoints.push((fx.undo.as_ref().unwrap().len(), self.primary.digest()));
-            self.primary.apply(m, &mut fx).unwrap();
+        for mutation in batch {
+            savepoints.push((effects.undo.as_ref().unwrap().len(), self.primary.digest()));
+            self.primary.apply(mutation, &mut effects).unwrap();
         }
 
         for (steps, digest) in savepoints.into_iter().rev() {
-            self.primary.undo_down_to(fx.undo.as_mut().unwrap(), steps);
+            self.primary
+                .undo_down_to(effects.undo.as_mut().unwrap(), steps);
             assert_eq!(self.primary.digest(), digest);
         }
         self.primary.set_next_gen(generation);
@@ -424,14 +425,14 @@ fn a_change_to_a_string_costs_few_bytes() {
             key: KEY,
             at,
         };
-        for m in [
+        for mutation in [
             expire(5),
             expire(0),
             write(KEY, 5000, b"x"),
             write(KEY, len, b"x"),
         ] {
-            let bytes = service.commit(&[m]);
-            assert!(bytes < 400, "{len}: {m:?} costs {bytes} bytes");
+            let bytes = service.commit(&[mutation]);
+            assert!(bytes < 400, "{len}: {mutation:?} costs {bytes} bytes");
         }
     }
 }

@@ -22,8 +22,9 @@ pub(super) const SAMPLE_KEYS_MAX: usize = 7000;
 const SAMPLE_KEYS_MIN: f64 = 256.0;
 /// Lookups between two updates of the counters.
 const STEP: u64 = 64;
-/// The recent ratios reflect about this many sampled lookups, and need at least the minimum.
+/// The recent ratios reflect about this many sampled lookups.
 const RECENT_LOOKUPS: f64 = 10_000.0;
+/// No recent ratio is reported with fewer sampled lookups than this.
 const RECENT_LOOKUPS_MIN: f64 = 500.0;
 /// The most disagreements that are carried over to later steps.
 const CARRIED_MAX: f64 = 64.0;
@@ -97,7 +98,7 @@ pub(super) struct Estimator {
     layout: Layout,
     /// The highest ID in the sample.
     threshold: u64,
-    /// At half and at twice maxmemory.
+    /// The simulated caches, at half and at twice maxmemory.
     pub caches: [Miniature; 2],
     /// Consecutive changes of a key usually belong to one command, and count as one access.
     last_written: Option<u64>,
@@ -108,16 +109,20 @@ pub(super) struct Estimator {
 
 impl Estimator {
     /// Starts both miniatures from the real keys, as if maxmemory had just been changed.
-    pub fn new(ks: &Keyspace, model: Model, now_ms: u64) -> Estimator {
-        let share = (SAMPLE_KEYS_MAX as f64 * 0.45 / ks.len().max(1) as f64).min(1.0);
+    pub fn new(keyspace: &Keyspace, model: Model, now_ms: u64) -> Estimator {
+        let share = (SAMPLE_KEYS_MAX as f64 * 0.45 / keyspace.len().max(1) as f64).min(1.0);
         let threshold = (share * u64::MAX as f64) as u64;
         let caches = [model.maxmemory / 2, model.maxmemory.saturating_mul(2)].map(|maxmemory| {
             let capacity = Model::capacity(maxmemory) as f64 * share;
-            Miniature::new(model.settings, ks.usage.s3fifo.as_ref(), capacity as u64)
+            Miniature::new(
+                model.settings,
+                keyspace.usage.s3fifo.as_ref(),
+                capacity as u64,
+            )
         });
         let mut estimator = Estimator {
             model,
-            layout: ks.layout(),
+            layout: keyspace.layout(),
             threshold,
             caches,
             last_written: None,
@@ -125,18 +130,19 @@ impl Estimator {
             counts: Counts::default(),
         };
 
-        for db in 0..ks.databases() {
-            estimator.copy_sample(ks, db, now_ms);
+        for db in 0..keyspace.databases() {
+            estimator.copy_sample(keyspace, db, now_ms);
         }
         estimator
     }
 
-    /// A scan runs in hash order, so the sample comes first.
-    fn copy_sample(&mut self, ks: &Keyspace, db: u32, now_ms: u64) {
+    /// Copies a database's sampled keys into the miniatures. A scan runs in hash order, so it can
+    /// stop at the threshold.
+    fn copy_sample(&mut self, keyspace: &Keyspace, db: u32, now_ms: u64) {
         let mut cursor = 0;
         loop {
-            cursor = ks.scan(db, cursor, 128, |key| {
-                let id = key_id(db, ks.seed.hash(key.name()));
+            cursor = keyspace.scan(db, cursor, 128, |key| {
+                let id = key_id(db, keyspace.seed.hash(key.name()));
                 if self.samples(id) {
                     let shape = self.shape(db, key, now_ms);
                     for cache in &mut self.caches {
@@ -151,8 +157,8 @@ impl Estimator {
         }
     }
 
-    /// Whether this estimator can continue for a cache with so many keys.
-    pub fn suits(&self, model: &Model, keys: usize) -> bool {
+    /// Whether this estimator is still valid for the given configuration and number of keys.
+    pub(crate) fn is_valid_for(&self, model: &Model, keys: usize) -> bool {
         let enough = self.threshold == u64::MAX || keys as f64 * self.share() >= SAMPLE_KEYS_MIN;
         enough && model.identity() == self.model.identity()
     }
@@ -277,7 +283,7 @@ impl Estimator {
         enough.then(|| self.counts.recent_hits.map(|hits| hits / lookups))
     }
 
-    pub fn reset_counts(&mut self) {
+    pub(crate) fn reset_counts(&mut self) {
         self.counts = Counts::default();
     }
 }

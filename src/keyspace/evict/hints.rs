@@ -18,8 +18,9 @@ pub use super::s3fifo::Tuning;
 const JOURNAL_LEN_MAX: usize = 16_384;
 /// Hints from the journal in one batch.
 const BATCH_JOURNAL_MAX: usize = 4096;
-/// Keys that one batch scans, and the same while the journal fills the batch.
+/// The number of keys that one batch scans.
 const BATCH_SCAN_MAX: usize = 2048;
+/// The number of keys scanned by a batch that is already full of hints from the journal.
 const BUSY_BATCH_SCAN_MAX: usize = 256;
 /// Keys that are prefetched together.
 const PREFETCH_LEN: usize = 16;
@@ -31,7 +32,7 @@ pub struct Hint {
     pub word: u32,
 }
 
-/// What a standby has received. It starts with the default for each new primary.
+/// A standby's position in the stream of hints. It is reset for each new primary.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     /// The number of the next hint in the journal, which is never 0.
@@ -97,8 +98,8 @@ impl Journal {
 }
 
 /// The primary's next hints for a standby.
-pub fn collect(ks: &mut Keyspace, cursor: &mut Cursor) -> Batch {
-    let mut hints = ks.usage.journal.read(cursor);
+pub fn collect(keyspace: &mut Keyspace, cursor: &mut Cursor) -> Batch {
+    let mut hints = keyspace.usage.journal.read(cursor);
     let limit = match hints.len() {
         BATCH_JOURNAL_MAX => BATCH_JOURNAL_MAX + BUSY_BATCH_SCAN_MAX,
         len => len + BATCH_SCAN_MAX,
@@ -106,15 +107,15 @@ pub fn collect(ks: &mut Keyspace, cursor: &mut Cursor) -> Batch {
 
     while cursor.passes > 0 && hints.len() < limit {
         let db = cursor.db;
-        if db >= ks.databases() {
+        if db >= keyspace.databases() {
             cursor.db = 0;
             cursor.passes -= 1;
             break;
         }
 
-        cursor.scan = ks.scan(db, cursor.scan, limit - hints.len(), |key| {
+        cursor.scan = keyspace.scan(db, cursor.scan, limit - hints.len(), |key| {
             hints.push(Hint {
-                hash: ks.seed.hash(key.name()),
+                hash: keyspace.seed.hash(key.name()),
                 db,
                 word: key.access(),
             });
@@ -124,13 +125,13 @@ pub fn collect(ks: &mut Keyspace, cursor: &mut Cursor) -> Batch {
         }
     }
 
-    let tuning = ks.usage.s3fifo.as_ref().map(S3Fifo::tuning);
+    let tuning = keyspace.usage.s3fifo.as_ref().map(S3Fifo::tuning);
     Batch { hints, tuning }
 }
 
 /// Applies hints on a standby. Those for absent keys are ignored.
-pub fn apply(ks: &mut Keyspace, batch: &Batch) {
-    match (&mut ks.usage.s3fifo, batch.tuning) {
+pub fn apply(keyspace: &mut Keyspace, batch: &Batch) {
+    match (&mut keyspace.usage.s3fifo, batch.tuning) {
         (Some(s3fifo), Some(tuning)) => s3fifo.adopt(tuning),
         (None, None) => {}
         // The policy is changing.
@@ -140,22 +141,24 @@ pub fn apply(ks: &mut Keyspace, batch: &Batch) {
     let by_database = batch.hints.chunk_by(|a, b| a.db == b.db);
     for hints in by_database.flat_map(|hints| hints.chunks(PREFETCH_LEN)) {
         let hashes: SmallVec<[u64; PREFETCH_LEN]> = hints.iter().map(|hint| hint.hash).collect();
-        ks.fetch(hints[0].db, &hashes);
+        keyspace.fetch(hints[0].db, &hashes);
 
         for hint in hints {
-            if let Some(position) = find(ks, hint) {
-                ks.set_access(hint.db, position, hint.word);
+            if let Some(position) = find(keyspace, hint) {
+                keyspace.set_access(hint.db, position, hint.word);
             }
         }
     }
 }
 
-fn find(ks: &Keyspace, hint: &Hint) -> Option<Position> {
-    if let Some(table) = ks.compact.table(hint.db) {
-        return table.find_hash(&ks.seed, hint.hash).map(Position::Compact);
+fn find(keyspace: &Keyspace, hint: &Hint) -> Option<Position> {
+    if let Some(table) = keyspace.compact.table(hint.db) {
+        return table
+            .find_hash(&keyspace.seed, hint.hash)
+            .map(Position::Compact);
     }
 
-    let table = &ks.classic(hint.db).table;
+    let table = &keyspace.classic(hint.db).table;
     let place = table.guess(&[hint.hash]).pop()?;
-    (ks.seed.hash(&table.at(place).key) == hint.hash).then_some(Position::Classic(place))
+    (keyspace.seed.hash(&table.at(place).key) == hint.hash).then_some(Position::Classic(place))
 }

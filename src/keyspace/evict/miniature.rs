@@ -18,12 +18,12 @@ use crate::types::hash_table::below;
 /// A write this soon after a real miss is taken for the application's reaction to that miss.
 const REFILL_DELAY_MAX_MS: u64 = 1000;
 
-/// A key as it was written.
+/// The database, size and TTL that a key was written with.
 #[derive(Clone, Copy)]
 pub(super) struct Shape {
     pub db: u32,
     pub bytes: u64,
-    /// 0 for none.
+    /// 0 if the key does not expire.
     pub ttl_ms: u64,
 }
 

@@ -34,7 +34,7 @@ const GHOSTS_MAX: usize = 32 << 20;
 /// Evictions between two updates of the table sizes and the aging rates.
 const TUNING_INTERVAL: u32 = 64;
 
-/// What a standby needs besides the access words to continue where the primary stopped.
+/// The state that a standby needs, besides the access words, to take over from the primary.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Tuning {
     pub clock: u32,
@@ -97,7 +97,7 @@ impl S3Fifo {
 
     /// The key with the highest value is evicted first.
     #[inline]
-    pub fn idleness(&self, word: u32) -> u32 {
+    pub(crate) fn idleness(&self, word: u32) -> u32 {
         if word & TAG == 0 {
             // Unused since the policy was selected. Under LRU and LFU, a lower word is older.
             return !word;
@@ -122,17 +122,17 @@ impl S3Fifo {
     }
 
     /// Scales the clock to the number of keys.
-    pub fn set_keys(&mut self, keys: usize) {
+    pub(crate) fn set_keys(&mut self, keys: usize) {
         self.tick_len = keys / TICKS_PER_PASS as usize;
     }
 
     /// Counts an eviction. Returns whether [`S3Fifo::tune`] is due.
-    pub fn count_eviction(&mut self) -> bool {
+    pub(crate) fn count_eviction(&mut self) -> bool {
         self.evictions = self.evictions.wrapping_add(1);
         self.evictions % TUNING_INTERVAL == 1
     }
 
-    /// Sizes the tables for a full cache with so many evictable keys.
+    /// Sizes the tables for a full cache with `keys` evictable keys.
     pub fn tune(&mut self, keys: usize, bytes: u64) {
         self.aging = aging_rates(self.exponent);
 
@@ -161,7 +161,8 @@ impl S3Fifo {
         size_of_val(self.ghosts.as_slice()) as u64
     }
 
-    /// Leaves a ghost. Deleted and expired keys leave one too: they are as popular as before.
+    /// Records a ghost for a removed key. Deleted and expired keys get one too, because they are as
+    /// popular as before.
     pub fn removed(&mut self, id: u64, word: u32, evicted: bool) {
         let ghost = fingerprint(id) | count(word) as u16;
         let index = slot(id, self.ghosts.len());

@@ -34,7 +34,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    pub fn ranking<'a>(&'a self, settings: &'a Settings, now_ms: u64) -> Ranking<'a> {
+    pub(crate) fn ranking<'a>(&'a self, settings: &'a Settings, now_ms: u64) -> Ranking<'a> {
         Ranking {
             settings,
             s3fifo: self.s3fifo.as_ref(),
@@ -43,12 +43,13 @@ impl Usage {
     }
 
     #[inline]
-    pub fn observes_changes(&self) -> bool {
+    pub(crate) fn observes_changes(&self) -> bool {
         self.s3fifo.is_some() || self.estimator.is_some()
     }
 }
 
-/// Tells equal names in different databases apart, and keeps the top bits of the hash.
+/// A key's ID, which distinguishes equal names in different databases. It keeps the top bits of the
+/// hash.
 #[inline]
 pub(super) fn key_id(db: u32, hash: u64) -> u64 {
     hash ^ (u64::from(db).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20)
@@ -66,21 +67,21 @@ pub fn is_s3fifo(name: &str) -> bool {
 }
 
 /// Sets maxmemory-policy. An unknown name selects `noeviction`.
-pub fn select(ks: &mut Keyspace, settings: &mut Settings, name: &str) {
+pub fn select(keyspace: &mut Keyspace, settings: &mut Settings, name: &str) {
     if let Some(policy) = s3fifo_policy(name) {
         settings.policy = policy;
-        ks.usage.s3fifo.get_or_insert_default();
+        keyspace.usage.s3fifo.get_or_insert_default();
     } else {
         settings.policy = Policy::parse(name).unwrap_or_default();
-        ks.usage.s3fifo = None;
+        keyspace.usage.s3fifo = None;
     }
 }
 
 /// The value of maxmemory-policy.
-pub fn policy_name(ks: &Keyspace, settings: &Settings) -> &'static str {
+pub fn policy_name(keyspace: &Keyspace, settings: &Settings) -> &'static str {
     let mut policies = S3FIFO_POLICIES.iter();
     match policies.find(|(_, policy)| *policy == settings.policy) {
-        Some((name, _)) if ks.usage.s3fifo.is_some() => name,
+        Some((name, _)) if keyspace.usage.s3fifo.is_some() => name,
         _ => settings.policy.name(),
     }
 }
@@ -95,55 +96,63 @@ pub fn inherit(new: &mut Keyspace, old: &Keyspace) {
     };
 }
 
-/// Follows the settings, the role and the size of the data. Call it regularly.
-pub fn maintain(ks: &mut Keyspace, settings: &Settings, maxmemory: u64, primary: bool) {
-    let keys = ks.len();
+/// Adapts the eviction state to the settings, the node's role and the data size. Call it regularly.
+pub fn maintain(keyspace: &mut Keyspace, settings: &Settings, maxmemory: u64, primary: bool) {
+    let keys = keyspace.len();
     let evicts = primary && maxmemory != 0 && settings.policy != Policy::NoEviction;
-    ks.usage.standby = !primary;
+    keyspace.usage.standby = !primary;
 
-    if ks.usage.s3fifo.is_some() {
-        let has_room = maxmemory == 0 || ks.bytes() < Model::capacity(maxmemory) / 4;
-        ks.rescale_s3fifo(primary && has_room);
+    if keyspace.usage.s3fifo.is_some() {
+        let has_room = maxmemory == 0 || keyspace.bytes() < Model::capacity(maxmemory) / 4;
+        keyspace.rescale_s3fifo(primary && has_room);
     }
     if !evicts || !settings.policy.goes_by_use() {
-        ks.usage.journal.stop();
+        keyspace.usage.journal.stop();
     }
 
     let model = Model {
         settings: *settings,
-        s3fifo: ks.usage.s3fifo.is_some(),
+        s3fifo: keyspace.usage.s3fifo.is_some(),
         maxmemory,
     };
-    ks.usage.estimator = match ks.usage.estimator.take() {
+    keyspace.usage.estimator = match keyspace.usage.estimator.take() {
         _ if !evicts => None,
-        Some(estimator) if estimator.suits(&model, keys) => Some(estimator),
-        _ => Some(Box::new(Estimator::new(ks, model, ks.usage.now_ms))),
+        Some(estimator) if estimator.is_valid_for(&model, keys) => Some(estimator),
+        _ => Some(Box::new(Estimator::new(
+            keyspace,
+            model,
+            keyspace.usage.now_ms,
+        ))),
     };
 }
 
 /// Sets the cluster time of the changes that follow.
 #[inline]
-pub fn set_time(ks: &mut Keyspace, now_ms: u64) {
-    ks.usage.now_ms = now_ms;
+pub fn set_time(keyspace: &mut Keyspace, now_ms: u64) {
+    keyspace.usage.now_ms = now_ms;
 }
 
 /// The bytes of S3-FIFO's ghosts, which count toward maxmemory.
 #[inline]
-pub fn ghost_bytes(ks: &Keyspace) -> u64 {
-    ks.usage.s3fifo.as_ref().map_or(0, S3Fifo::ghost_bytes)
+pub fn ghost_bytes(keyspace: &Keyspace) -> u64 {
+    keyspace
+        .usage
+        .s3fifo
+        .as_ref()
+        .map_or(0, S3Fifo::ghost_bytes)
 }
 
-/// What OBJECT FREQ shows for an access word.
-pub fn frequency(ks: &Keyspace, word: u32, now_ms: u64, settings: &Settings) -> u32 {
-    match ks.usage.s3fifo {
+/// The frequency that OBJECT FREQ reports for an access word.
+pub fn frequency(keyspace: &Keyspace, word: u32, now_ms: u64, settings: &Settings) -> u32 {
+    match keyspace.usage.s3fifo {
         Some(_) => s3fifo::count(word),
         None => super::lfu_counter(word, now_ms, settings),
     }
 }
 
 /// The access word for the FREQ option of RESTORE.
-pub fn with_frequency(ks: &Keyspace, frequency: u8, now_ms: u64, settings: &Settings) -> u32 {
-    match &ks.usage.s3fifo {
+pub fn with_frequency(keyspace: &Keyspace, frequency: u8, now_ms: u64, settings: &Settings) -> u32 {
+    match &keyspace.usage.s3fifo {
         Some(s3fifo) => s3fifo.word(frequency.into()),
         None => super::fresh(now_ms, settings) & !0xff | u32::from(frequency),
     }
@@ -152,7 +161,7 @@ pub fn with_frequency(ks: &Keyspace, frequency: u8, now_ms: u64, settings: &Sett
 /// Records an access to an existing key, and returns its new access word.
 #[inline]
 pub fn record_use(
-    ks: &mut Keyspace,
+    keyspace: &mut Keyspace,
     (db, hash): (u32, u64),
     old_word: u32,
     now_ms: u64,
@@ -160,72 +169,72 @@ pub fn record_use(
     rng: &mut impl Rng,
 ) -> u32 {
     let mut word = old_word;
-    if let Some(s3fifo) = &ks.usage.s3fifo {
+    if let Some(s3fifo) = &keyspace.usage.s3fifo {
         word = s3fifo.touched(word);
-        ks.advance_s3fifo();
+        keyspace.advance_s3fifo();
     } else {
         super::touch(&mut word, now_ms, settings, rng);
     }
 
     if word != old_word {
-        ks.usage.journal.record(db, hash, word);
+        keyspace.usage.journal.record(db, hash, word);
     }
     word
 }
 
 /// Records on a standby that the primary wrote to a key, which may not exist yet.
 pub fn record_replicated_use(
-    ks: &mut Keyspace,
+    keyspace: &mut Keyspace,
     (db, key): (u32, &[u8]),
     now_ms: u64,
     settings: &Settings,
     rng: &mut impl Rng,
 ) {
-    if let (hash, Some(position)) = ks.seek(db, key) {
-        let old_word = ks.key_at(db, position).access();
-        let word = record_use(ks, (db, hash), old_word, now_ms, settings, rng);
-        ks.set_access(db, position, word);
+    if let (hash, Some(position)) = keyspace.seek(db, key) {
+        let old_word = keyspace.key_at(db, position).access();
+        let word = record_use(keyspace, (db, hash), old_word, now_ms, settings, rng);
+        keyspace.set_access(db, position, word);
     }
 }
 
 /// Records a lookup that counts as a hit or a miss.
 #[inline]
-pub fn record_read(ks: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
-    if ks.usage.estimator.is_some() {
-        estimate_read(ks, db, key, hit, now_ms);
+pub fn record_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
+    if keyspace.usage.estimator.is_some() {
+        estimate_read(keyspace, db, key, hit, now_ms);
     }
 }
 
-fn estimate_read(ks: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
-    let Some(mut estimator) = ks.usage.estimator.take() else {
+fn estimate_read(keyspace: &mut Keyspace, db: u32, key: &[u8], hit: bool, now_ms: u64) {
+    let Some(mut estimator) = keyspace.usage.estimator.take() else {
         return;
     };
-    let id = key_id(db, ks.hash_of(db, key));
+    let id = key_id(db, keyspace.hash_of(db, key));
     if estimator.samples(id) {
-        let found = hit.then(|| ks.key(db, key)).flatten();
+        let found = hit.then(|| keyspace.key(db, key)).flatten();
         estimator.read(id, db, found, now_ms);
     }
-    estimator.count(hit, &mut ks.usage.totals);
-    ks.usage.estimator = Some(estimator);
+    estimator.count(hit, &mut keyspace.usage.totals);
+    keyspace.usage.estimator = Some(estimator);
 }
 
 /// Records the deletion of an absent key, which a larger cache might still have had.
-pub fn record_absent_delete(ks: &mut Keyspace, db: u32, key: &[u8]) {
-    if let Some(estimator) = &mut ks.usage.estimator {
-        estimator.delete(key_id(db, ks.seed.hash(key)));
+pub fn record_absent_delete(keyspace: &mut Keyspace, db: u32, key: &[u8]) {
+    if let Some(estimator) = &mut keyspace.usage.estimator {
+        estimator.delete(key_id(db, keyspace.seed.hash(key)));
     }
 }
 
 /// The estimated hits at half and at twice maxmemory.
-pub fn estimate(ks: &Keyspace) -> Estimate {
-    let estimator = ks.usage.estimator.as_deref();
-    Estimate::new(ks.usage.totals, estimator.and_then(Estimator::recent))
+pub fn estimate(keyspace: &Keyspace) -> Estimate {
+    let estimator = keyspace.usage.estimator.as_deref();
+    Estimate::new(keyspace.usage.totals, estimator.and_then(Estimator::recent))
 }
 
 /// Resets the estimate's counters, for CONFIG RESETSTAT.
-pub fn reset_estimate(ks: &mut Keyspace) {
-    ks.usage.totals = Totals::default();
-    if let Some(estimator) = &mut ks.usage.estimator {
+pub fn reset_estimate(keyspace: &mut Keyspace) {
+    keyspace.usage.totals = Totals::default();
+    if let Some(estimator) = &mut keyspace.usage.estimator {
         estimator.reset_counts();
     }
 }
@@ -235,11 +244,11 @@ impl Keyspace {
     pub(crate) fn apply_observed(
         &mut self,
         mutation: &Mutation<'_>,
-        fx: &mut Effects,
+        effects: &mut Effects,
     ) -> Result<(), Diverged> {
         let evicted = std::mem::take(&mut self.usage.evicting);
         if let Some(s3fifo) = &self.usage.s3fifo {
-            fx.access = s3fifo.word(0);
+            effects.access = s3fifo.word(0);
         }
 
         if let Mutation::Del { db, key } | Mutation::Rename { db, key, .. } = *mutation {
@@ -254,7 +263,7 @@ impl Keyspace {
         };
         let keys_before = written.map_or(0, |(db, _)| self.keys_in(db));
 
-        self.apply_unobserved(mutation, fx)?;
+        self.apply_unobserved(mutation, effects)?;
 
         match (written, mutation) {
             (Some((db, key)), _) => self.observe_write(db, key, self.keys_in(db) > keys_before),

@@ -31,7 +31,7 @@ const BIN_GENERATIONS: u64 = if cfg!(test) { 4 } else { 8192 };
 const SCAN_KEYS_MIN: usize = BIN_GENERATIONS as usize / 2;
 /// Keys that a thread collects before it takes the lock on the shared result, if that is free.
 const BATCH_KEYS_MIN: usize = 128;
-/// With this many, it waits for the lock.
+/// A thread that has collected this many keys waits for the lock.
 const BATCH_KEYS_MAX: usize = 512;
 
 /// Receives a row's key and value.
@@ -43,7 +43,7 @@ pub trait RowSource: Sync {
     fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()>;
 }
 
-/// What to load, and how.
+/// The source and the options of a load.
 pub struct Load<'a> {
     pub source: &'a dyn RowSource,
     /// Ascending row keys that divide the rows into parts of similar size.
@@ -89,7 +89,8 @@ struct Collection {
 
 impl Load<'_> {
     /// # Errors
-    /// Those of the source, and [`Error`] if the rows are malformed or have another digest.
+    /// Fails if the source does, and with [`Error`] if a row is malformed or the digest does not
+    /// match.
     pub fn run(&self) -> anyhow::Result<Keyspace> {
         let mut keyspace = self.read_metadata()?;
         let loaded = Mutex::new(Loaded::default());
@@ -166,7 +167,7 @@ impl Load<'_> {
             let (expire_at, kind) = rows::read_key(value).ok_or_else(|| malformed(key))?;
             match kind {
                 Kind::Str(string) => {
-                    match Record::of_string(name, string, expire_at, self.access) {
+                    match Record::from_string(name, string, expire_at, self.access) {
                         Some(record) => batch.add_string(slot, record),
                         None => batch.add_entry(slot, super::empty_entry(key, value, self.access)?),
                     }
@@ -209,7 +210,7 @@ impl Load<'_> {
                 let Some(owner) = rest.peek_mut().filter(|c| c.generation == generation) else {
                     return Ok(());
                 };
-                super::fill(&mut owner.entry.value, stored, name, value, limits)
+                super::add_element_row(&mut owner.entry.value, stored, name, value, limits)
                     .ok_or_else(|| malformed(&owner.entry.key))
             })?;
         }
@@ -313,11 +314,11 @@ impl Database {
         totals.bytes = self.table.bytes();
 
         *keyspace.compact.table_mut(db) = self.table;
-        *keyspace.listed_hashes_mut(db) = self.expiring_hashes;
+        *keyspace.indexed_hashes_mut(db) = self.expiring_hashes;
     }
 }
 
-/// What a thread computes for a key before it takes the lock.
+/// The properties of a key that a thread computes before it takes the lock.
 struct Summary {
     slot: u32,
     hash: u64,
@@ -422,6 +423,7 @@ impl<'a> Batch<'a> {
                 }
             }
         }
+
         self.bytes.clear();
     }
 }

@@ -6,11 +6,11 @@
 
 use pontoon_common::limits::ENTRY_LEN_MAX;
 
-use super::Mutation;
+use super::{Mutation, kind};
 
 const SAME_KEY: u8 = 0x80;
 
-/// Bytes that are not a mutation this version knows.
+/// An error in decoding a mutation.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
     #[error("unknown mutation kind {0}; upgrade this node")]
@@ -30,42 +30,45 @@ pub struct Writer {
     key: Vec<u8>,
     db: u32,
     has_key: bool,
-    /// Where the bytes may be cut: behind each of these a mutation names its key in full.
+    /// The offsets at which the buffer is split into log entries. The mutation at each offset
+    /// spells out its key, so that decoding can start there.
     cuts: Vec<usize>,
-    /// The size of the batch at which the running request next asks the memory budget, if one runs.
+    /// The batch size at which the running request, if any, next checks the memory budget.
     pub check_at: Option<usize>,
     /// Set when a mutation was refused because it needs a newer cluster version.
     pub version_refused: bool,
 }
 
-/// A part of a batch's mutations.
+/// The part of a batch's encoded mutations that goes into one log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Piece<'a> {
     pub bytes: &'a [u8],
-    /// It ends within a mutation: the next piece goes on with that.
+    /// The piece ends in the middle of a mutation, which continues in the next piece.
     pub cut: bool,
 }
 
-/// Bytes of mutations that one entry has room for, besides what else is in it.
+/// The maximum bytes of mutations in one log entry. The rest is reserved for headers.
 pub const PIECE_LEN_MAX: usize = ENTRY_LEN_MAX - 1024;
 
 impl Writer {
-    /// The bytes as pieces of at most `max` each; one empty piece where there are none.
+    /// Splits the buffer into pieces of at most `max` bytes. An empty buffer gives one empty piece.
     pub fn pieces(&self, max: usize) -> Vec<Piece<'_>> {
         let mut pieces = Vec::with_capacity(self.cuts.len() + 1);
         let inner = self.cuts.iter().filter(|&&cut| cut < self.buf.len());
         let mut from = 0;
+
         for to in inner.copied().chain([self.buf.len()]) {
             let mut rest = &self.buf[from..to];
-            while let Some((bytes, behind)) = rest.split_at_checked(max)
-                && !behind.is_empty()
+            while let Some((bytes, tail)) = rest.split_at_checked(max)
+                && !tail.is_empty()
             {
                 pieces.push(Piece { bytes, cut: true });
-                rest = behind;
+                rest = tail;
             }
-            let bytes = rest;
-            let cut = false;
-            pieces.push(Piece { bytes, cut });
+            pieces.push(Piece {
+                bytes: rest,
+                cut: false,
+            });
             from = to;
         }
         pieces
@@ -80,34 +83,36 @@ impl Writer {
     ) -> Vec<T> {
         let shapes = self.pieces(max).into_iter().map(|p| (p.bytes.len(), p.cut));
         let shapes: Vec<_> = shapes.collect();
-        let mut made = Vec::with_capacity(shapes.len());
+
+        let mut converted = Vec::with_capacity(shapes.len());
         for (number, (len, cut)) in shapes.into_iter().enumerate().rev() {
             let from = self.buf.len() - len;
             let bytes = &self.buf[from..];
-            made.push(make(number, !made.is_empty(), Piece { bytes, cut }));
+            converted.push(make(number, !converted.is_empty(), Piece { bytes, cut }));
             if from > 0 {
                 self.buf.truncate(from);
                 self.buf.shrink_to_fit();
             }
         }
-        made.reverse();
-        made
+
+        converted.reverse();
+        converted
     }
 
-    /// The bytes that are copied to make room for `more`.
-    pub fn copied_by(&self, more: usize) -> usize {
-        if self.buf.capacity() - self.buf.len() < more {
+    /// The bytes that reallocation would copy if `additional` more were appended.
+    pub fn copied_by(&self, additional: usize) -> usize {
+        if self.buf.capacity() - self.buf.len() < additional {
             self.buf.len()
         } else {
             0
         }
     }
 
-    pub fn reserve(&mut self, more: usize) {
-        self.buf.reserve(more);
+    pub fn reserve(&mut self, additional: usize) {
+        self.buf.reserve(additional);
     }
 
-    /// The bytes so far.
+    /// The encoded mutations.
     pub fn bytes(&self) -> &[u8] {
         &self.buf
     }
@@ -120,14 +125,15 @@ impl Writer {
         self.buf.is_empty()
     }
 
-    /// Forgets all mutations, keeping the memory.
+    /// Removes all mutations, but keeps the allocation.
     pub fn clear(&mut self) {
         self.buf.clear();
         self.cuts.clear();
         self.has_key = false;
     }
 
-    /// Takes back everything after `len` bytes: a command that was undone before it was proposed.
+    /// Discards the mutations after `len` bytes, for a command that is undone before it is
+    /// proposed.
     pub fn truncate(&mut self, len: usize) {
         self.buf.truncate(len);
         if self.buf.capacity() - self.buf.len() > ENTRY_LEN_MAX {
@@ -137,30 +143,32 @@ impl Writer {
         self.has_key = false;
     }
 
-    /// The next mutation names its key in full: what follows can be read by itself.
+    /// Makes the next mutation spell out its key, so that decoding can start there.
     pub fn restart(&mut self) {
         self.has_key = false;
     }
 
     /// Appends one mutation.
-    pub fn push(&mut self, m: &Mutation<'_>) {
+    pub fn push(&mut self, mutation: &Mutation<'_>) {
         pontoon_common::prefetch::prefetch_spare(&mut self.buf);
         let start = self.buf.len();
-        self.put(m);
+        self.encode(mutation);
+
         let cut = self.cuts.last().copied().unwrap_or(0);
         if self.buf.len() - cut > PIECE_LEN_MAX && start > cut {
-            // The first of another piece, and the only one where it is larger than that.
+            // The mutation does not fit in the current piece. Encode it again, with its key, as the
+            // start of a new one.
             self.buf.truncate(start);
             self.cuts.push(start);
             self.has_key = false;
-            self.put(m);
+            self.encode(mutation);
         }
     }
 
-    fn put(&mut self, m: &Mutation<'_>) {
+    fn encode(&mut self, mutation: &Mutation<'_>) {
         use Mutation::*;
-        let kind = kind_of(m);
-        match m.key() {
+        let kind = kind_of(mutation);
+        match mutation.key() {
             Some((db, key)) => {
                 if self.has_key && self.db == db && self.key == key {
                     self.buf.push(kind | SAME_KEY);
@@ -176,8 +184,9 @@ impl Writer {
             }
             None => self.buf.push(kind),
         }
+
         let buf = &mut self.buf;
-        match *m {
+        match *mutation {
             StrSet {
                 value, expire_at, ..
             } => {
@@ -308,42 +317,42 @@ impl Writer {
     }
 }
 
-pub(super) fn kind_of(m: &Mutation<'_>) -> u8 {
+pub(super) fn kind_of(mutation: &Mutation<'_>) -> u8 {
     use Mutation::*;
-    match m {
-        StrSet { .. } => 1,
-        StrRange { .. } => 2,
-        Del { .. } => 3,
-        Expire { .. } => 4,
-        Rename { .. } => 5,
-        Copy { .. } => 6,
-        FlushDb { .. } => 7,
-        SwapDb { .. } => 8,
-        HashSet { .. } => 9,
-        HashDel { .. } => 10,
-        SetAdd { .. } => 11,
-        SetDel { .. } => 12,
-        ZSetAdd { .. } => 13,
-        ZSetDel { .. } => 14,
-        ListPush { .. } => 15,
-        ListPop { .. } => 16,
-        ListSet { .. } => 17,
-        ListInsert { .. } => 18,
-        ListRemove { .. } => 19,
-        StreamAdd { .. } => 20,
-        StreamDel { .. } => 21,
-        StreamTrim { .. } => 22,
-        StreamSet { .. } => 23,
-        StreamGroup { .. } => 24,
-        StreamGroupDel { .. } => 25,
-        StreamConsumer { .. } => 26,
-        StreamConsumerDel { .. } => 27,
-        StreamPending { .. } => 28,
-        StreamAck { .. } => 29,
-        HashExpire { .. } => 30,
-        StreamNack { .. } => 31,
-        SystemPut { .. } => 100,
-        SystemDel { .. } => 101,
+    match mutation {
+        StrSet { .. } => kind::STR_SET,
+        StrRange { .. } => kind::STR_RANGE,
+        Del { .. } => kind::DEL,
+        Expire { .. } => kind::EXPIRE,
+        Rename { .. } => kind::RENAME,
+        Copy { .. } => kind::COPY,
+        FlushDb { .. } => kind::FLUSH_DB,
+        SwapDb { .. } => kind::SWAP_DB,
+        HashSet { .. } => kind::HASH_SET,
+        HashDel { .. } => kind::HASH_DEL,
+        SetAdd { .. } => kind::SET_ADD,
+        SetDel { .. } => kind::SET_DEL,
+        ZSetAdd { .. } => kind::ZSET_ADD,
+        ZSetDel { .. } => kind::ZSET_DEL,
+        ListPush { .. } => kind::LIST_PUSH,
+        ListPop { .. } => kind::LIST_POP,
+        ListSet { .. } => kind::LIST_SET,
+        ListInsert { .. } => kind::LIST_INSERT,
+        ListRemove { .. } => kind::LIST_REMOVE,
+        StreamAdd { .. } => kind::STREAM_ADD,
+        StreamDel { .. } => kind::STREAM_DEL,
+        StreamTrim { .. } => kind::STREAM_TRIM,
+        StreamSet { .. } => kind::STREAM_SET,
+        StreamGroup { .. } => kind::STREAM_GROUP,
+        StreamGroupDel { .. } => kind::STREAM_GROUP_DEL,
+        StreamConsumer { .. } => kind::STREAM_CONSUMER,
+        StreamConsumerDel { .. } => kind::STREAM_CONSUMER_DEL,
+        StreamPending { .. } => kind::STREAM_PENDING,
+        StreamAck { .. } => kind::STREAM_ACK,
+        HashExpire { .. } => kind::HASH_EXPIRE,
+        StreamNack { .. } => kind::STREAM_NACK,
+        SystemPut { .. } => kind::SYSTEM_PUT,
+        SystemDel { .. } => kind::SYSTEM_DEL,
     }
 }
 
@@ -361,256 +370,266 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn byte(&mut self) -> Result<u8, Error> {
+    fn read_byte(&mut self) -> Result<u8, Error> {
         let (&first, rest) = self.rest.split_first().ok_or(Error::Short)?;
         self.rest = rest;
         Ok(first)
     }
 
-    fn number(&mut self) -> Result<u64, Error> {
+    fn read_u64(&mut self) -> Result<u64, Error> {
         get_u64(&mut self.rest)
     }
 
-    fn db(&mut self) -> Result<u32, Error> {
-        u32::try_from(self.number()?).map_err(|_| Error::Number)
+    fn read_db(&mut self) -> Result<u32, Error> {
+        u32::try_from(self.read_u64()?).map_err(|_| Error::Number)
     }
 
-    fn bytes(&mut self) -> Result<&'a [u8], Error> {
+    fn read_bytes(&mut self) -> Result<&'a [u8], Error> {
         get_bytes(&mut self.rest)
     }
 
     fn next_mutation(&mut self) -> Result<Mutation<'a>, Error> {
-        let tag = self.byte()?;
+        let tag = self.read_byte()?;
         let kind = tag & !SAME_KEY;
-        if kind == 7 {
-            return Ok(Mutation::FlushDb { db: self.db()? });
+
+        if kind == kind::FLUSH_DB {
+            return Ok(Mutation::FlushDb {
+                db: self.read_db()?,
+            });
         }
-        if kind == 8 {
+        if kind == kind::SWAP_DB {
             return Ok(Mutation::SwapDb {
-                a: self.db()?,
-                b: self.db()?,
+                a: self.read_db()?,
+                b: self.read_db()?,
             });
         }
-        if kind == 100 {
+        if kind == kind::SYSTEM_PUT {
             return Ok(Mutation::SystemPut {
-                table: self.byte()?,
-                name: self.bytes()?,
-                value: self.bytes()?,
+                table: self.read_byte()?,
+                name: self.read_bytes()?,
+                value: self.read_bytes()?,
             });
         }
-        if kind == 101 {
+        if kind == kind::SYSTEM_DEL {
             return Ok(Mutation::SystemDel {
-                table: self.byte()?,
-                name: self.bytes()?,
+                table: self.read_byte()?,
+                name: self.read_bytes()?,
             });
         }
-        if !(1..=31).contains(&kind) {
+        if !(kind::STR_SET..=kind::STREAM_NACK).contains(&kind) {
             return Err(Error::UnknownKind(tag));
         }
+
         let (db, key) = if tag & SAME_KEY != 0 {
             self.key.ok_or(Error::NoKeyBefore)?
         } else {
-            let named = (self.db()?, self.bytes()?);
+            let named = (self.read_db()?, self.read_bytes()?);
             self.key = Some(named);
             named
         };
+
         Ok(match kind {
-            1 => {
-                let expire_at = self.number()?;
+            kind::STR_SET => {
+                let expire_at = self.read_u64()?;
                 Mutation::StrSet {
                     db,
                     key,
-                    value: self.bytes()?,
+                    value: self.read_bytes()?,
                     expire_at,
                 }
             }
-            2 => {
-                let offset = self.number()?;
+            kind::STR_RANGE => {
+                let offset = self.read_u64()?;
                 Mutation::StrRange {
                     db,
                     key,
                     offset,
-                    bytes: self.bytes()?,
+                    bytes: self.read_bytes()?,
                 }
             }
-            3 => Mutation::Del { db, key },
-            4 => Mutation::Expire {
+            kind::DEL => Mutation::Del { db, key },
+            kind::EXPIRE => Mutation::Expire {
                 db,
                 key,
-                at: self.number()?,
+                at: self.read_u64()?,
             },
-            5 => Mutation::Rename {
+            kind::RENAME => Mutation::Rename {
                 db,
                 key,
-                to_db: self.db()?,
-                to: self.bytes()?,
+                to_db: self.read_db()?,
+                to: self.read_bytes()?,
             },
-            6 => Mutation::Copy {
+            kind::COPY => Mutation::Copy {
                 db,
                 key,
-                to_db: self.db()?,
-                to: self.bytes()?,
+                to_db: self.read_db()?,
+                to: self.read_bytes()?,
             },
-            9 => Mutation::HashSet {
+            kind::HASH_SET => Mutation::HashSet {
                 db,
                 key,
-                field: self.bytes()?,
-                value: self.bytes()?,
+                field: self.read_bytes()?,
+                value: self.read_bytes()?,
             },
-            10 => Mutation::HashDel {
+            kind::HASH_DEL => Mutation::HashDel {
                 db,
                 key,
-                field: self.bytes()?,
+                field: self.read_bytes()?,
             },
-            11 => Mutation::SetAdd {
+            kind::SET_ADD => Mutation::SetAdd {
                 db,
                 key,
-                member: self.bytes()?,
+                member: self.read_bytes()?,
             },
-            12 => Mutation::SetDel {
+            kind::SET_DEL => Mutation::SetDel {
                 db,
                 key,
-                member: self.bytes()?,
+                member: self.read_bytes()?,
             },
-            13 => {
+            kind::ZSET_ADD => {
                 let (bits, rest) = self.rest.split_first_chunk::<8>().ok_or(Error::Short)?;
                 self.rest = rest;
                 let score = f64::from_bits(u64::from_be_bytes(*bits));
                 Mutation::ZSetAdd {
                     db,
                     key,
-                    member: self.bytes()?,
+                    member: self.read_bytes()?,
                     score,
                 }
             }
-            14 => Mutation::ZSetDel {
+            kind::ZSET_DEL => Mutation::ZSetDel {
                 db,
                 key,
-                member: self.bytes()?,
+                member: self.read_bytes()?,
             },
-            15 => {
-                let front = self.byte()? != 0;
+            kind::LIST_PUSH => {
+                let front = self.read_byte()? != 0;
                 Mutation::ListPush {
                     db,
                     key,
                     front,
-                    value: self.bytes()?,
+                    value: self.read_bytes()?,
                 }
             }
-            16 => {
-                let front = self.byte()? != 0;
+            kind::LIST_POP => {
+                let front = self.read_byte()? != 0;
                 Mutation::ListPop {
                     db,
                     key,
                     front,
-                    count: self.number()?,
+                    count: self.read_u64()?,
                 }
             }
-            17 => {
-                let index = self.number()?;
+            kind::LIST_SET => {
+                let index = self.read_u64()?;
                 Mutation::ListSet {
                     db,
                     key,
                     index,
-                    value: self.bytes()?,
+                    value: self.read_bytes()?,
                 }
             }
-            18 => {
-                let index = self.number()?;
+            kind::LIST_INSERT => {
+                let index = self.read_u64()?;
                 Mutation::ListInsert {
                     db,
                     key,
                     index,
-                    value: self.bytes()?,
+                    value: self.read_bytes()?,
                 }
             }
-            19 => Mutation::ListRemove {
+            kind::LIST_REMOVE => Mutation::ListRemove {
                 db,
                 key,
-                index: self.number()?,
+                index: self.read_u64()?,
             },
-            30 => Mutation::HashExpire {
+            kind::HASH_EXPIRE => Mutation::HashExpire {
                 db,
                 key,
-                field: self.bytes()?,
-                at: self.number()?,
+                field: self.read_bytes()?,
+                at: self.read_u64()?,
             },
-            _ => self.stream(kind, db, key)?,
+            _ => self.read_stream_mutation(kind, db, key)?,
         })
     }
 
-    /// The mutations of streams.
-    fn stream(&mut self, kind: u8, db: u32, key: &'a [u8]) -> Result<Mutation<'a>, Error> {
+    /// Decodes the fields of a stream mutation.
+    fn read_stream_mutation(
+        &mut self,
+        kind: u8,
+        db: u32,
+        key: &'a [u8],
+    ) -> Result<Mutation<'a>, Error> {
         Ok(match kind {
-            20 => Mutation::StreamAdd {
+            kind::STREAM_ADD => Mutation::StreamAdd {
                 db,
                 key,
                 id: get_id(&mut self.rest)?,
-                fields: self.bytes()?,
+                fields: self.read_bytes()?,
             },
-            21 => Mutation::StreamDel {
+            kind::STREAM_DEL => Mutation::StreamDel {
                 db,
                 key,
                 id: get_id(&mut self.rest)?,
             },
-            22 => Mutation::StreamTrim {
+            kind::STREAM_TRIM => Mutation::StreamTrim {
                 db,
                 key,
-                count: self.number()?,
+                count: self.read_u64()?,
             },
-            23 => Mutation::StreamSet {
+            kind::STREAM_SET => Mutation::StreamSet {
                 db,
                 key,
                 last: get_id(&mut self.rest)?,
                 max_deleted: get_id(&mut self.rest)?,
-                added: self.number()?,
+                added: self.read_u64()?,
             },
-            24 => Mutation::StreamGroup {
+            kind::STREAM_GROUP => Mutation::StreamGroup {
                 db,
                 key,
-                group: self.bytes()?,
+                group: self.read_bytes()?,
                 last: get_id(&mut self.rest)?,
                 read: get_option(&mut self.rest)?,
             },
-            25 => Mutation::StreamGroupDel {
+            kind::STREAM_GROUP_DEL => Mutation::StreamGroupDel {
                 db,
                 key,
-                group: self.bytes()?,
+                group: self.read_bytes()?,
             },
-            26 => Mutation::StreamConsumer {
+            kind::STREAM_CONSUMER => Mutation::StreamConsumer {
                 db,
                 key,
-                group: self.bytes()?,
-                consumer: self.bytes()?,
-                seen: self.number()?,
+                group: self.read_bytes()?,
+                consumer: self.read_bytes()?,
+                seen: self.read_u64()?,
                 active: get_option(&mut self.rest)?,
             },
-            27 => Mutation::StreamConsumerDel {
+            kind::STREAM_CONSUMER_DEL => Mutation::StreamConsumerDel {
                 db,
                 key,
-                group: self.bytes()?,
-                consumer: self.bytes()?,
+                group: self.read_bytes()?,
+                consumer: self.read_bytes()?,
             },
-            28 => Mutation::StreamPending {
+            kind::STREAM_PENDING => Mutation::StreamPending {
                 db,
                 key,
-                group: self.bytes()?,
-                consumer: self.bytes()?,
+                group: self.read_bytes()?,
+                consumer: self.read_bytes()?,
                 id: get_id(&mut self.rest)?,
-                time: self.number()?,
-                count: self.number()?,
+                time: self.read_u64()?,
+                count: self.read_u64()?,
             },
-            31 => Mutation::StreamNack {
+            kind::STREAM_NACK => Mutation::StreamNack {
                 db,
                 key,
-                group: self.bytes()?,
+                group: self.read_bytes()?,
                 id: get_id(&mut self.rest)?,
-                count: self.number()?,
+                count: self.read_u64()?,
             },
             _ => Mutation::StreamAck {
                 db,
                 key,
-                group: self.bytes()?,
+                group: self.read_bytes()?,
                 id: get_id(&mut self.rest)?,
             },
         })
@@ -641,13 +660,13 @@ pub fn put_u64(buf: &mut Vec<u8>, mut n: u64) {
     buf.push(n as u8);
 }
 
-/// Appends a stream's id.
+/// Appends a stream ID.
 pub fn put_id(buf: &mut Vec<u8>, id: u128) {
     put_u64(buf, (id >> 64) as u64);
     put_u64(buf, id as u64);
 }
 
-/// Takes a stream's id off the front.
+/// Reads a stream ID and advances `rest`.
 pub fn get_id(rest: &mut &[u8]) -> Result<u128, Error> {
     Ok(u128::from(get_u64(rest)?) << 64 | u128::from(get_u64(rest)?))
 }
@@ -660,7 +679,7 @@ pub fn put_option(buf: &mut Vec<u8>, n: Option<u64>) {
     }
 }
 
-/// Takes a number that may be absent off the front.
+/// Reads an optional number and advances `rest`.
 pub fn get_option(rest: &mut &[u8]) -> Result<Option<u64>, Error> {
     match get_u64(rest)? {
         0 => Ok(None),
@@ -668,13 +687,13 @@ pub fn get_option(rest: &mut &[u8]) -> Result<Option<u64>, Error> {
     }
 }
 
-/// Appends a byte string behind its length.
+/// Appends a length-prefixed byte string.
 pub fn put_bytes(buf: &mut Vec<u8>, bytes: &[u8]) {
     put_u64(buf, bytes.len() as u64);
     buf.extend_from_slice(bytes);
 }
 
-/// Takes a LEB128 number off the front.
+/// Reads a LEB128 number and advances `rest`.
 pub fn get_u64(rest: &mut &[u8]) -> Result<u64, Error> {
     let mut n = 0u64;
     for shift in (0..64).step_by(7) {
@@ -691,7 +710,7 @@ pub fn get_u64(rest: &mut &[u8]) -> Result<u64, Error> {
     Err(Error::Number)
 }
 
-/// Takes a byte string off the front.
+/// Reads a length-prefixed byte string and advances `rest`.
 pub fn get_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Error> {
     let len = usize::try_from(get_u64(rest)?).map_err(|_| Error::Number)?;
     if len > rest.len() {
@@ -710,6 +729,7 @@ mod tests {
         use Mutation::*;
         let db = 3;
         let key = &b"key"[..];
+
         vec![
             StrSet {
                 db,
@@ -813,17 +833,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
-        let mut w = Writer::default();
-        for m in samples() {
-            w.push(&m);
+    fn mutations_round_trip() {
+        let mut writer = Writer::default();
+        for mutation in samples() {
+            writer.push(&mutation);
         }
-        let read: Vec<_> = Reader::new(w.bytes()).map(Result::unwrap).collect();
+        let read: Vec<_> = Reader::new(writer.bytes()).map(Result::unwrap).collect();
         assert_eq!(read, samples());
     }
 
-    /// The kinds of version 1 that the logs in `tests/e2e/releases/382cf59` may not contain, in
-    /// that release's encoding.
+    /// Pins the encoding that release 0.1.0 used for the kinds that its log fixtures may not
+    /// contain.
     #[test]
     fn the_rarer_kinds_of_version_1_keep_their_encoding() {
         use Mutation::*;
@@ -851,19 +871,21 @@ mod tests {
                 name: b"n",
             },
         ];
+
         let bytes = b"\x17\x03\x01k\x05\x01\x00\x02\x09\x9b\x01g\x01c\x99\x01g\x65\x02\x01n";
         let read: Vec<_> = Reader::new(bytes).map(Result::unwrap).collect();
         assert_eq!(read, expected);
     }
 
     #[test]
-    fn every_cut_is_an_error_or_a_shorter_list() {
-        let mut w = Writer::default();
-        for m in samples() {
-            w.push(&m);
+    fn a_truncated_buffer_decodes_to_a_prefix() {
+        let mut writer = Writer::default();
+        for mutation in samples() {
+            writer.push(&mutation);
         }
-        for cut in 0..w.len() {
-            let whole: Vec<_> = Reader::new(&w.bytes()[..cut])
+
+        for cut in 0..writer.len() {
+            let whole: Vec<_> = Reader::new(&writer.bytes()[..cut])
                 .take_while(Result::is_ok)
                 .map(Result::unwrap)
                 .collect();

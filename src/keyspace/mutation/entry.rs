@@ -13,7 +13,7 @@ const KIND_SHIFT: u8 = 3;
 const FLAG_MORE: u8 = 1;
 const FLAG_CUT: u8 = 2;
 
-/// Bytes that are not an entry of ours.
+/// An error in decoding a log entry.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("unknown log entry version {0} or kind {1}; this node supports version 1: upgrade it")]
@@ -22,38 +22,40 @@ pub enum Error {
     Malformed(#[from] CodecError),
 }
 
-/// What stands before a batch's mutations.
+/// The header that precedes a batch's mutations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     /// The epoch in which the batch was executed.
     pub epoch: u64,
-    /// Its number in the epoch, from 1, without gaps.
+    /// The batch's number within the epoch. Numbers start at 1 and have no gaps.
     pub sequence: u64,
-    /// The service time of the batch, milliseconds since 1970.
+    /// The cluster time of the batch, in milliseconds since 1970.
     pub time_ms: u64,
-    /// The number of this part of the batch, from 0: a part that is missing is noticed.
+    /// The zero-based number of this part of the batch, used to detect a missing part.
     pub part: u64,
     /// More parts of the same batch follow; they take effect with the last.
     pub more: bool,
-    /// This part ends within a mutation, with which the next one goes on.
+    /// This part ends in the middle of a mutation, which continues in the next part.
     pub cut: bool,
-    /// Digest of the data set after the batch, as its leader saw it; 0 where `more`.
+    /// The leader's digest of the data set after the batch. It is 0 if `more` is set.
     pub digest: u128,
 }
 
 /// A decoded entry, borrowing its mutations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry<'a> {
-    /// A leader begins an epoch. `seed` is the hash seed that the data set takes if it has none.
+    /// A leader starts an epoch. The data set adopts `seed` as its hash seed if it has none.
     Open {
         epoch: u64,
         time_ms: u64,
         seed: [u64; 2],
     },
-    /// Mutations (see `codec::Reader`) executed in an epoch. Without mutations: a mark of time.
+    /// The encoded mutations of a batch; see `codec::Reader`. An empty batch only advances the
+    /// cluster time.
     Batch(Header, &'a [u8]),
-    /// A restore that shifts expiry: each key that expires does so `by_ms` later. It is of no epoch, and stands after all
-    /// that was restored. Keys are divided by their hashes into `of` slices, of which this is number `slice`.
+    /// Delays expiry times by `by_ms` after a restore. The entry belongs to no epoch and follows
+    /// all restored entries. Keys are divided by hash into `of` slices, and the entry applies to
+    /// the one numbered `slice`.
     Shift { by_ms: u64, slice: u64, of: u64 },
 }
 
@@ -97,7 +99,7 @@ pub fn time_in(bytes: &[u8]) -> Result<Option<u64>, Error> {
     })
 }
 
-/// Decodes an entry's header; its mutations stay bytes.
+/// Decodes an entry's header. Its mutations stay encoded.
 pub fn decode(bytes: &[u8]) -> Result<Entry<'_>, Error> {
     let (&[version, kind], mut rest) = bytes.split_first_chunk::<2>().ok_or(CodecError::Short)?;
     match (version, kind) {
@@ -114,6 +116,7 @@ pub fn decode(bytes: &[u8]) -> Result<Entry<'_>, Error> {
             let time_ms = get_u64(&mut rest)?;
             let part = get_u64(&mut rest)?;
             let (digest, mutations) = rest.split_first_chunk::<16>().ok_or(CodecError::Short)?;
+
             let more = flags & FLAG_MORE != 0;
             let cut = flags & FLAG_CUT != 0;
             let digest = u128::from_be_bytes(*digest);
@@ -154,6 +157,7 @@ mod tests {
                 seed: [u64::MAX, 1]
             }
         );
+
         let header = Header {
             epoch: 9,
             sequence: 300,
@@ -167,12 +171,14 @@ mod tests {
             decode(&encode_batch(&header, b"abc")).unwrap(),
             Entry::Batch(header, b"abc")
         );
+
         let shift = Entry::Shift {
             by_ms: 86_400_000,
             slice: 3,
             of: 4,
         };
         assert_eq!(decode(&encode_shift(86_400_000, 3, 4)).unwrap(), shift);
+
         assert!(matches!(decode(&[2, 1]), Err(Error::Unknown(2, 1))));
         assert!(matches!(
             decode(&[1]),

@@ -7,7 +7,9 @@
 
 use pontoon_common::fault_injection::staged;
 
-/// The newest version that this build knows. Each has all kinds of the one before.
+use super::kind;
+
+/// The newest version that this build supports. Each version includes all earlier mutation kinds.
 const NEWEST: u32 = 3;
 /// The version that introduced expiry times for hash fields.
 pub const FIELD_EXPIRY: u32 = 2;
@@ -22,37 +24,39 @@ pub const COMPACT_LAYOUT: u32 = 3;
 pub const S3FIFO: u32 = 3;
 /// The version from which every member closes the forwarded sessions that saw lost writes.
 pub const ASYNC_WRITES: u32 = 3;
-/// The name of the entry that says which version is in force, in a table of its own beside the databases.
+/// The name of the system table entry that records the current cluster version.
 pub const NAME: &[u8] = b"in force";
-/// A staged next version, for tests: COPY is new in it.
-const NEXT: &str = "next-vocabulary";
+/// The failpoint with which tests simulate a future version, in which COPY is new.
+const NEXT_VERSION_FAILPOINT: &str = "next-vocabulary";
 
-/// The newest version that this node knows.
+/// The newest version that this node supports.
 pub fn known() -> u32 {
-    NEWEST + u32::from(staged(NEXT))
+    NEWEST + u32::from(staged(NEXT_VERSION_FAILPOINT))
 }
 
-/// Since which version a kind is there. One that is not named here is in none, and never written.
+/// The version that introduced a kind. An unlisted kind belongs to none, so it is never written.
 #[inline]
 pub(super) fn since(kind: u8) -> u32 {
     match kind {
-        6 if staged(NEXT) => NEWEST + 1,
-        1..=29 => 1,
-        30 => FIELD_EXPIRY,
-        31 => UNOWNED_PENDING,
-        // The version in force is itself written by these.
-        100 | 101 => 0,
+        kind::COPY if staged(NEXT_VERSION_FAILPOINT) => NEWEST + 1,
+        kind::STR_SET..=kind::STREAM_ACK => 1,
+        kind::HASH_EXPIRE => FIELD_EXPIRY,
+        kind::STREAM_NACK => UNOWNED_PENDING,
+        // These are always allowed, because they write the cluster version itself.
+        kind::SYSTEM_PUT | kind::SYSTEM_DEL => 0,
         _ => u32::MAX,
     }
 }
 
-/// The entry that puts a version in force: its number, and which build raised it, for people.
+/// The system table value that records a version: its number and, for error messages, the release
+/// that set it.
 pub fn entry(version: u32) -> String {
     format!("{version} {}", env!("CARGO_PKG_VERSION"))
 }
 
-/// The version that an entry says, and the build; one that cannot be read is newer than all.
-fn parts(entry: &[u8]) -> (u32, String) {
+/// Parses a version entry into the version and the release. A malformed version counts as newer
+/// than any other.
+fn parse_entry(entry: &[u8]) -> (u32, String) {
     let text = String::from_utf8_lossy(entry);
     let mut words = text.split(' ');
     let version = words.next().and_then(|word| word.parse().ok());
@@ -62,12 +66,12 @@ fn parts(entry: &[u8]) -> (u32, String) {
     )
 }
 
-/// The version that an entry puts in force.
+/// The cluster version that a system table value records.
 pub fn of_entry(entry: &[u8]) -> u32 {
-    parts(entry).0
+    parse_entry(entry).0
 }
 
-/// A service whose version in force this node does not know: it must not start on its data, nor go on.
+/// This node does not support the cluster version, so it must not start or keep running.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error(
     "cluster version {version} was set by Pontoon {build}; this binary ({}) supports up to \
@@ -80,12 +84,12 @@ pub struct TooOld {
     build: String,
 }
 
-/// Refuses an entry with a version that this node does not know.
+/// Checks that this node supports the version in a system table value.
 ///
 /// # Errors
-/// Which build is needed.
+/// If it does not. The error names the release that is required.
 pub fn check(entry: &[u8]) -> Result<(), TooOld> {
-    match parts(entry) {
+    match parse_entry(entry) {
         (version, _) if version <= known() => Ok(()),
         (version, build) => Err(TooOld { version, build }),
     }
@@ -108,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn a_build_that_is_too_old_is_told_which_one_is_needed() {
+    fn an_unsupported_version_names_the_required_release() {
         assert_eq!(check(entry(known()).as_bytes()), Ok(()));
-        let why = check(b"7 2.5.0").unwrap_err().to_string();
+        let message = check(b"7 2.5.0").unwrap_err().to_string();
         assert!(
-            why.contains("version 7 ") && why.contains("Pontoon 2.5.0;"),
-            "{why}"
+            message.contains("version 7 ") && message.contains("Pontoon 2.5.0;"),
+            "{message}"
         );
         assert!(check(b"?").is_err());
     }

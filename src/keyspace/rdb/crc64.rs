@@ -4,10 +4,10 @@
 
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 
-/// `TABLES[k][b]`: what byte `b` does to the sum when `k` more bytes follow it.
-static TABLES: [[u64; 256]; 8] = tables();
+/// `TABLES[k][b]` is the contribution to the checksum of byte `b` followed by `k` more bytes.
+static TABLES: [[u64; 256]; 8] = build_tables();
 
-const fn tables() -> [[u64; 256]; 8] {
+const fn build_tables() -> [[u64; 256]; 8] {
     let mut tables = [[0; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
@@ -20,6 +20,7 @@ const fn tables() -> [[u64; 256]; 8] {
         tables[0][byte] = sum;
         byte += 1;
     }
+
     let mut k = 1;
     while k < 8 {
         let mut byte = 0;
@@ -33,7 +34,7 @@ const fn tables() -> [[u64; 256]; 8] {
     tables
 }
 
-/// The sum of what gave `sum` (0: of nothing) and these bytes behind it.
+/// Extends the checksum `sum` with more bytes. The initial checksum is 0.
 pub fn extend(mut sum: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
@@ -54,7 +55,7 @@ mod tests {
     use super::extend;
 
     #[test]
-    fn the_check_value() {
+    fn matches_the_standard_check_value() {
         assert_eq!(extend(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
     }
 

@@ -13,13 +13,13 @@ use super::payload::Decoded;
 use super::{Error, PRODUCER_STATE, Value, hash, kind, legacy, listpack, stream};
 use crate::types::{Limits, List, Set, Str, View, ZSet};
 
-/// How a list's node lies in a quicklist.
+/// The container types of a quicklist node: a single element, or a listpack.
 pub(super) const NODE_PLAIN: u64 = 1;
 pub(super) const NODE_PACKED: u64 = 2;
 
-pub(super) const TWICE: Error = Error::Corrupt("duplicate element");
-pub(super) const ODD: Error = Error::Corrupt("field without a value");
-const SCORE: Error = Error::Corrupt("invalid score");
+pub(super) const DUPLICATE_ELEMENT: Error = Error::Corrupt("duplicate element");
+pub(super) const MISSING_VALUE: Error = Error::Corrupt("field without a value");
+const INVALID_SCORE: Error = Error::Corrupt("invalid score");
 
 /// Reads the value whose type byte was read. Type 22 is taken to be Valkey's, which DUMP writes.
 pub fn value<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Value, Error> {
@@ -41,14 +41,15 @@ pub(super) fn read<R: Read>(
     if family == Family::Valkey && kind > kind::VALKEY_HASH_EXPIRING {
         return Err(Error::Unknown(kind));
     }
+
     input.next_value();
     let mut dropped = None;
     let value = match type_name(kind) {
         Some("string") => Value::Str(Str::new(&input.element()?)),
-        Some("list") => Value::List(list(input, kind, limits)?),
-        Some("set") => Value::Set(set(input, kind, limits)?),
+        Some("list") => Value::List(read_list(input, kind, limits)?),
+        Some("set") => Value::Set(read_set(input, kind, limits)?),
         Some("hash") => Value::Hash(hash::decode(input, family, kind, limits)?),
-        Some("zset") => Value::ZSet(zset(input, kind, limits)?),
+        Some("zset") => Value::ZSet(read_zset(input, kind, limits)?),
         Some("stream") => {
             let (stream, has_producers) = stream::read(input, kind, limits)?;
             dropped = has_producers.then_some(PRODUCER_STATE);
@@ -58,6 +59,7 @@ pub(super) fn read<R: Read>(
         _ if kind == kind::ARRAY => return Ok(Err(skip_array(input)?)),
         _ => return Err(Error::Unknown(kind)),
     };
+
     Ok(match input.take_fault() {
         // The value must not be skipped as if it were invalid.
         Some(fault) if budget::is_refusal(&fault) => return Err(fault),
@@ -86,48 +88,48 @@ pub(super) fn type_name(kind: u8) -> Option<&'static str> {
     })
 }
 
-/// Reads a count and that many items, and passes each to `take`.
-pub(super) fn each<R: Read, T>(
+/// Reads a count and that many items, and passes each to `visit`.
+pub(super) fn read_items<R: Read, T>(
     input: &mut Input<R>,
     mut read: impl FnMut(&mut Input<R>) -> Result<T, Error>,
-    mut take: impl FnMut(T) -> Result<(), Error>,
+    mut visit: impl FnMut(T) -> Result<(), Error>,
 ) -> Result<(), Error> {
     for _ in 0..input.count()? {
         let item = read(input)?;
-        input.interpret(|| take(item));
+        input.interpret(|| visit(item));
     }
     Ok(())
 }
 
-/// Reads the one string that holds a compact value, and passes it to `take`.
-pub(super) fn compact<R: Read>(
+/// Reads the one string that holds a compact value, and passes it to `visit`.
+pub(super) fn read_blob<R: Read>(
     input: &mut Input<R>,
-    take: impl FnOnce(&[u8]) -> Result<(), Error>,
+    visit: impl FnOnce(&[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let blob = input.element()?;
-    input.interpret(|| take(&blob));
+    input.interpret(|| visit(&blob));
     Ok(())
 }
 
-fn singles<'a>(
+fn for_each_entry<'a>(
     mut entries: impl Iterator<Item = Result<View<'a>, Error>>,
-    mut take: impl FnMut(&[u8]) -> Result<(), Error>,
+    mut visit: impl FnMut(&[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    entries.try_for_each(|entry| take(&entry?))
+    entries.try_for_each(|entry| visit(&entry?))
 }
 
-/// Calls `take` with each two consecutive entries.
-pub(super) fn pairs<'a>(
+/// Calls `visit` with each two consecutive entries.
+pub(super) fn for_each_pair<'a>(
     mut entries: impl Iterator<Item = Result<View<'a>, Error>>,
-    mut take: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     while let Some(first) = entries.next() {
-        take(&first?, &entries.next().ok_or(ODD)??)?;
+        visit(&first?, &entries.next().ok_or(MISSING_VALUE)??)?;
     }
     Ok(())
 }
 
-fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List, Error> {
+fn read_list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List, Error> {
     let mut list = List::new();
     let mut growth = Growth::default();
     let mut push = |bytes: &[u8]| -> Result<(), Error> {
@@ -135,13 +137,16 @@ fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List
         list.push_back(bytes, limits);
         Ok(())
     };
+
     match kind {
-        kind::LIST => each(input, Input::element, |element| push(&element))?,
-        kind::LIST_ZIPLIST => compact(input, |blob| singles(legacy::ziplist(blob)?, push))?,
-        kind::LIST_QUICKLIST => each(input, Input::element, |node| {
-            singles(legacy::ziplist(&node)?, &mut push)
+        kind::LIST => read_items(input, Input::element, |element| push(&element))?,
+        kind::LIST_ZIPLIST => {
+            read_blob(input, |blob| for_each_entry(legacy::ziplist(blob)?, push))?
+        }
+        kind::LIST_QUICKLIST => read_items(input, Input::element, |node| {
+            for_each_entry(legacy::ziplist(&node)?, &mut push)
         })?,
-        _ => each(
+        _ => read_items(
             input,
             |input| match input.count()? {
                 form @ (NODE_PLAIN | NODE_PACKED) => Ok((form, input.element()?)),
@@ -149,118 +154,128 @@ fn list<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<List
             },
             |(form, node)| match form {
                 NODE_PLAIN => push(&node),
-                _ => singles(listpack::entries(&node)?, &mut push),
+                _ => for_each_entry(listpack::entries(&node)?, &mut push),
             },
         )?,
     }
     Ok(list)
 }
 
-fn set<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Set, Error> {
+fn read_set<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Set, Error> {
     let mut set = Set::new();
     let mut growth = Growth::default();
     let mut add = |bytes: &[u8]| {
         growth.add(bytes.len())?;
-        set.insert(bytes, limits).then_some(()).ok_or(TWICE)
+        set.insert(bytes, limits)
+            .then_some(())
+            .ok_or(DUPLICATE_ELEMENT)
     };
+
     match kind {
-        kind::SET => each(input, Input::element, |member| add(&member))?,
-        kind::SET_INTSET => compact(input, |blob| singles(legacy::intset(blob)?, add))?,
-        _ => compact(input, |blob| singles(listpack::entries(blob)?, add))?,
+        kind::SET => read_items(input, Input::element, |member| add(&member))?,
+        kind::SET_INTSET => read_blob(input, |blob| for_each_entry(legacy::intset(blob)?, add))?,
+        _ => read_blob(input, |blob| for_each_entry(listpack::entries(blob)?, add))?,
     }
     Ok(set)
 }
 
-/// A score that is an entry's text.
-fn score(text: &[u8]) -> Result<f64, Error> {
-    let text = std::str::from_utf8(text).map_err(|_| SCORE)?;
-    text.parse().map_err(|_| SCORE)
+/// Parses a score that is stored as text.
+fn parse_score(text: &[u8]) -> Result<f64, Error> {
+    let text = std::str::from_utf8(text).map_err(|_| INVALID_SCORE)?;
+    text.parse().map_err(|_| INVALID_SCORE)
 }
 
-fn zset<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<ZSet, Error> {
+fn read_zset<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<ZSet, Error> {
     let mut zset = ZSet::new();
     let mut growth = Growth::default();
     let mut add = |member: &[u8], score: f64| {
         if score.is_nan() {
-            return Err(SCORE);
+            return Err(INVALID_SCORE);
         }
         growth.add(member.len())?;
         match zset.insert(member, score, limits) {
             None => Ok(()),
-            Some(_) => Err(TWICE),
+            Some(_) => Err(DUPLICATE_ELEMENT),
         }
     };
+
     match kind {
-        kind::ZSET => each(
+        kind::ZSET => read_items(
             input,
             |input| Ok((input.element()?, input.double_text()?)),
             |(member, score)| add(&member, score),
         )?,
-        kind::ZSET_2 => each(
+        kind::ZSET_2 => read_items(
             input,
             |input| Ok((input.element()?, input.double()?)),
             |(member, score)| add(&member, score),
         )?,
-        kind::ZSET_ZIPLIST => compact(input, |blob| {
-            pairs(legacy::ziplist(blob)?, |m, s| add(m, score(s)?))
+        kind::ZSET_ZIPLIST => read_blob(input, |blob| {
+            for_each_pair(legacy::ziplist(blob)?, |member, score| {
+                add(member, parse_score(score)?)
+            })
         })?,
-        _ => compact(input, |blob| {
-            pairs(listpack::entries(blob)?, |m, s| add(m, score(s)?))
+        _ => read_blob(input, |blob| {
+            for_each_pair(listpack::entries(blob)?, |member, score| {
+                add(member, parse_score(score)?)
+            })
         })?,
     }
     Ok(zset)
 }
 
-/// Steps over an array of Redis 8.8, and returns why it is not kept.
+/// Skips an array of Redis 8.8, and returns the error that reports it as unsupported.
 fn skip_array<R: Read>(input: &mut Input<R>) -> Result<Error, Error> {
-    const WRONG: Error = Error::Corrupt("invalid array");
+    const INVALID_ARRAY: Error = Error::Corrupt("invalid array");
     let len = input.count()?;
+
     // Whether the position of the next ARINSERT follows.
     match input.count()? {
         0 => {}
         1 => input.skip_counts(1)?,
-        _ => return Err(WRONG),
+        _ => return Err(INVALID_ARRAY),
     }
+
     for _ in 0..len {
         // The element's index, then its form: a string, an integer, a double, a short string.
         input.skip_counts(1)?;
         match input.count()? {
             0 | 3 => input.skip_string()?,
             1 | 2 => drop(input.u64()?),
-            _ => return Err(WRONG),
+            _ => return Err(INVALID_ARRAY),
         }
     }
     Ok(Error::Unknown(kind::ARRAY))
 }
 
-/// Steps over what modules attached to the next key. Returns whether there was anything.
+/// Skips the module metadata of the next key. Returns whether there was any.
 pub(super) fn skip_key_metadata<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
     let classes = input.count()?;
     for _ in 0..classes {
         // The name, version and flags of the class.
         input.array::<4>()?;
-        module_parts(input)?;
+        skip_module_fields(input)?;
     }
     Ok(classes > 0)
 }
 
-/// Skips what a module wrote; the module's name.
+/// Skips a module's value, and returns the name of its type.
 pub fn module<R: Read>(input: &mut Input<R>) -> Result<String, Error> {
     let name = module_name(input.count()?);
-    module_parts(input)?;
+    skip_module_fields(input)?;
     Ok(name)
 }
 
-/// Skips what a module wrote beside the keys; the module's name.
+/// Skips a module's auxiliary data, and returns the name of its type.
 pub fn module_aux<R: Read>(input: &mut Input<R>) -> Result<String, Error> {
     let name = module_name(input.count()?);
-    // When it is to be read: an opcode and a number.
+    // The load phase (before or after the keys), as an opcode and a number.
     input.skip_counts(2)?;
-    module_parts(input)?;
+    skip_module_fields(input)?;
     Ok(name)
 }
 
-fn module_parts<R: Read>(input: &mut Input<R>) -> Result<(), Error> {
+fn skip_module_fields<R: Read>(input: &mut Input<R>) -> Result<(), Error> {
     loop {
         match input.count()? {
             0 => return Ok(()),
@@ -273,7 +288,7 @@ fn module_parts<R: Read>(input: &mut Input<R>) -> Result<(), Error> {
     }
 }
 
-/// The nine characters of a module type's name, in its number's upper bits by six each.
+/// Decodes the name in a module type ID: nine characters of six bits each, from the top bit down.
 fn module_name(id: u64) -> String {
     const CHARACTERS: &[u8; 64] =
         b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";

@@ -7,7 +7,8 @@ use super::{VERSION, ValueRef};
 /// Valkey numbers its versions from here, and leaves those below to Redis.
 const VALKEY_VERSION: u16 = 80;
 
-/// Whose meaning the type bytes and opcodes added since version 11 have.
+/// The server that wrote the data. Redis and Valkey give different meanings to the type bytes and
+/// opcodes added since version 11.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Family {
     Redis,
@@ -24,7 +25,7 @@ impl Family {
         }
     }
 
-    /// The first bytes of a file. Digits of the version fill them up to nine.
+    /// The start of a file's nine-byte header. The rest is the version in decimal digits.
     pub(super) fn magic(self) -> &'static str {
         match self {
             Family::Redis => "REDIS",
@@ -70,7 +71,7 @@ impl Dialect {
         }
     }
 
-    /// The first server release that reads it.
+    /// The first server release that reads this dialect.
     pub fn name(self) -> &'static str {
         match self {
             Dialect::Redis72 => "Redis 7.2",

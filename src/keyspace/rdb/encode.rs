@@ -10,13 +10,11 @@ use super::hash::ExpiringForm;
 use super::listpack::{self, Builder};
 use super::output::{put_int, put_len, put_string};
 use super::{Dialect, ValueRef, kind, legacy, stream};
+use crate::types::list::listpack_max;
 use crate::types::view::parse_int;
 use crate::types::{Limits, ZSet};
 
-/// A node of a list whose limit is a count of elements is at most this large, bytes.
-const NODE_SAFE: usize = 8192;
-
-/// The number of the form that [`body`] writes.
+/// The type byte of a value in the dialect that DUMP uses for it.
 pub fn kind(value: ValueRef<'_>) -> u8 {
     kind_as(Dialect::needed_by(value), value)
 }
@@ -40,12 +38,8 @@ pub fn kind_as(dialect: Dialect, value: ValueRef<'_>) -> u8 {
     }
 }
 
-/// Appends the value in the form of its [`kind`].
-pub fn body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
-    body_as(Dialect::needed_by(value), value, limits, out);
-}
-
-/// Appends the value in the form of its [`kind_as`], without the dialect's [`Dialect::loss`].
+/// Appends the value in the form of its [`kind_as`], omitting the parts that the dialect cannot
+/// hold.
 pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
     match value {
         ValueRef::Str(string) if string.encoding() == "int" => {
@@ -107,7 +101,7 @@ pub fn body_as(dialect: Dialect, value: ValueRef<'_>, limits: &Limits, out: &mut
     }
 }
 
-/// From the last to the first, so that a loader inserts at the front each time.
+/// Appends the members in descending order, so that a loader always inserts at the front.
 fn put_zset(out: &mut Vec<u8>, zset: &ZSet) {
     put_len(out, zset.len() as u64);
     for (member, score) in zset.range_by_rank(zset.len().saturating_sub(1), zset.len(), true) {
@@ -123,30 +117,31 @@ pub fn put_list_nodes<'a>(
     limits: &Limits,
     out: &mut Vec<u8>,
 ) -> u64 {
-    let (bytes_max, count_max) = match limits.list_max_listpack_size {
-        count @ 0.. => (NODE_SAFE, (count as usize).max(1)),
-        level => (4096 << ((-level).min(5) - 1), usize::MAX),
-    };
+    let (bytes_max, count_max) = listpack_max(limits);
+
     let mut nodes = 0;
     let mut put_node = |form: u64, node: &[u8]| {
         nodes += 1;
         put_len(out, form);
         put_string(out, node);
     };
+
     let mut pack = Builder::default();
     for element in elements {
         let is_packed = listpack::is_portable(element);
-        // An element takes at most 10 bytes beside its own.
+        // A listpack entry has at most 10 bytes of overhead.
         let full = pack.size() + element.len() + 10 > bytes_max || pack.count() >= count_max;
         if (full || !is_packed) && pack.count() > 0 {
             put_node(NODE_PACKED, &std::mem::take(&mut pack).finish());
         }
+
         if is_packed {
             pack.push(element);
         } else {
             put_node(NODE_PLAIN, element);
         }
     }
+
     if pack.count() > 0 {
         put_node(NODE_PACKED, &pack.finish());
     }

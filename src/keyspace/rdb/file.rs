@@ -15,7 +15,7 @@ use super::{
 use crate::types::Limits;
 
 /// Files before this version have no checksum.
-const SUMMED_FROM: u32 = 5;
+const FIRST_CHECKSUM_VERSION: u32 = 5;
 
 /// Whether these first bytes, at least six, are those of an RDB file.
 pub fn is_rdb(head: &[u8]) -> bool {
@@ -30,13 +30,13 @@ fn family_of(head: &[u8]) -> Option<Family> {
 /// A part of a file.
 #[derive(Debug)]
 pub enum Item {
-    /// A fact about the file, such as "redis-ver", "valkey-ver" or "used-mem".
+    /// An auxiliary field, such as "redis-ver", "valkey-ver" or "used-mem".
     About { name: Vec<u8>, value: Vec<u8> },
     /// The code of a function library.
     Function(Vec<u8>),
     /// The start of a database, with estimates of its keys and of those that expire.
     Size { db: u32, keys: u64, expires: u64 },
-    /// A key. Its hash fields are all there, including those whose time has passed.
+    /// A key and its value. A hash includes the fields that have already expired.
     Key(Key),
     /// A key with an empty collection, which the servers skip too.
     Empty { db: u32, key: Vec<u8> },
@@ -52,14 +52,14 @@ pub enum Item {
     ModuleAux(String),
 }
 
-/// A key that was stepped over.
+/// A key that was skipped because Pontoon cannot hold its value.
 #[derive(Debug)]
 pub struct Unsupported {
     pub db: u32,
     pub key: Vec<u8>,
-    /// When it expires, in milliseconds since 1970; 0 for never.
+    /// The expiry time in milliseconds since 1970, or 0 for none.
     pub expire_at: u64,
-    /// As TYPE names it at the source.
+    /// The type, as TYPE reports it at the source.
     pub type_name: String,
     /// The reason, which names the type.
     pub why: String,
@@ -68,17 +68,27 @@ pub struct Unsupported {
 /// A part of a file, in less detail than an [`Item`].
 #[derive(Debug)]
 pub enum Record {
-    /// Something about the file: "redis-ver", "ctime" (seconds) and the like.
-    About { name: Vec<u8>, value: Vec<u8> },
-    /// A library of functions, its code.
+    /// An auxiliary field, such as "redis-ver" or "ctime".
+    About {
+        name: Vec<u8>,
+        value: Vec<u8>,
+    },
+    /// The code of a function library.
     Function(Vec<u8>),
-    /// A database begins: about this many keys follow, and so many of them expire.
-    Size { db: u32, keys: u64, expires: u64 },
-    /// A key.
+    /// The start of a database, with estimates of its keys and of those that expire.
+    Size {
+        db: u32,
+        keys: u64,
+        expires: u64,
+    },
     Key(Key),
-    /// A key whose value cannot be kept, and why; the file goes on behind it.
-    Skipped { db: u32, key: Vec<u8>, why: String },
-    /// What a module wrote beside the keys.
+    /// A key whose value cannot be imported, with the reason. Reading can continue.
+    Skipped {
+        db: u32,
+        key: Vec<u8>,
+        why: String,
+    },
+    /// The name of a module that stored auxiliary data.
     ModuleAux(String),
 }
 
@@ -88,15 +98,15 @@ pub struct Key {
     pub db: u32,
     pub key: Vec<u8>,
     pub value: Value,
-    /// When it expires, milliseconds since 1970; 0: never.
+    /// The expiry time in milliseconds since 1970, or 0 for none.
     pub expire_at: u64,
-    /// Seconds that it was not used.
+    /// The idle time in seconds, if the server used LRU.
     pub idle: Option<u64>,
-    /// Its counter of uses, where LFU counted.
+    /// The access frequency, if the server used LFU.
     pub freq: Option<u8>,
 }
 
-/// What the opcodes before a key say about it.
+/// The attributes of a key that are set by the opcodes before it.
 #[derive(Default)]
 struct KeyPrefix {
     expire_at: u64,
@@ -119,17 +129,18 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    /// Reads the file's head. Values get the encodings that `limits` say.
+    /// Reads the file's header. `limits` determines the in-memory encodings of the values.
     ///
     /// # Errors
-    /// When these are not the bytes of an RDB file.
+    /// If the input is not an RDB file.
     pub fn new(inner: R, limits: Limits) -> Result<Self, Error> {
-        let mut input = Input::of_any_size(inner);
+        let mut input = Input::for_large_values(inner);
         let head: [u8; 9] = input.array()?;
         let family = family_of(&head).ok_or(Error::NotRdb)?;
         let version = std::str::from_utf8(&head[family.magic().len()..])
             .ok()
             .and_then(|v| v.parse().ok());
+
         Ok(Reader {
             input,
             family,
@@ -157,12 +168,12 @@ impl<R: Read> Reader<R> {
         self.input.taken()
     }
 
-    /// The database that the replication stream behind the file is about until it selects one.
+    /// The database that is selected at the start of the replication stream that follows the file.
     pub fn stream_db(&self) -> u32 {
         self.stream_db
     }
 
-    /// What is behind the file.
+    /// Returns the underlying reader, positioned after the last byte that was consumed.
     pub fn into_inner(self) -> R {
         self.input.into_inner()
     }
@@ -202,6 +213,7 @@ impl<R: Read> Reader<R> {
         if self.done || !self.dropped.is_empty() {
             return Ok(self.dropped.pop());
         }
+
         self.input.next_value();
         let mut prefix = KeyPrefix::default();
         loop {
@@ -238,17 +250,17 @@ impl<R: Read> Reader<R> {
                     prefix.has_metadata = decode::skip_key_metadata(&mut self.input)?;
                 }
                 kind::EOF => {
-                    self.check_sum()?;
+                    self.verify_checksum()?;
                     self.done = true;
                     return Ok(None);
                 }
-                kind => return self.item(kind, &prefix).map(Some),
+                kind => return self.read_item(kind, &prefix).map(Some),
             }
         }
     }
 
     /// Reads the part that begins with this opcode or type byte.
-    fn item(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
+    fn read_item(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
         Ok(match kind {
             kind::AUX => {
                 let name = self.input.string()?;
@@ -265,16 +277,17 @@ impl<R: Read> Reader<R> {
                 expires: self.input.count()?,
             },
             kind::FUNCTION => Item::Function(self.input.string()?),
-            kind::FUNCTION_OLD => Item::Function(self.old_function()?),
+            kind::FUNCTION_OLD => Item::Function(self.read_old_function()?),
             kind::MODULE_AUX => Item::ModuleAux(decode::module_aux(&mut self.input)?),
             // What follows an unknown byte need not be a key's name.
             _ if kind > kind::ARRAY => return Err(Error::Unknown(kind)),
-            _ => self.key(kind, prefix)?,
+            _ => self.read_key(kind, prefix)?,
         })
     }
 
-    /// A library as the release candidates of Redis 7.0 wrote it, with the first line it now needs.
-    fn old_function(&mut self) -> Result<Vec<u8>, Error> {
+    /// Reads a library in the format of Redis 7.0's release candidates, and adds the `#!` line that
+    /// is now required.
+    fn read_old_function(&mut self) -> Result<Vec<u8>, Error> {
         let name = self.input.string()?;
         let engine = self.input.string()?;
         let has_description = self.input.count()? != 0;
@@ -286,10 +299,11 @@ impl<R: Read> Reader<R> {
         Ok([&b"#!"[..], &engine, b" name=", &name, b"\n", &code].concat())
     }
 
-    fn key(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
+    fn read_key(&mut self, kind: u8, prefix: &KeyPrefix) -> Result<Item, Error> {
         let db = self.db;
         let key = self.input.string()?;
         let expire_at = prefix.expire_at;
+
         let decoded = match decode::read(&mut self.input, self.family, kind, &self.limits)? {
             Ok(decoded) => decoded,
             Err(Error::Empty) => return Ok(Item::Empty { db, key }),
@@ -310,11 +324,13 @@ impl<R: Read> Reader<R> {
                 }));
             }
         };
+
         let metadata = prefix.has_metadata.then_some(KEY_METADATA);
         for what in [metadata, decoded.dropped].into_iter().flatten() {
             let key = key.clone();
             self.dropped.push(Item::Dropped { db, key, what });
         }
+
         Ok(Item::Key(Key {
             db,
             key,
@@ -325,12 +341,13 @@ impl<R: Read> Reader<R> {
         }))
     }
 
-    fn check_sum(&mut self) -> Result<(), Error> {
-        if self.version < SUMMED_FROM {
+    fn verify_checksum(&mut self) -> Result<(), Error> {
+        if self.version < FIRST_CHECKSUM_VERSION {
             return Ok(());
         }
+
         let sum = self.input.checksum();
-        // Zero: written with rdbchecksum no.
+        // A server with `rdbchecksum no` writes a checksum of zero.
         match self.input.u64()? {
             0 => Ok(()),
             written if written == sum => Ok(()),
@@ -347,34 +364,35 @@ pub struct Writer<W> {
     written: u64,
     /// The database whose keys are being written.
     db: Option<u32>,
-    piece: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes the head of a file in Redis 7.2's dialect, with these facts about it.
+    /// Writes the header and the auxiliary fields of a file in Redis 7.2's dialect.
     ///
     /// # Errors
-    /// When it cannot be written; so with the others.
-    pub fn new(out: W, about: &[(&str, &str)]) -> io::Result<Self> {
-        Writer::with_dialect(out, Dialect::Redis72, about)
+    /// This and all other methods fail if writing to `out` fails.
+    pub fn new(out: W, aux_fields: &[(&str, &str)]) -> io::Result<Self> {
+        Writer::with_dialect(out, Dialect::Redis72, aux_fields)
     }
 
-    /// Writes the head of a file in a dialect, with these facts about it.
-    pub fn with_dialect(out: W, dialect: Dialect, about: &[(&str, &str)]) -> io::Result<Self> {
+    /// Writes the header and the auxiliary fields of a file in a dialect.
+    pub fn with_dialect(out: W, dialect: Dialect, aux_fields: &[(&str, &str)]) -> io::Result<Self> {
         let mut writer = Writer {
             out,
             dialect,
             checksum: 0,
             written: 0,
             db: None,
-            piece: dialect.header().into_bytes(),
+            buffer: dialect.header().into_bytes(),
         };
-        for (name, value) in about {
-            writer.piece.push(kind::AUX);
-            put_string(&mut writer.piece, name.as_bytes());
-            put_string(&mut writer.piece, value.as_bytes());
+
+        for (name, value) in aux_fields {
+            writer.buffer.push(kind::AUX);
+            put_string(&mut writer.buffer, name.as_bytes());
+            put_string(&mut writer.buffer, value.as_bytes());
         }
-        writer.flush_piece()?;
+        writer.flush_buffer()?;
         Ok(writer)
     }
 
@@ -388,21 +406,21 @@ impl<W: Write> Writer<W> {
         &mut self.out
     }
 
-    /// A database's keys follow: about so many, of which so many expire.
+    /// Starts a database, with estimates of its number of keys and of expiring keys.
     pub fn database(&mut self, db: u32, keys: u64, expires: u64) -> io::Result<()> {
         self.select(db);
-        self.piece.push(kind::RESIZE_DB);
-        put_len(&mut self.piece, keys);
-        put_len(&mut self.piece, expires);
-        self.flush_piece()
+        self.buffer.push(kind::RESIZE_DB);
+        put_len(&mut self.buffer, keys);
+        put_len(&mut self.buffer, expires);
+        self.flush_buffer()
     }
 
-    /// Parts as they stand in an opened payload of FUNCTION DUMP.
+    /// Writes function libraries, given as a FUNCTION DUMP payload without its footer.
     pub fn functions(&mut self, parts: &[u8]) -> io::Result<()> {
         self.raw(parts)
     }
 
-    /// A key with its value, without the [`Dialect::loss`]; `expire_at` 0: it never expires.
+    /// Writes a key and its value, omitting any [`Dialect::loss`]. An `expire_at` of 0 means none.
     pub fn key(
         &mut self,
         db: u32,
@@ -411,16 +429,16 @@ impl<W: Write> Writer<W> {
         expire_at: u64,
         limits: &Limits,
     ) -> io::Result<()> {
-        self.head(db, encode::kind_as(self.dialect, value), key, expire_at);
-        encode::body_as(self.dialect, value, limits, &mut self.piece);
-        self.flush_piece()
+        self.put_key_header(db, encode::kind_as(self.dialect, value), key, expire_at);
+        encode::body_as(self.dialect, value, limits, &mut self.buffer);
+        self.flush_buffer()
     }
 
-    /// A key with its value as a whole DUMP payload, which is converted unless it is in the file's
-    /// dialect. Returns the [`Dialect::loss`].
+    /// Writes a key whose value is a complete DUMP payload, which is converted unless it is in the
+    /// file's dialect. Returns the [`Dialect::loss`].
     ///
     /// # Errors
-    /// Also when the payload is invalid.
+    /// If writing fails or the payload is invalid.
     pub fn key_payload(
         &mut self,
         db: u32,
@@ -436,25 +454,27 @@ impl<W: Write> Writer<W> {
             self.key_opened(db, key, body, expire_at)?;
             return Ok(None);
         }
+
         let value = payload::read_opened(version, body, limits)?.value;
         self.key(db, key, value.view(), expire_at, limits)?;
         Ok(self.dialect.loss(value.view()))
     }
 
-    /// A key whose value, of the type `kind`, follows in calls of [`Writer::raw`].
+    /// Starts a key of the type `kind`. The caller writes the value with [`Writer::raw`].
     pub fn begin_key(&mut self, db: u32, kind: u8, key: &[u8], expire_at: u64) -> io::Result<()> {
-        self.head(db, kind, key, expire_at);
-        self.flush_piece()
+        self.put_key_header(db, kind, key, expire_at);
+        self.flush_buffer()
     }
 
-    /// Bytes that are already encoded.
+    /// Writes bytes that are already encoded.
     pub fn raw(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.checksum = crc64::extend(self.checksum, bytes);
         self.written += bytes.len() as u64;
         self.out.write_all(bytes)
     }
 
-    /// A key with its value as an opened DUMP payload, which must suit the file's dialect.
+    /// Writes a key whose value is a DUMP payload without its footer. The payload must be valid in
+    /// the file's dialect.
     pub fn key_opened(
         &mut self,
         db: u32,
@@ -467,10 +487,10 @@ impl<W: Write> Writer<W> {
         self.raw(body)
     }
 
-    /// Writes the end with the checksum; gives back what was written to.
+    /// Writes the end marker and the checksum, and returns the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
-        self.piece.push(kind::EOF);
-        self.flush_piece()?;
+        self.buffer.push(kind::EOF);
+        self.flush_buffer()?;
         self.out.write_all(&self.checksum.to_le_bytes())?;
         self.out.flush()?;
         Ok(self.out)
@@ -479,26 +499,26 @@ impl<W: Write> Writer<W> {
     fn select(&mut self, db: u32) {
         if self.db != Some(db) {
             self.db = Some(db);
-            self.piece.push(kind::SELECT_DB);
-            put_len(&mut self.piece, db.into());
+            self.buffer.push(kind::SELECT_DB);
+            put_len(&mut self.buffer, db.into());
         }
     }
 
-    fn head(&mut self, db: u32, kind: u8, key: &[u8], expire_at: u64) {
+    fn put_key_header(&mut self, db: u32, kind: u8, key: &[u8], expire_at: u64) {
         self.select(db);
         if expire_at != 0 {
-            self.piece.push(kind::EXPIRE_MS);
-            self.piece.extend_from_slice(&expire_at.to_le_bytes());
+            self.buffer.push(kind::EXPIRE_MS);
+            self.buffer.extend_from_slice(&expire_at.to_le_bytes());
         }
-        self.piece.push(kind);
-        put_string(&mut self.piece, key);
+        self.buffer.push(kind);
+        put_string(&mut self.buffer, key);
     }
 
-    fn flush_piece(&mut self) -> io::Result<()> {
-        self.checksum = crc64::extend(self.checksum, &self.piece);
-        self.written += self.piece.len() as u64;
-        self.out.write_all(&self.piece)?;
-        self.piece.clear();
+    fn flush_buffer(&mut self) -> io::Result<()> {
+        self.checksum = crc64::extend(self.checksum, &self.buffer);
+        self.written += self.buffer.len() as u64;
+        self.out.write_all(&self.buffer)?;
+        self.buffer.clear();
         Ok(())
     }
 }

@@ -7,12 +7,12 @@
 //! | 25 | Redis 7.4 | earliest time; a listpack of name, value, time (0 for none) |
 //! | 22, 23 | Redis 7.4's release candidates | as 24 and 25, with absolute times and no earliest |
 //!
-//! Invariant: decoding keeps fields whose time has passed. The caller has the clock.
+//! Invariant: decoding keeps expired fields, because only the caller knows the current time.
 
 use std::io::Read;
 
 use super::budget::Growth;
-use super::decode::{ODD, TWICE, compact, each, pairs};
+use super::decode::{DUPLICATE_ELEMENT, MISSING_VALUE, for_each_pair, read_blob, read_items};
 use super::dialect::Family;
 use super::input::Input;
 use super::output::{put_len, put_string};
@@ -22,12 +22,12 @@ use crate::types::{Hash, Limits};
 
 /// The latest field time that Redis's commands accept, in the year 4199. Valkey's is `i64::MAX`.
 const REDIS_TIME_MAX: u64 = (1 << 46) - 1;
-/// The latest that Redis loads from a file.
+/// The latest field time that Redis loads from a file.
 const REDIS_LOADED_TIME_MAX: u64 = (1 << 48) - 1;
 /// Valkey's mark of a field without a time.
 const VALKEY_NO_TIME: i64 = -1;
 
-const TIME: Error = Error::Corrupt("invalid hash field expiry time");
+const INVALID_TIME: Error = Error::Corrupt("invalid hash field expiry time");
 
 /// Reads a hash in any encoding.
 pub(super) fn decode<R: Read>(
@@ -41,60 +41,61 @@ pub(super) fn decode<R: Read>(
     let mut set = |field: &[u8], value: &[u8], at: u64| {
         growth.add(field.len() + value.len())?;
         if hash.set(field, value, limits).is_some() {
-            return Err(TWICE);
+            return Err(DUPLICATE_ELEMENT);
         }
         if at != 0 {
             hash.set_expiry(field, at);
         }
         Ok(())
     };
+
     let earliest = match kind {
         kind::HASH_EXPIRING | kind::HASH_LISTPACK_EXPIRING => input.u64()?,
         _ => 1,
     };
     match kind {
-        kind::HASH => each(
+        kind::HASH => read_items(
             input,
             |input| Ok((input.element()?, input.element()?)),
             |(field, value)| set(&field, &value, 0),
         )?,
-        kind::HASH_ZIPMAP => compact(input, |blob| {
-            pairs(legacy::zipmap(blob)?, |f, v| set(f, v, 0))
+        kind::HASH_ZIPMAP => read_blob(input, |blob| {
+            for_each_pair(legacy::zipmap(blob)?, |f, v| set(f, v, 0))
         })?,
-        kind::HASH_ZIPLIST => compact(input, |blob| {
-            pairs(legacy::ziplist(blob)?, |f, v| set(f, v, 0))
+        kind::HASH_ZIPLIST => read_blob(input, |blob| {
+            for_each_pair(legacy::ziplist(blob)?, |f, v| set(f, v, 0))
         })?,
-        kind::HASH_LISTPACK => compact(input, |blob| {
-            pairs(listpack::entries(blob)?, |f, v| set(f, v, 0))
+        kind::HASH_LISTPACK => read_blob(input, |blob| {
+            for_each_pair(listpack::entries(blob)?, |f, v| set(f, v, 0))
         })?,
-        kind::VALKEY_HASH_EXPIRING if family == Family::Valkey => each(
+        kind::VALKEY_HASH_EXPIRING if family == Family::Valkey => read_items(
             input,
             |input| Ok((input.element()?, input.element()?, input.u64()? as i64)),
             |(field, value, at)| match at {
                 VALKEY_NO_TIME => set(&field, &value, 0),
                 // To Valkey, 0 is a time that has passed.
                 0.. => set(&field, &value, at.max(1) as u64),
-                _ => Err(TIME),
+                _ => Err(INVALID_TIME),
             },
         )?,
-        kind::HASH_EXPIRING | kind::HASH_EXPIRING_OLD => each(
+        kind::HASH_EXPIRING | kind::HASH_EXPIRING_OLD => read_items(
             input,
             |input| Ok((input.count()?, input.element()?, input.element()?)),
             |(offset, field, value)| match offset.checked_sub(1) {
                 None => set(&field, &value, 0),
                 Some(offset) => {
-                    let at = redis_time(earliest.checked_add(offset))?;
+                    let at = check_redis_time(earliest.checked_add(offset))?;
                     set(&field, &value, at.max(1))
                 }
             },
         )?,
-        _ => compact(input, |blob| {
+        _ => read_blob(input, |blob| {
             let mut entries = listpack::entries(blob)?;
             while let Some(field) = entries.next() {
                 let field = field?;
-                let value = entries.next().ok_or(ODD)??;
-                let at = parse_int(&entries.next().ok_or(TIME)??);
-                let at = redis_time(at.and_then(|at| u64::try_from(at).ok()))?;
+                let value = entries.next().ok_or(MISSING_VALUE)??;
+                let at = parse_int(&entries.next().ok_or(INVALID_TIME)??);
+                let at = check_redis_time(at.and_then(|at| u64::try_from(at).ok()))?;
                 set(&field, &value, at)?;
             }
             Ok(())
@@ -103,8 +104,9 @@ pub(super) fn decode<R: Read>(
     Ok(hash)
 }
 
-fn redis_time(at: Option<u64>) -> Result<u64, Error> {
-    at.filter(|&at| at <= REDIS_LOADED_TIME_MAX).ok_or(TIME)
+fn check_redis_time(at: Option<u64>) -> Result<u64, Error> {
+    at.filter(|&at| at <= REDIS_LOADED_TIME_MAX)
+        .ok_or(INVALID_TIME)
 }
 
 /// Writes a hash that has expiring fields, one field at a time. Redis 7.2's form has no times.
@@ -130,7 +132,7 @@ impl ExpiringForm {
         }
     }
 
-    /// Appends what precedes the `len` fields.
+    /// Appends the header of a hash with `len` fields.
     pub fn put_head(self, out: &mut Vec<u8>, len: u64) {
         if self.kind() == kind::HASH_EXPIRING {
             out.extend_from_slice(&self.earliest.to_le_bytes());
@@ -145,8 +147,10 @@ impl ExpiringForm {
             let offset = at.min(REDIS_TIME_MAX).saturating_sub(self.earliest) + 1;
             put_len(out, if at == 0 { 0 } else { offset });
         }
+
         put_string(out, field);
         put_string(out, value);
+
         if self.dialect == Dialect::Valkey9 {
             let at = match at {
                 0 => VALKEY_NO_TIME,

@@ -17,40 +17,40 @@ const CHUNK_LEN: usize = 64 * 1024;
 /// More than the factor by which LZF can expand data.
 const EXPANSION_MAX: usize = 100;
 
-/// What a length says: one, or that an integer or compressed string follows.
+/// A length prefix: either a plain length, or the marker of an integer or a compressed string.
 enum Length {
     Plain(u64),
     Special(u8),
 }
 
-/// Bytes to read from: a payload, a file, a connection.
+/// A reader of RDB primitives from a payload, a file or a connection.
 pub struct Input<R> {
     inner: R,
     checksum: u64,
     taken: u64,
-    /// Bytes that strings of the current value may still become by decompression.
-    room: usize,
-    /// What each byte of a value adds to `room`.
+    /// The bytes that decompression may still produce for the current value.
+    decompression_budget: usize,
+    /// The bytes that each compressed byte adds to `decompression_budget`.
     expansion: usize,
     /// Why the current value cannot be kept, although its end can still be found.
     fault: Option<Error>,
 }
 
 impl<R: Read> Input<R> {
-    /// At the first byte.
     pub fn new(inner: R) -> Self {
         Input {
             inner,
             checksum: 0,
             taken: 0,
-            room: BATCH_LEN_MAX,
+            decompression_budget: BATCH_LEN_MAX,
             expansion: 0,
             fault: None,
         }
     }
 
-    /// For values that are written in many batches, and are limited only relative to their input.
-    pub(super) fn of_any_size(inner: R) -> Self {
+    /// A reader for values that are stored in many batches. Their decompressed size is limited only
+    /// relative to the size of the input.
+    pub(super) fn for_large_values(inner: R) -> Self {
         Input {
             expansion: EXPANSION_MAX,
             ..Input::new(inner)
@@ -62,19 +62,19 @@ impl<R: Read> Input<R> {
         len * self.expansion
     }
 
-    /// The checksum of all that was taken.
+    /// The checksum of all bytes consumed so far.
     pub fn checksum(&self) -> u64 {
         self.checksum
     }
 
-    /// How many bytes were taken.
+    /// The number of bytes consumed so far.
     pub fn taken(&self) -> u64 {
         self.taken
     }
 
-    /// A new value begins: what decompression may take is counted anew.
+    /// Starts a new value, which resets the decompression budget and the fault.
     pub fn next_value(&mut self) {
-        self.room = BATCH_LEN_MAX;
+        self.decompression_budget = BATCH_LEN_MAX;
         self.fault = None;
     }
 
@@ -87,40 +87,41 @@ impl<R: Read> Input<R> {
     }
 
     /// Ends a value, and returns its first fault.
-    pub(super) fn take_fault(&mut self) -> Option<Error> {
+    pub(crate) fn take_fault(&mut self) -> Option<Error> {
         self.fault.take()
     }
 
-    /// What is behind what was taken.
+    /// Returns the underlying reader, positioned after the last byte that was consumed.
     pub fn into_inner(self) -> R {
         self.inner
     }
 
-    fn took(&mut self, bytes: &[u8]) {
+    fn record_consumed(&mut self, bytes: &[u8]) {
         self.checksum = crc64::extend(self.checksum, bytes);
         self.taken += bytes.len() as u64;
     }
 
-    /// That many bytes.
+    /// Reads exactly `N` bytes.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
         let mut bytes = [0; N];
         self.inner.read_exact(&mut bytes)?;
-        self.took(&bytes);
+        self.record_consumed(&bytes);
         Ok(bytes)
     }
 
-    /// One byte.
     pub fn byte(&mut self) -> Result<u8, Error> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// That many bytes, if they come.
+    /// Reads exactly `len` bytes, allocating memory only as they arrive.
     pub fn bytes(&mut self, len: u64) -> Result<Vec<u8>, Error> {
-        // A stream's node may be longer than any string, and a string where proto-max-bulk-len says so.
+        // The default string limit would be too low: a stream node can exceed it, and
+        // `proto-max-bulk-len` can raise it.
         if len > BATCH_LEN_MAX as u64 {
             self.skip(len)?;
             return Err(Error::TooLarge);
         }
+
         let mut bytes = vec![0; CHUNK_LEN.min(len as usize)];
         self.inner.read_exact(&mut bytes)?;
 
@@ -133,7 +134,7 @@ impl<R: Read> Input<R> {
             }
         }
 
-        self.took(&bytes);
+        self.record_consumed(&bytes);
         Ok(bytes)
     }
 
@@ -144,7 +145,7 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    fn form(&mut self) -> Result<Length, Error> {
+    fn read_length(&mut self) -> Result<Length, Error> {
         let first = self.byte()?;
         let low = u64::from(first & 0x3f);
         Ok(match (first >> 6, first) {
@@ -157,29 +158,29 @@ impl<R: Read> Input<R> {
         })
     }
 
-    /// A length or a count.
+    /// Reads a length or a count.
     pub fn count(&mut self) -> Result<u64, Error> {
-        match self.form()? {
+        match self.read_length()? {
             Length::Plain(len) => Ok(len),
             Length::Special(_) => Err(Error::Corrupt("expected a length, found a string")),
         }
     }
 
-    /// A string in whatever form.
+    /// Reads a string in any encoding: plain, integer or compressed.
     pub fn string(&mut self) -> Result<Vec<u8>, Error> {
-        let int = match self.form()? {
+        let int = match self.read_length()? {
             Length::Plain(len) => return self.bytes(len),
             Length::Special(0) => i8::from_le_bytes(self.array()?).into(),
             Length::Special(1) => i16::from_le_bytes(self.array()?).into(),
             Length::Special(2) => i32::from_le_bytes(self.array()?).into(),
-            Length::Special(3) => return self.compressed(),
+            Length::Special(3) => return self.read_compressed(),
             Length::Special(_) => return Err(Error::Corrupt("invalid string encoding")),
         };
         Ok(View::int(int).to_vec())
     }
 
-    /// A string of a value. It is empty if the value has a fault, which a string over the size limit
-    /// causes.
+    /// Reads a string that is part of a value. Returns an empty string if the value has a fault. A
+    /// string over the size limit causes one.
     pub(super) fn element(&mut self) -> Result<Vec<u8>, Error> {
         if self.fault.is_some() {
             return self.skip_string().map(|()| Vec::new());
@@ -195,7 +196,7 @@ impl<R: Read> Input<R> {
 
     /// Steps over a string without decompressing or keeping it.
     pub(super) fn skip_string(&mut self) -> Result<(), Error> {
-        let len = match self.form()? {
+        let len = match self.read_length()? {
             Length::Plain(len) => len,
             Length::Special(width @ 0..=2) => 1 << width,
             Length::Special(3) => (self.count()?, self.count()?).0,
@@ -204,34 +205,34 @@ impl<R: Read> Input<R> {
         self.skip(len)
     }
 
-    /// Steps over that many lengths or counts.
+    /// Skips `counts` length-encoded numbers.
     pub(super) fn skip_counts(&mut self, counts: usize) -> Result<(), Error> {
         (0..counts).try_for_each(|_| self.count().map(drop))
     }
 
-    fn compressed(&mut self) -> Result<Vec<u8>, Error> {
+    fn read_compressed(&mut self) -> Result<Vec<u8>, Error> {
         let packed_len = self.count()?;
         let len = self.count()?;
         let packed = self.bytes(packed_len)?;
         let len = usize::try_from(len).unwrap_or(usize::MAX);
 
-        self.room += self.allowance(packed.len());
-        if len > self.room.min(BATCH_LEN_MAX) {
+        self.decompression_budget += self.allowance(packed.len());
+        if len > self.decompression_budget.min(BATCH_LEN_MAX) {
             return Err(Error::TooLarge);
         }
-        self.room -= len;
+        self.decompression_budget -= len;
 
-        // The string, and its copy in the value.
+        // Memory is needed for the string and for its copy in the value.
         budget::require(2 * len.min(packed.len() * EXPANSION_MAX))?;
         lzf::decompress(&packed, len)
     }
 
-    /// A double as eight bytes.
+    /// Reads a little-endian binary double.
     pub fn double(&mut self) -> Result<f64, Error> {
         Ok(f64::from_le_bytes(self.array()?))
     }
 
-    /// A double as text behind its length, as sorted sets had it before RDB version 8.
+    /// Reads a double as length-prefixed text, which sorted sets used before RDB version 8.
     pub fn double_text(&mut self) -> Result<f64, Error> {
         match self.byte()? {
             253 => Ok(f64::NAN),
@@ -246,7 +247,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Eight bytes as an unsigned number, the lowest first.
+    /// Reads a little-endian 64-bit number.
     pub fn u64(&mut self) -> Result<u64, Error> {
         Ok(u64::from_le_bytes(self.array()?))
     }

@@ -9,32 +9,34 @@ use super::{Dialect, Error};
 use crate::types::View;
 use crate::types::view::parse_int;
 
-const HEADER: usize = 6;
+const HEADER_LEN: usize = 6;
 const END: u8 = 0xff;
-/// The count says that nobody counted.
-const UNCOUNTED: u16 = u16::MAX;
-const WRONG: Error = Error::Corrupt("invalid listpack");
+/// The entry count in the header of a listpack that has too many entries to count in 16 bits.
+const UNKNOWN_COUNT: u16 = u16::MAX;
+const INVALID_LISTPACK: Error = Error::Corrupt("invalid listpack");
 
-/// The entries of a listpack, checked on the way.
+/// An iterator that validates the entries of a listpack as it reads them.
 pub struct Entries<'a> {
     rest: &'a [u8],
-    counted: Option<u64>,
+    remaining: Option<u64>,
 }
 
-/// The entries of these bytes.
+/// Checks a listpack's header and terminator, and returns an iterator over its entries.
 pub fn entries(blob: &[u8]) -> Result<Entries<'_>, Error> {
-    let (&[a, b, c, d, e, f], rest) = blob.split_first_chunk::<HEADER>().ok_or(WRONG)?;
+    let (&[a, b, c, d, e, f], rest) = blob
+        .split_first_chunk::<HEADER_LEN>()
+        .ok_or(INVALID_LISTPACK)?;
     if u32::from_le_bytes([a, b, c, d]) as usize != blob.len() || rest.last() != Some(&END) {
-        return Err(WRONG);
+        return Err(INVALID_LISTPACK);
     }
     let count = u16::from_le_bytes([e, f]);
     Ok(Entries {
         rest,
-        counted: (count != UNCOUNTED).then_some(count.into()),
+        remaining: (count != UNKNOWN_COUNT).then_some(count.into()),
     })
 }
 
-/// An integer of `bytes`, the lowest byte first.
+/// Decodes a signed little-endian integer of one to eight bytes.
 pub(super) fn le_int(bytes: &[u8]) -> i64 {
     let unused = 64 - 8 * bytes.len() as u32;
     let raw = bytes.iter().rev().fold(0i64, |n, &b| n << 8 | i64::from(b));
@@ -44,12 +46,13 @@ pub(super) fn le_int(bytes: &[u8]) -> i64 {
 impl<'a> Entries<'a> {
     fn read(&mut self) -> Result<View<'a>, Error> {
         let take = |from: usize, len: usize| {
-            let to = from.checked_add(len).ok_or(WRONG)?;
-            self.rest.get(from..to).ok_or(WRONG)
+            let to = from.checked_add(len).ok_or(INVALID_LISTPACK)?;
+            self.rest.get(from..to).ok_or(INVALID_LISTPACK)
         };
         let &[first, ..] = take(0, 1)? else {
-            return Err(WRONG);
+            return Err(INVALID_LISTPACK);
         };
+
         let low = |bits: u32| usize::from(first) & ((1 << bits) - 1);
         let (value, size) = match first {
             0..0x80 => (View::int(first.into()), 1),
@@ -70,16 +73,19 @@ impl<'a> Entries<'a> {
             0xf2 => (View::int(le_int(take(1, 3)?)), 4),
             0xf3 => (View::int(le_int(take(1, 4)?)), 5),
             0xf4 => (View::int(le_int(take(1, 8)?)), 9),
-            _ => return Err(WRONG),
+            _ => return Err(INVALID_LISTPACK),
         };
-        // The longer of the two forms begins with a zero, and the shorter does not.
+
+        // Check the back length. If it has two possible forms, only the longer one starts with a
+        // zero.
         let is_padded = is_ambiguous(size) && take(size, 1)? == [0];
         let mut back = [0; 5];
         let len = back_len(size) + usize::from(is_padded);
-        put_back(&mut back[..len], size);
+        put_back_len(&mut back[..len], size);
         if take(size, len)? != &back[..len] {
-            return Err(WRONG);
+            return Err(INVALID_LISTPACK);
         }
+
         self.rest = &self.rest[size + len..];
         Ok(value)
     }
@@ -90,17 +96,18 @@ impl<'a> Iterator for Entries<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest == [END] {
-            let complete = self.counted.is_none_or(|left| left == 0);
+            let complete = self.remaining.is_none_or(|left| left == 0);
             self.rest = &[];
-            return (!complete).then_some(Err(WRONG));
+            return (!complete).then_some(Err(INVALID_LISTPACK));
         }
         if self.rest.is_empty() {
             return None;
         }
-        let read = match &mut self.counted {
-            Some(0) => Err(WRONG),
-            counted => {
-                if let Some(left) = counted {
+
+        let read = match &mut self.remaining {
+            Some(0) => Err(INVALID_LISTPACK),
+            remaining => {
+                if let Some(left) = remaining {
                     *left -= 1;
                 }
                 self.read()
@@ -113,7 +120,7 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// Bytes of the length that stands behind an entry of `size` bytes.
+/// The width in bytes of the back length that follows an entry of `size` bytes.
 fn back_len(size: usize) -> usize {
     match size {
         0..=127 => 1,
@@ -136,8 +143,9 @@ pub(super) fn is_portable(element: &[u8]) -> bool {
     !is_ambiguous(element.len() + 5)
 }
 
-/// Writes it: seven bits to a byte, the highest first; all but the first are marked.
-fn put_back(out: &mut [u8], mut size: usize) {
+/// Writes a back length: seven bits per byte, most significant first. All bytes but the first have
+/// their high bit set.
+fn put_back_len(out: &mut [u8], mut size: usize) {
     for byte in out[1..].iter_mut().rev() {
         *byte = (size & 0x7f) as u8 | 0x80;
         size >>= 7;
@@ -162,7 +170,7 @@ impl Builder {
         }
     }
 
-    /// Appends an entry: as an integer, if it is one's canonical text.
+    /// Appends an entry. The canonical text of an integer is stored as an integer.
     pub fn push(&mut self, bytes: &[u8]) {
         match parse_int(bytes) {
             Some(int) => self.push_int(int),
@@ -174,24 +182,25 @@ impl Builder {
     pub fn push_int(&mut self, int: i64) {
         let at = self.body.len();
         let bytes = int.to_le_bytes();
-        let (mark, len) = match int {
+        let (tag, len) = match int {
             0..=127 => {
                 self.body.push(int as u8);
-                return self.close(at);
+                return self.finish_entry(at);
             }
             -4096..=4095 => {
                 let raw = (int & 0x1fff) as u16 | 0xc000;
                 self.body.extend_from_slice(&raw.to_be_bytes());
-                return self.close(at);
+                return self.finish_entry(at);
             }
             -0x8000..=0x7fff => (0xf1, 2),
             -0x80_0000..=0x7f_ffff => (0xf2, 3),
             -0x8000_0000..=0x7fff_ffff => (0xf3, 4),
             _ => (0xf4, 8),
         };
-        self.body.push(mark);
+
+        self.body.push(tag);
         self.body.extend_from_slice(&bytes[..len]);
-        self.close(at);
+        self.finish_entry(at);
     }
 
     fn push_bytes(&mut self, bytes: &[u8]) {
@@ -208,40 +217,40 @@ impl Builder {
             }
         }
         self.body.extend_from_slice(bytes);
-        self.close(at);
+        self.finish_entry(at);
     }
 
-    fn close(&mut self, at: usize) {
+    fn finish_entry(&mut self, at: usize) {
         let size = self.body.len() - at;
         let pads = matches!(self.dialect, Dialect::Redis72 | Dialect::Redis74);
         let len = back_len(size) + usize::from(pads && is_ambiguous(size));
         let mut back = [0; 5];
-        put_back(&mut back[..len], size);
+        put_back_len(&mut back[..len], size);
         self.body.extend_from_slice(&back[..len]);
         self.count += 1;
     }
 
-    /// Appends all entries of another.
+    /// Appends all entries of `other`.
     pub fn append(&mut self, other: Builder) {
         self.body.extend_from_slice(&other.body);
         self.count += other.count;
     }
 
-    /// Bytes of the whole so far.
+    /// The current size in bytes, including the header and the terminator.
     pub fn size(&self) -> usize {
-        HEADER + self.body.len() + 1
+        HEADER_LEN + self.body.len() + 1
     }
 
-    /// Entries so far.
+    /// The number of entries so far.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// The listpack.
+    /// Returns the encoded listpack.
     pub fn finish(self) -> Vec<u8> {
         let mut blob = Vec::with_capacity(self.size());
         blob.extend_from_slice(&(self.size() as u32).to_le_bytes());
-        let count = u16::try_from(self.count).unwrap_or(UNCOUNTED);
+        let count = u16::try_from(self.count).unwrap_or(UNKNOWN_COUNT);
         blob.extend_from_slice(&count.to_le_bytes());
         blob.extend_from_slice(&self.body);
         blob.push(END);
@@ -254,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back() {
+    fn entries_round_trip() {
         let ints = [
             0,
             1,
@@ -280,10 +289,12 @@ mod tests {
         let texts = [
             0usize, 1, 63, 64, 120, 127, 4095, 4096, 16_380, 17_000, 2_200_000,
         ];
+
         let mut builder = Builder::default();
         ints.iter().for_each(|&int| builder.push(&View::int(int)));
         texts.iter().for_each(|&len| builder.push(&vec![b'x'; len]));
         let blob = builder.finish();
+
         let mut entries = entries(&blob).unwrap();
         for int in ints {
             assert_eq!(*entries.next().unwrap().unwrap(), *View::int(int));

@@ -12,25 +12,28 @@ const DISTANCE_MAX: usize = 8192;
 const MATCH_MAX: usize = 264;
 const HASH_BITS: u32 = 13;
 
-/// Decompresses to exactly `len` bytes. Memory grows with what is written, at most 132 times the input.
+/// Decompresses to exactly `len` bytes. Memory grows with the actual output, which is at most 132
+/// times the input.
 pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
-    const WRONG: Error = Error::Corrupt("invalid compressed string");
+    const INVALID_LZF: Error = Error::Corrupt("invalid compressed string");
     let mut out: Vec<u8> = Vec::with_capacity(len.min(input.len() * 2));
     let mut rest = input;
+
     while let Some((&control, after)) = rest.split_first() {
         let control = usize::from(control);
         rest = after;
         if control < LITERALS_MAX {
-            let (run, after) = rest.split_at_checked(control + 1).ok_or(WRONG)?;
+            let (run, after) = rest.split_at_checked(control + 1).ok_or(INVALID_LZF)?;
             if out.len() + run.len() > len {
-                return Err(WRONG);
+                return Err(INVALID_LZF);
             }
             out.extend_from_slice(run);
             rest = after;
             continue;
         }
+
         let mut next = || {
-            let (&byte, after) = rest.split_first().ok_or(WRONG)?;
+            let (&byte, after) = rest.split_first().ok_or(INVALID_LZF)?;
             rest = after;
             Ok::<_, Error>(usize::from(byte))
         };
@@ -39,23 +42,25 @@ pub fn decompress(input: &[u8], len: usize) -> Result<Vec<u8>, Error> {
             count += next()?;
         }
         let distance = ((control & 0x1f) << 8 | next()?) + 1;
-        let from = out.len().checked_sub(distance).ok_or(WRONG)?;
+        let from = out.len().checked_sub(distance).ok_or(INVALID_LZF)?;
         if out.len() + count > len {
-            return Err(WRONG);
+            return Err(INVALID_LZF);
         }
+
         if distance >= count {
             out.extend_from_within(from..from + count);
         } else {
-            // It repeats what it writes.
+            // The source overlaps the bytes being written, so copy one byte at a time.
             for i in from..from + count {
                 out.push(out[i]);
             }
         }
     }
+
     if out.len() == len {
         Ok(out)
     } else {
-        Err(WRONG)
+        Err(INVALID_LZF)
     }
 }
 
@@ -67,10 +72,11 @@ pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     let mut at = 0;
     let mut literals_from = 0;
-    // The last bytes cannot begin a match; positions beyond 4 GiB are not remembered, and no string is so long.
+
+    // A match needs three bytes. Positions fit in 32 bits, because no string reaches 4 GiB.
     while at + 3 <= input.len() {
-        let three = u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]);
-        let slot = &mut seen[(three.wrapping_mul(2_654_435_761) >> (32 - bits)) as usize];
+        let trigram = u32::from_le_bytes([input[at], input[at + 1], input[at + 2], 0]);
+        let slot = &mut seen[(trigram.wrapping_mul(2_654_435_761) >> (32 - bits)) as usize];
         let candidate = std::mem::replace(slot, at as u32) as usize;
         let is_match = candidate < at
             && at - candidate <= DISTANCE_MAX
@@ -79,10 +85,12 @@ pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
             at += 1;
             continue;
         }
+
         let same = |(a, b): &(&u8, &u8)| a == b;
         let count = input[candidate..].iter().zip(&input[at..]);
         let count = count.take(MATCH_MAX).take_while(same).count();
-        literals(&mut out, &input[literals_from..at]);
+
+        put_literals(&mut out, &input[literals_from..at]);
         let distance = at - candidate - 1;
         let length = count - 2;
         out.push((length.min(7) << 5 | distance >> 8) as u8);
@@ -90,17 +98,19 @@ pub fn compress(input: &[u8], max: usize) -> Option<Vec<u8>> {
             out.push((length - 7) as u8);
         }
         out.push(distance as u8);
+
         at += count;
         literals_from = at;
         if out.len() > max {
             return None;
         }
     }
-    literals(&mut out, &input[literals_from..]);
+
+    put_literals(&mut out, &input[literals_from..]);
     (out.len() <= max).then_some(out)
 }
 
-fn literals(out: &mut Vec<u8>, bytes: &[u8]) {
+fn put_literals(out: &mut Vec<u8>, bytes: &[u8]) {
     for run in bytes.chunks(LITERALS_MAX) {
         out.push((run.len() - 1) as u8);
         out.extend_from_slice(run);
@@ -112,12 +122,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_compressed_comes_back() {
+    fn compression_round_trips() {
         let mut random = 1u32;
         let mut next = |below: u32| {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             (random >> 16) % below
         };
+
         for symbols in [1, 2, 5, 256] {
             for len in [
                 0, 1, 2, 3, 4, 31, 32, 33, 100, 264, 265, 266, 10_000, 70_000,
@@ -135,8 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
-        // A reference to before the beginning; cut literals; a cut reference; more than was declared.
+    fn malformed_input_is_rejected() {
+        // A reference before the start, truncated literals, a truncated reference, and more output
+        // than was declared.
         for (bytes, len) in [
             (&[0x20, 0][..], 3),
             (&[5, 1, 2], 6),

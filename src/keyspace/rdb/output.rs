@@ -33,6 +33,7 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
     {
         return;
     }
+
     if bytes.len() > COMPRESS_ABOVE
         && let Some(packed) = lzf::compress(bytes, bytes.len() - SAVING_MIN)
     {
@@ -42,16 +43,17 @@ pub fn put_string(out: &mut Vec<u8>, bytes: &[u8]) {
         out.extend_from_slice(&packed);
         return;
     }
+
     put_plain(out, bytes);
 }
 
-/// Appends a string as it is.
+/// Appends a string without compression or integer encoding.
 pub fn put_plain(out: &mut Vec<u8>, bytes: &[u8]) {
     put_len(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-/// Appends the string that is an integer's text.
+/// Appends an integer as a string.
 pub fn put_int(out: &mut Vec<u8>, int: i64) {
     if !put_small_int(out, int) {
         put_plain(out, &View::int(int));

@@ -5,14 +5,14 @@ use super::input::Input;
 use super::{Dialect, Error, KEY_METADATA, VERSION, Value, ValueRef, crc64, decode, encode, kind};
 use crate::types::Limits;
 
-/// Two bytes of version and eight of checksum, the lowest first.
-const FOOTER: usize = 10;
+/// Two bytes of version and eight of checksum, both little-endian.
+const FOOTER_LEN: usize = 10;
 
 /// A value that was read.
 #[derive(Debug)]
 pub struct Decoded {
     pub value: Value,
-    /// What was stored with the value and is not kept.
+    /// Describes any data that was stored with the value and dropped.
     pub dropped: Option<&'static str>,
 }
 
@@ -47,35 +47,36 @@ pub fn is_known(version: u16) -> bool {
     version <= Dialect::Redis88.version() || version == Dialect::Valkey9.version()
 }
 
-/// What a payload holds before its footer; `None` where version or checksum are wrong.
+/// Returns a payload without its footer, or `None` if the version is unknown or the checksum wrong.
 pub fn open(payload: &[u8]) -> Option<&[u8]> {
     let (version, body) = open_any(payload)?;
     is_known(version).then_some(body)
 }
 
-/// The version of a payload, which may be a newer Redis's, and what it holds; `None` where the checksum is wrong.
+/// Returns a payload's version, even an unknown one, and its body without the footer. Returns
+/// `None` if the checksum is wrong.
 pub fn open_any(payload: &[u8]) -> Option<(u16, &[u8])> {
-    let (body, footer) = payload.split_last_chunk::<FOOTER>()?;
+    let (body, footer) = payload.split_last_chunk::<FOOTER_LEN>()?;
     let &[low, high, sum @ ..] = footer;
     let summed = &payload[..payload.len() - 8];
-    let is_whole = crc64::extend(0, summed) == u64::from_le_bytes(sum);
-    is_whole.then_some((u16::from_le_bytes([low, high]), body))
+    let is_intact = crc64::extend(0, summed) == u64::from_le_bytes(sum);
+    is_intact.then_some((u16::from_le_bytes([low, high]), body))
 }
 
-/// The value in an opened payload that Pontoon wrote. Other servers' payloads need [`read`].
+/// Decodes the body of a payload that Pontoon wrote. Other servers' payloads need [`read`].
 pub fn decode(body: &[u8], limits: &Limits) -> Result<Value, Error> {
     let mut input = Input::new(body);
     let kind = input.byte()?;
     decode::value(&mut input, kind, limits)
 }
 
-/// The value in a whole payload of any server.
+/// Decodes a complete payload from any server.
 pub fn read(payload: &[u8], limits: &Limits) -> Result<Decoded, Error> {
     let (version, body) = open_any(payload).ok_or(Error::Checksum)?;
-    read_from(Input::of_any_size(body), version, limits)
+    read_from(Input::for_large_values(body), version, limits)
 }
 
-/// The value in what [`open_any`] returned. Bytes after the value are ignored, as in Redis.
+/// Decodes the result of [`open_any`]. Bytes after the value are ignored, as in Redis.
 pub fn read_opened(version: u16, body: &[u8], limits: &Limits) -> Result<Decoded, Error> {
     read_from(Input::new(body), version, limits)
 }

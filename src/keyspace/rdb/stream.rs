@@ -19,18 +19,19 @@ use crate::types::stream::{Consumer, Group, Header, Id};
 use crate::types::view::parse_int;
 use crate::types::{Limits, Stream};
 
-/// An entry's flags: it was deleted; its fields' names are the master entry's.
+/// Entry flag: the entry was deleted.
 const DELETED: i64 = 1;
+/// Entry flag: the entry has the same field names as the master entry.
 const SAME_FIELDS: i64 = 2;
-/// The count of entries read, where nobody knows it.
+/// Marks a group's count of entries read as unknown.
 const UNKNOWN_READ: u64 = u64::MAX;
-/// The time of what never happened.
+/// The active time of a consumer that has never been active.
 const NEVER: u64 = u64::MAX;
 
 /// The duration in seconds and the size that Redis gives a new stream's idempotent-producer state.
 const PRODUCER_DEFAULTS: [u64; 2] = [100, 100];
 
-const WRONG: Error = Error::Corrupt("invalid stream");
+const INVALID_STREAM: Error = Error::Corrupt("invalid stream");
 
 fn id(ms: u64, sequence: u64) -> Id {
     Id::from(ms) << 64 | Id::from(sequence)
@@ -40,7 +41,7 @@ fn read_id<R: Read>(input: &mut Input<R>) -> Result<Id, Error> {
     Ok(id(input.count()?, input.count()?))
 }
 
-fn raw_id<R: Read>(input: &mut Input<R>) -> Result<Id, Error> {
+fn read_raw_id<R: Read>(input: &mut Input<R>) -> Result<Id, Error> {
     Ok(Id::from_be_bytes(input.array()?))
 }
 
@@ -51,56 +52,57 @@ pub fn items(mut fields: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 
 // ---- reading -------------------------------------------------------------------------------------
 
-/// Reads a stream.
-pub fn decode<R: Read>(input: &mut Input<R>, kind: u8, limits: &Limits) -> Result<Stream, Error> {
-    let (stream, _) = read(input, kind, limits)?;
-    input.take_fault().map_or(Ok(stream), Err)
-}
-
 /// Reads a stream, and whether it had idempotent-producer state. The input may have a fault.
-pub(super) fn read<R: Read>(
+pub(crate) fn read<R: Read>(
     input: &mut Input<R>,
     kind: u8,
     limits: &Limits,
 ) -> Result<(Stream, bool), Error> {
     let mut stream = Stream::new();
     let mut growth = Growth::default();
-    // The names of a node's fields are there once and become a part of each of its entries.
-    let mut top = 0;
-    let mut room = BATCH_LEN_MAX;
+
+    // A node stores field names once, but each decoded entry gets a copy, so the decoded size needs
+    // a limit.
+    let mut max_id = 0;
+    let mut bytes_left = BATCH_LEN_MAX;
     for _ in 0..input.count()? {
-        let name = input.element()?;
+        let master_id = input.element()?;
         let pack = input.element()?;
-        room += input.allowance(pack.len());
+        bytes_left += input.allowance(pack.len());
         input.interpret(|| {
-            let name = Id::from_be_bytes(name.try_into().map_err(|_| WRONG)?);
-            node(name, &pack, |id, fields| {
-                // 0-0 is no entry's.
-                if id <= std::mem::replace(&mut top, id) {
-                    return Err(WRONG);
+            let master_id = Id::from_be_bytes(master_id.try_into().map_err(|_| INVALID_STREAM)?);
+            read_node(master_id, &pack, |id, fields| {
+                // IDs must ascend, and 0-0 is not a valid ID.
+                if id <= std::mem::replace(&mut max_id, id) {
+                    return Err(INVALID_STREAM);
                 }
-                room = room.checked_sub(fields.len()).ok_or(Error::TooLarge)?;
+                bytes_left = bytes_left
+                    .checked_sub(fields.len())
+                    .ok_or(Error::TooLarge)?;
                 growth.add(fields.len())?;
                 stream.insert(id, fields, limits);
                 Ok(())
             })
         });
     }
-    // Some early releases miscounted deletions, and servers load their files: the entries decide.
+
+    // Some early Redis releases miscounted deletions, and servers still load their files. The
+    // recorded length is therefore not checked against the entries.
     let recorded_len = input.count()?;
     stream.header = Header {
-        last: read_id(input)?.max(top),
+        last: read_id(input)?.max(max_id),
         max_deleted: 0,
         added: recorded_len.max(stream.len() as u64),
     };
     if kind != kind::STREAM {
-        // The first entry's id, which the entries say too.
+        // Skip the ID of the first entry, which is already known.
         read_id(input)?;
         stream.header.max_deleted = read_id(input)?;
         stream.header.added = input.count()?;
     }
+
     for _ in 0..input.count()? {
-        group(input, kind, &mut stream, &mut growth)?;
+        read_group(input, kind, &mut stream, &mut growth)?;
     }
     let has_producers = kind >= kind::STREAM_4 && skip_producers(input)?;
     Ok((stream, has_producers))
@@ -123,87 +125,94 @@ fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<bool, Error> {
     Ok(producers > 0 || settings != PRODUCER_DEFAULTS)
 }
 
-/// The entries of one node, whose ids are told by their distance from its name.
-fn node(
-    name: Id,
+/// Visits the live entries of one node. Their IDs are stored as offsets from `master_id`.
+fn read_node(
+    master_id: Id,
     pack: &[u8],
-    mut take: impl FnMut(Id, &[u8]) -> Result<(), Error>,
+    mut visit: impl FnMut(Id, &[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut pack = listpack::entries(pack)?;
-    // The counts of live and deleted entries, which can be wrong as the stream's length can.
-    int(&mut pack)?;
-    int(&mut pack)?;
+    // Skip the counts of live and deleted entries. Like the stream's length, they can be wrong.
+    read_int(&mut pack)?;
+    read_int(&mut pack)?;
+
     let mut names = Vec::new();
     let mut growth = Growth::default();
-    for _ in 0..int(&mut pack)? {
-        let name = pack.next().ok_or(WRONG)??;
+    for _ in 0..read_int(&mut pack)? {
+        let name = pack.next().ok_or(INVALID_STREAM)??;
         growth.add(name.len())?;
         names.push(name.to_vec());
     }
     // A zero ends the master entry.
-    if int(&mut pack)? != 0 {
-        return Err(WRONG);
+    if read_int(&mut pack)? != 0 {
+        return Err(INVALID_STREAM);
     }
+
     while let Some(flags) = pack.next() {
-        let flags = parse_int(&flags?).ok_or(WRONG)?;
-        let ms = (name >> 64) as u64;
-        let ms = ms.wrapping_add_signed(int(&mut pack)?);
-        let sequence = (name as u64).wrapping_add_signed(int(&mut pack)?);
+        let flags = parse_int(&flags?).ok_or(INVALID_STREAM)?;
+        let ms = (master_id >> 64) as u64;
+        let ms = ms.wrapping_add_signed(read_int(&mut pack)?);
+        let sequence = (master_id as u64).wrapping_add_signed(read_int(&mut pack)?);
+
         let mut fields = Vec::new();
         if flags & SAME_FIELDS != 0 {
             for name in &names {
-                let value = pack.next().ok_or(WRONG)??;
-                // Of what is deleted nothing is kept, however long its names are.
+                let value = pack.next().ok_or(INVALID_STREAM)??;
+                // Do not copy the names, which may be long, for a deleted entry.
                 if flags & DELETED == 0 {
                     put_bytes(&mut fields, name);
                     put_bytes(&mut fields, &value);
                 }
             }
         } else {
-            let count = int(&mut pack)?;
-            for _ in 0..count.checked_mul(2).ok_or(WRONG)? {
-                put_bytes(&mut fields, &pack.next().ok_or(WRONG)??);
+            let count = read_int(&mut pack)?;
+            for _ in 0..count.checked_mul(2).ok_or(INVALID_STREAM)? {
+                put_bytes(&mut fields, &pack.next().ok_or(INVALID_STREAM)??);
             }
         }
-        // How many listpack entries this was, for reading backwards.
-        int(&mut pack)?;
+
+        // Skip the count of listpack items in this entry, which serves for reading backwards.
+        read_int(&mut pack)?;
         if flags & DELETED == 0 {
-            take(id(ms, sequence), &fields)?;
+            visit(id(ms, sequence), &fields)?;
         }
     }
     Ok(())
 }
 
-fn int(pack: &mut Entries<'_>) -> Result<i64, Error> {
-    parse_int(&pack.next().ok_or(WRONG)??).ok_or(WRONG)
+fn read_int(pack: &mut Entries<'_>) -> Result<i64, Error> {
+    parse_int(&pack.next().ok_or(INVALID_STREAM)??).ok_or(INVALID_STREAM)
 }
 
-fn group<R: Read>(
+fn read_group<R: Read>(
     input: &mut Input<R>,
     kind: u8,
     stream: &mut Stream,
     growth: &mut Growth,
 ) -> Result<(), Error> {
-    let valid = |is_valid: bool| is_valid.then_some(()).ok_or(WRONG);
+    let valid = |is_valid: bool| is_valid.then_some(()).ok_or(INVALID_STREAM);
     let name = input.element()?;
     let last = read_id(input)?;
     let read = if kind == kind::STREAM {
-        estimate(stream, last)
+        infer_entries_read(stream, last)
     } else {
         Some(input.count()?).filter(|&read| read != UNKNOWN_READ)
     };
+
     input.interpret(|| valid(stream.group(&name).is_none()));
     growth.add(name.len())?;
     stream.set_group(&name, last, read);
-    // All that is pending, by id; then each consumer says which of it is its own.
+
+    // The group's pending entries come first. Each consumer then lists the IDs that it owns.
     let mut pending = BTreeMap::new();
     for _ in 0..input.count()? {
-        let id = raw_id(input)?;
+        let id = read_raw_id(input)?;
         let time = input.u64()?;
         let count = input.count()?;
         growth.add(0)?;
         input.interpret(|| valid(pending.insert(id, (time, count)).is_none()));
     }
+
     for _ in 0..input.count()? {
         let consumer = input.element()?;
         let seen = input.u64()?;
@@ -216,28 +225,31 @@ fn group<R: Read>(
             let before = stream.set_consumer(&name, &consumer, seen, active);
             valid(matches!(before, Some(None)))
         });
+
         for _ in 0..input.count()? {
-            let id = raw_id(input)?;
+            let id = read_raw_id(input)?;
             input.interpret(|| {
-                let (time, count) = pending.remove(&id).ok_or(WRONG)?;
+                let (time, count) = pending.remove(&id).ok_or(INVALID_STREAM)?;
                 growth.add(0)?;
                 stream.set_pending(&name, id, &consumer, time, count);
                 Ok(())
             });
         }
     }
+
     if kind == kind::STREAM_5 {
         // The entries without a consumer, in the order of their release.
         for _ in 0..input.count()? {
-            let id = raw_id(input)?;
+            let id = read_raw_id(input)?;
             input.interpret(|| {
-                let (_, count) = pending.remove(&id).ok_or(WRONG)?;
+                let (_, count) = pending.remove(&id).ok_or(INVALID_STREAM)?;
                 growth.add(0)?;
                 stream.release(&name, id, count);
                 Ok(())
             });
         }
     }
+
     // Redis loads entries that nothing claims, and shows them without a consumer.
     for (id, (_, count)) in pending {
         growth.add(0)?;
@@ -246,8 +258,9 @@ fn group<R: Read>(
     Ok(())
 }
 
-/// How many entries a group at `id` has read, where versions before 7.0 did not say: what can be known.
-fn estimate(stream: &Stream, id: Id) -> Option<u64> {
+/// Infers how many entries a group at `id` has read, if possible. Redis before 7.0 did not store
+/// that count.
+fn infer_entries_read(stream: &Stream, id: Id) -> Option<u64> {
     let Header { last, added, .. } = stream.header;
     if added == 0 {
         return Some(0);
@@ -270,11 +283,6 @@ pub fn kind_as(dialect: Dialect) -> u8 {
     }
 }
 
-/// Appends a stream in Redis 7.2's form.
-pub fn encode(stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
-    encode_as(Dialect::Redis72, stream, limits, out);
-}
-
 /// Appends a stream in the form of its [`kind_as`].
 pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
     let mut body = Vec::new();
@@ -288,12 +296,12 @@ pub fn encode_as(dialect: Dialect, stream: &Stream, limits: &Limits, out: &mut V
 pub fn put_nodes(stream: &Stream, dialect: Dialect, limits: &Limits, out: &mut Vec<u8>) -> u64 {
     let mut nodes = 0;
     let mut entries = stream.iter().peekable();
-    while let Some(&(name, master)) = entries.peek() {
-        let mut node = Node::new(name, master, dialect);
+    while let Some(&(master_id, master)) = entries.peek() {
+        let mut node = Node::new(master_id, master, dialect);
         while let Some((id, fields)) = entries.next_if(|(_, f)| !node.is_full(f.len(), limits)) {
             node.push(id, fields);
         }
-        put_plain(out, &name.to_be_bytes());
+        put_plain(out, &master_id.to_be_bytes());
         put_string(out, &node.finish(dialect));
         nodes += 1;
     }
@@ -308,6 +316,7 @@ pub fn put_tail(stream: &Stream, len: u64, first: Id, dialect: Dialect, out: &mu
         put_id(out, id);
     }
     put_len(out, stream.header.added);
+
     put_len(out, stream.group_count() as u64);
     let is_newest = kind_as(dialect) == kind::STREAM_5;
     for (name, group) in stream.groups() {
@@ -320,6 +329,7 @@ pub fn put_tail(stream: &Stream, len: u64, first: Id, dialect: Dialect, out: &mu
             put_group(out, group, &released);
         }
     }
+
     if is_newest {
         // The settings, then no producers, no added messages and no duplicates.
         for count in PRODUCER_DEFAULTS.into_iter().chain([0; 3]) {
@@ -345,12 +355,14 @@ fn put_raw_ids<'a>(out: &mut Vec<u8>, len: usize, ids: impl Iterator<Item = &'a 
 fn put_group(out: &mut Vec<u8>, group: &Group, unowned: &[Id]) {
     put_id(out, group.last);
     put_len(out, group.read.unwrap_or(UNKNOWN_READ));
+
     put_len(out, group.pending.len() as u64);
     for (id, pending) in &group.pending {
         out.extend_from_slice(&id.to_be_bytes());
         out.extend_from_slice(&pending.time.to_le_bytes());
         put_len(out, pending.count);
     }
+
     let needs_owner = !unowned.is_empty() && !group.consumers.contains_key(&b""[..]);
     put_len(out, group.consumers.len() as u64 + u64::from(needs_owner));
     if needs_owner {
@@ -372,7 +384,7 @@ fn put_consumer(out: &mut Vec<u8>, name: &[u8], consumer: &Consumer, adopted: &[
 
 /// A node that is being written.
 struct Node<'a> {
-    name: Id,
+    master_id: Id,
     names: Vec<&'a [u8]>,
     entries: Builder,
     count: usize,
@@ -380,10 +392,10 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Named after its first entry, whose fields are the master entry's.
-    fn new(name: Id, master: &'a [u8], dialect: Dialect) -> Self {
+    /// Starts a node with the ID and the fields of its first entry, which form the master entry.
+    fn new(master_id: Id, master: &'a [u8], dialect: Dialect) -> Self {
         Node {
-            name,
+            master_id,
             names: items(master).step_by(2).collect(),
             entries: Builder::new(dialect),
             count: 0,
@@ -391,26 +403,27 @@ impl<'a> Node<'a> {
         }
     }
 
-    fn is_full(&self, more: usize, limits: &Limits) -> bool {
+    fn is_full(&self, entry_len: usize, limits: &Limits) -> bool {
         let entries = limits.stream_node_max_entries;
         let bytes = limits.stream_node_max_bytes;
-        // Without limits of its own a node still ends somewhere.
+        // A setting of 0 means unlimited, but the size of a node must still be bounded.
         let entries = if entries == 0 { 10_000 } else { entries };
         let bytes = if bytes == 0 { 1 << 20 } else { bytes };
-        self.count > 0 && (self.count >= entries || self.bytes + more >= bytes)
+        self.count > 0 && (self.count >= entries || self.bytes + entry_len >= bytes)
     }
 
     fn push(&mut self, id: Id, fields: &[u8]) {
-        let same = items(fields).step_by(2).eq(self.names.iter().copied());
-        let flags = if same { SAME_FIELDS } else { 0 };
+        let same_fields = items(fields).step_by(2).eq(self.names.iter().copied());
+        let flags = if same_fields { SAME_FIELDS } else { 0 };
         let part = |id: Id, shift: u32| (id >> shift) as u64;
-        let distance = |shift| part(id, shift).wrapping_sub(part(self.name, shift)) as i64;
+        let distance = |shift| part(id, shift).wrapping_sub(part(self.master_id, shift)) as i64;
         let count = items(fields).count() as i64 / 2;
+
         let pack = &mut self.entries;
         for int in [flags, distance(64), distance(0)] {
             pack.push_int(int);
         }
-        if same {
+        if same_fields {
             items(fields)
                 .skip(1)
                 .step_by(2)
@@ -421,6 +434,7 @@ impl<'a> Node<'a> {
             items(fields).for_each(|item| pack.push(item));
             pack.push_int(2 * count + 4);
         }
+
         self.count += 1;
         self.bytes += fields.len();
     }

@@ -7,15 +7,15 @@ use pontoon_resp::number;
 use super::*;
 use crate::types::{Hash, Limits, List, Set, Str, ZSet};
 
-/// Payloads that DUMP of Redis 7.2.6, and the forms that only older files have, with what they hold.
+/// DUMP payloads from Redis 7.2.6, and encodings found only in older files, each with its contents.
 const RECORDED: &str = include_str!("tests/recorded.txt");
 
 fn bytes(hexadecimal: &str) -> Vec<u8> {
     hex::decode(hexadecimal).expect("hexadecimal digits")
 }
 
-/// A value as text: the parts in order (of sets and hashes: sorted).
-pub(super) fn show(value: ValueRef<'_>) -> String {
+/// Formats a value as text. The elements of sets and hashes are sorted.
+fn show(value: ValueRef<'_>) -> String {
     let text = |bytes: &[u8]| {
         if bytes.len() > 40 {
             format!("{}…{}", bytes[..8].escape_ascii(), bytes.len())
@@ -23,6 +23,7 @@ pub(super) fn show(value: ValueRef<'_>) -> String {
             bytes.escape_ascii().to_string()
         }
     };
+
     let (kind, mut parts): (_, Vec<String>) = match value {
         ValueRef::Str(v) => ("string", vec![text(&v.as_bytes())]),
         ValueRef::List(v) => ("list", v.iter().map(text).collect()),
@@ -38,7 +39,8 @@ pub(super) fn show(value: ValueRef<'_>) -> String {
         }
         ValueRef::Stream(_) => ("stream", Vec::new()),
     };
-    // Of a stream: the entries, then the groups with what they know.
+
+    // For a stream, show the entries and then the state of each group.
     if let ValueRef::Stream(stream) = value {
         parts.extend(stream.iter().map(|(id, fields)| {
             let items: Vec<String> = stream::items(fields).map(text).collect();
@@ -56,6 +58,7 @@ pub(super) fn show(value: ValueRef<'_>) -> String {
         }));
         return format!("stream {} {}", stream.len(), parts.join(" "));
     }
+
     if matches!(value, ValueRef::Set(_) | ValueRef::Hash(_)) {
         parts.sort();
     }
@@ -68,7 +71,7 @@ fn show_id(id: u128) -> String {
 }
 
 #[test]
-fn recorded_payloads_hold_what_redis_says() {
+fn recorded_payloads_decode_as_in_redis() {
     let limits = Limits::default();
     let mut kinds = std::collections::BTreeSet::new();
     for line in RECORDED.lines().filter(|l| !l.starts_with('#')) {
@@ -78,11 +81,13 @@ fn recorded_payloads_hold_what_redis_says() {
         kinds.insert(opened[0]);
         let value = payload::decode(opened, &limits).unwrap_or_else(|e| panic!("{expected}: {e}"));
         assert_eq!(show(value.view()), expected);
-        // And through our own form.
+
+        // The value must also survive a round trip through our encoder.
         let again = payload::encode(value.view(), &limits);
         let again = payload::decode(payload::open(&again).unwrap(), &limits).unwrap();
         assert_eq!(again.view().fingerprint(), value.view().fingerprint());
     }
+
     let all = [
         0, 1, 2, 3, 4, 5, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21,
     ];
@@ -96,6 +101,7 @@ fn samples(limits: &Limits) -> Vec<Value> {
         .map(|text| Value::Str(Str::new(text.as_bytes())))
         .collect();
     values.push(Value::Str(Str::new(&b"repeated ".repeat(1000))));
+
     for count in [3i64, 130, 700] {
         let mut list = List::new();
         let mut hash = Hash::new();
@@ -112,6 +118,7 @@ fn samples(limits: &Limits) -> Vec<Value> {
             ints.insert((i << (i % 40)).to_string().as_bytes(), limits);
             words.insert(word.as_bytes(), limits);
         }
+
         zset.insert(b"infinite", f64::NEG_INFINITY, limits);
         values.extend([Value::List(list), Value::Hash(hash), Value::ZSet(zset)]);
         values.extend([Value::Set(ints), Value::Set(words)]);
@@ -120,7 +127,7 @@ fn samples(limits: &Limits) -> Vec<Value> {
 }
 
 #[test]
-fn values_come_back() {
+fn values_round_trip() {
     let limits = Limits::default();
     for value in samples(&limits) {
         let payload = payload::encode(value.view(), &limits);
@@ -139,9 +146,13 @@ fn a_newer_payload_is_not_restored_but_can_be_read() {
     let mut payload = payload::encode(value.view(), &limits);
     let sum = payload.len() - 8;
     payload[sum - 2] = 15;
-    assert!(payload::open_any(&payload).is_none(), "its checksum");
-    let own = crc64::extend(0, &payload[..sum]).to_le_bytes();
-    payload[sum..].copy_from_slice(&own);
+    assert!(
+        payload::open_any(&payload).is_none(),
+        "the checksum is stale"
+    );
+
+    let checksum = crc64::extend(0, &payload[..sum]).to_le_bytes();
+    payload[sum..].copy_from_slice(&checksum);
     assert!(payload::open(&payload).is_none());
     let (version, body) = payload::open_any(&payload).unwrap();
     let again = payload::decode(body, &limits).unwrap();
@@ -149,8 +160,8 @@ fn a_newer_payload_is_not_restored_but_can_be_read() {
 }
 
 #[test]
-fn a_stream_without_a_sound_id_is_refused() {
-    // As XADD s 1-1 f v makes it, then with 0-0 in place of 1-1.
+fn a_stream_with_an_invalid_id_is_rejected() {
+    // The payload after `XADD s 1-1 f v`. Its ID is then overwritten with 0-0.
     let mut body = bytes(
         "150110000000000000000100000000000000011d1d0000000a0001010001010181660200010201000100018176020401ff010101010100000100",
     );
@@ -160,7 +171,7 @@ fn a_stream_without_a_sound_id_is_refused() {
 }
 
 #[test]
-fn a_stream_is_compared_with_its_copy_by_what_replicas_are_told() {
+fn the_replicated_fingerprint_ignores_unreplicated_stream_state() {
     let limits = Limits::default();
     let stream = |read, seen, count| {
         let mut stream = crate::types::Stream::new();
@@ -172,6 +183,7 @@ fn a_stream_is_compared_with_its_copy_by_what_replicas_are_told() {
         stream.set_pending(b"g", 7, b"c", seen, count);
         Value::Stream(stream)
     };
+
     let source = stream(Some(1), 5, 1);
     let copy = stream(None, 6, 2);
     let source = source.view();
@@ -183,10 +195,10 @@ fn a_stream_is_compared_with_its_copy_by_what_replicas_are_told() {
     );
 }
 
-/// Cheap and repeatable chance.
-struct Chance(u64);
+/// A small deterministic random number generator.
+struct XorShift(u64);
 
-impl Chance {
+impl XorShift {
     fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -196,7 +208,7 @@ impl Chance {
 }
 
 #[test]
-fn damaged_payloads_are_errors_or_sound_values() {
+fn corrupt_payloads_decode_to_errors_or_valid_values() {
     let limits = Limits::default();
     let mut bodies: Vec<Vec<u8>> = RECORDED
         .lines()
@@ -211,38 +223,41 @@ fn damaged_payloads_are_errors_or_sound_values() {
         let payload = payload::encode(v.view(), &limits);
         payload::open(&payload).unwrap().to_vec()
     }));
-    let mut chance = Chance(0x9e37_79b9_7f4a_7c15);
+
+    let mut rng = XorShift(0x9e37_79b9_7f4a_7c15);
     let mut refused = 0;
-    let mut taken = 0;
+    let mut accepted = 0;
     for round in 0..40_000 {
         let mut body = bodies[round % bodies.len()].clone();
-        for _ in 0..=chance.below(3) {
-            let at = chance.below(body.len());
-            match chance.below(5) {
+        for _ in 0..=rng.below(3) {
+            let at = rng.below(body.len());
+            match rng.below(5) {
                 0 => body.truncate(at.max(1)),
-                1 => body[at] = [0, 1, 0x7f, 0x80, 0x81, 0xc3, 0xfe, 0xff][chance.below(8)],
-                2 => body[at] ^= 1 << chance.below(8),
-                3 => drop(body.splice(at..at, [chance.below(256) as u8])),
-                _ => body[0] = chance.below(23) as u8,
+                1 => body[at] = [0, 1, 0x7f, 0x80, 0x81, 0xc3, 0xfe, 0xff][rng.below(8)],
+                2 => body[at] ^= 1 << rng.below(8),
+                3 => drop(body.splice(at..at, [rng.below(256) as u8])),
+                _ => body[0] = rng.below(23) as u8,
             }
         }
+
         match payload::decode(&body, &limits) {
             Err(_) => refused += 1,
             Ok(value) => {
-                taken += 1;
+                accepted += 1;
                 let again = payload::encode(value.view(), &limits);
                 let again = payload::decode(payload::open(&again).unwrap(), &limits).unwrap();
                 assert_eq!(again.view().fingerprint(), value.view().fingerprint());
             }
         }
     }
-    assert!(refused > 10_000 && taken > 1000, "{refused} {taken}");
+
+    assert!(refused > 10_000 && accepted > 1000, "{refused} {accepted}");
 }
 
 #[test]
-fn nothing_is_allocated_for_what_is_merely_declared() {
+fn huge_declared_lengths_are_not_allocated() {
     let limits = Limits::default();
-    // A string, a list, a hash and a listpack that declare 2^60 bytes or elements.
+    // A string, a list and a hash that declare 2^60 bytes or elements.
     for body in [
         "0081100000000000000061",
         "0181100000000000000061",
@@ -255,7 +270,7 @@ fn nothing_is_allocated_for_what_is_merely_declared() {
 }
 
 #[test]
-fn files_come_back() {
+fn files_round_trip() {
     let limits = Limits::default();
     let values = samples(&limits);
     let about = [("redis-ver", "7.2.6"), ("repl-stream-db", "3")];
@@ -277,59 +292,63 @@ fn files_come_back() {
         .unwrap();
     }
     let file = writer.finish().unwrap();
+
     let mut reader = Reader::new(&file[..], limits).unwrap();
     assert_eq!(reader.version(), 11);
-    let mut came = Vec::new();
+    let mut keys = Vec::new();
     while let Some(record) = reader.next_record().unwrap() {
         if let Record::Key(key) = record {
-            came.push(key);
+            keys.push(key);
         }
     }
+
     assert_eq!(reader.taken(), file.len() as u64);
     assert_eq!(reader.stream_db(), 3);
-    assert_eq!(came.len(), values.len());
-    for (i, (key, value)) in came.iter().zip(&values).enumerate() {
+    assert_eq!(keys.len(), values.len());
+    for (i, (key, value)) in keys.iter().zip(&values).enumerate() {
         assert_eq!(key.db, i as u32 / 5);
         assert_eq!(key.key, format!("key {i}").as_bytes());
         assert_eq!(key.expire_at, (i as u64 % 3) * 1_900_000_000_000);
         assert_eq!(key.value.view().fingerprint(), value.view().fingerprint());
     }
-    // Any flipped bit is noticed, at the latest by the checksum; a cut always.
+
+    // Truncation is always detected, and so is a flipped bit, at the latest by the checksum.
     let read = |file: &[u8]| {
         let mut reader = Reader::new(file, limits)?;
         while reader.next_record()?.is_some() {}
         Ok::<_, Error>(())
     };
-    let mut chance = Chance(77);
+    let mut rng = XorShift(77);
     for _ in 0..300 {
-        let mut damaged = file.clone();
-        let at = 9 + chance.below(file.len() - 9);
-        damaged[at] ^= 1 << chance.below(8);
-        assert!(read(&damaged).is_err());
+        let mut corrupt = file.clone();
+        let at = 9 + rng.below(file.len() - 9);
+        corrupt[at] ^= 1 << rng.below(8);
+        assert!(read(&corrupt).is_err());
         assert!(read(&file[..at]).is_err());
     }
 }
 
 #[test]
-fn parts_that_our_own_files_do_not_have_are_read() {
+fn opcodes_that_only_redis_writes_are_read() {
     let file = [
         &b"REDIS0009\xfe\x02"[..],
-        // Seconds, as old versions have them; a time before 1970.
+        // An expiry time in seconds, as old versions write it, and one before 1970.
         b"\xfd\x10\0\0\0\0\x01a\x01v",
         b"\xfc\xfb\xff\xff\xff\xff\xff\xff\xff\0\x01b\x01v",
-        // Not used for 300 s; counted 7 times.
+        // An idle time of 300 seconds, and an LFU frequency of 7.
         b"\xf8\x41\x2c\0\x01c\x01v",
         b"\xf9\x07\0\x01d\x01v",
-        // A module's value: a number, a string, a float, a double. Then what it has beside the keys.
+        // A module value (a number, a string, a float and a double), then module auxiliary data.
         b"\x07\x01e\0\x02\x05\x05\x01x\x03\0\0\0\0\x04\0\0\0\0\0\0\0\0\0",
         b"\xf7\0\x02\x02\x01\x05\0",
-        // A set of nothing, and what stands behind all that.
+        // An empty set with an expiry time, which must not carry over to the next key.
         b"\xfd\x10\0\0\0\x02\x01f\0",
         b"\0\x01g\x01v",
-        // Without a checksum.
+        // The end marker, with the checksum disabled.
         b"\xff\0\0\0\0\0\0\0\0",
     ]
     .concat();
+
     let mut reader = Reader::new(&file[..], Limits::default()).unwrap();
     let mut found = Vec::new();
     while let Some(record) = reader.next_record().unwrap() {
@@ -342,7 +361,8 @@ fn parts_that_our_own_files_do_not_have_are_read() {
             other => format!("{other:?}"),
         });
     }
-    let wanted = [
+
+    let expected = [
         "2 a 16000 None None",
         "2 b 1 None None",
         "2 c 0 Some(300) None",
@@ -352,9 +372,10 @@ fn parts_that_our_own_files_do_not_have_are_read() {
         "2 f: empty collection",
         "2 g 0 None None",
     ];
-    assert_eq!(found, wanted);
+    assert_eq!(found, expected);
     assert_eq!(reader.taken(), file.len() as u64);
-    // Before version 5 there was none.
+
+    // Files before version 5 have no checksum.
     let mut old = Reader::new(&b"REDIS0004\xff"[..], Limits::default()).unwrap();
     assert!(old.next_record().unwrap().is_none());
 }

@@ -16,7 +16,7 @@ pub enum Value {
     Stream(Stream),
 }
 
-/// A value to look at.
+/// A borrowed [`Value`].
 #[derive(Debug, Clone, Copy)]
 pub enum ValueRef<'a> {
     Str(&'a Str),
@@ -28,7 +28,7 @@ pub enum ValueRef<'a> {
 }
 
 impl Value {
-    /// The same, to look at.
+    /// Borrows the value.
     pub fn view(&self) -> ValueRef<'_> {
         match self {
             Value::Str(v) => ValueRef::Str(v),
@@ -83,29 +83,31 @@ impl ValueRef<'_> {
         Dialect::needed_by(*self) != Dialect::Redis72
     }
 
-    /// A hash of what the value is, whatever its encoding and the order in which its parts lie: equal for
-    /// equal values alone.
+    /// A hash of the value's contents, independent of its encoding and its order in memory.
     pub fn fingerprint(&self) -> [u8; 32] {
-        self.hashed(stream_parts)
+        self.fingerprint_with(stream_parts)
     }
 
-    /// The same of a source's value and of its copy that was kept up to date by what Redis tells replicas.
+    /// Like [`Self::fingerprint`], but omits the stream state that Redis does not replicate
+    /// exactly. It is therefore equal for a source's value and a replicated copy.
     pub fn replicated_fingerprint(&self) -> [u8; 32] {
-        self.hashed(replicated_parts)
+        self.fingerprint_with(replicated_parts)
     }
 
-    fn hashed(&self, stream_parts: fn(&Stream) -> Vec<Vec<u8>>) -> [u8; 32] {
-        let mut sum = Sha256::new();
-        sum.update(self.type_name());
+    fn fingerprint_with(&self, stream_parts: fn(&Stream) -> Vec<Vec<u8>>) -> [u8; 32] {
+        let mut hasher = Sha256::new();
+        hasher.update(self.type_name());
+
         let mut parts: Vec<[u8; 32]> = Vec::new();
         let part = |bytes: &[&[u8]]| {
-            let mut sum = Sha256::new();
+            let mut hasher = Sha256::new();
             for bytes in bytes {
-                sum.update((bytes.len() as u64).to_le_bytes());
-                sum.update(bytes);
+                hasher.update((bytes.len() as u64).to_le_bytes());
+                hasher.update(bytes);
             }
-            sum.finalize().into()
+            hasher.finalize().into()
         };
+
         match *self {
             ValueRef::Str(v) => parts.push(part(&[&v.as_bytes()])),
             ValueRef::List(v) => parts.extend(v.iter().map(|e| part(&[e]))),
@@ -124,12 +126,14 @@ impl ValueRef<'_> {
         if !matches!(self, ValueRef::List(_) | ValueRef::Stream(_)) {
             parts.sort_unstable();
         }
-        parts.iter().for_each(|part| sum.update(part));
-        sum.finalize().into()
+
+        parts.iter().for_each(|part| hasher.update(part));
+        hasher.finalize().into()
     }
 }
 
-/// All that a stream holds in one order. When consumers were last seen is left out: a replica knows it less well.
+/// The contents of a stream in a canonical order. The times when consumers were last seen are
+/// omitted, because they differ on a replica.
 fn stream_parts(stream: &Stream) -> Vec<Vec<u8>> {
     let header = stream.header;
     let mut parts = vec![
@@ -142,24 +146,25 @@ fn stream_parts(stream: &Stream) -> Vec<Vec<u8>> {
             .iter()
             .map(|(id, fields)| [&id.to_be_bytes(), fields].concat()),
     );
+
     for (name, group) in stream.groups() {
         let read = group.read.map_or(u128::MAX, u128::from);
         let position = [group.last, read].map(u128::to_be_bytes).concat();
         parts.push([name, &position].concat());
         parts.extend(group.consumers.keys().map(|name| name.to_vec()));
         parts.extend(group.pending.iter().map(|(id, p)| {
-            let facts = [*id, p.time.into(), p.count.into()]
+            let delivery = [*id, p.time.into(), p.count.into()]
                 .map(u128::to_be_bytes)
                 .concat();
-            [&facts, &*p.consumer].concat()
+            [&delivery, &*p.consumer].concat()
         }));
         parts.extend(released_parts(stream, name));
     }
     parts
 }
 
-/// What replicas know exactly of a stream. Redis does not tell them of each read and new consumer, and before 7.0 it does not
-/// count what was added and deleted.
+/// The contents of a stream that a replica has exactly. Redis does not replicate every read and
+/// every new consumer, and before 7.0 it does not count added and deleted entries.
 fn replicated_parts(stream: &Stream) -> Vec<Vec<u8>> {
     let mut parts = vec![stream.header.last.to_be_bytes().to_vec()];
     parts.extend(
@@ -167,6 +172,7 @@ fn replicated_parts(stream: &Stream) -> Vec<Vec<u8>> {
             .iter()
             .map(|(id, fields)| [&id.to_be_bytes(), fields].concat()),
     );
+
     for (name, group) in stream.groups() {
         parts.push([name, &group.last.to_be_bytes()].concat());
         let pending = group.pending.iter();

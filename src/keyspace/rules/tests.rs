@@ -19,29 +19,29 @@ fn rules(users: &[(&str, &str)], settings: &[(&str, &str)]) -> Rules {
 }
 
 /// A keyspace with these rules and one key in database `db`.
-fn keyspace(rules: &Rules, db: u32) -> Keyspace {
-    let mut ks = Keyspace::new(16, Seed::default());
-    let mut fx = Effects::default();
-    rules.write(&mut ks, &mut fx).unwrap();
+fn keyspace_with(rules: &Rules, db: u32) -> Keyspace {
+    let mut keyspace = Keyspace::new(16, Seed::default());
+    let mut effects = Effects::default();
+    rules.write(&mut keyspace, &mut effects).unwrap();
     let set = Mutation::StrSet {
         db,
         key: b"key",
         value: b"value",
         expire_at: 0,
     };
-    ks.apply(&set, &mut fx).unwrap();
-    ks
+    keyspace.apply(&set, &mut effects).unwrap();
+    keyspace
 }
 
-fn install(ks: &mut Keyspace, current: &Rules, read_at: Option<LogId>) -> Installed {
+fn install(keyspace: &mut Keyspace, current: &Rules, read_at: Option<LogId>) -> Installed {
     let replacement = Replacement {
         current: Some(current.clone()),
         read_at,
         new_password: false,
     };
-    let installed = replacement.install(ks, &mut Effects::default(), END);
+    let installed = replacement.install(keyspace, &mut Effects::default(), END);
     let installed = installed.unwrap();
-    assert!(Rules::in_keyspace(ks) == installed.rules);
+    assert!(Rules::in_keyspace(keyspace) == installed.rules);
     installed
 }
 
@@ -56,11 +56,11 @@ fn the_newer_of_two_sets_of_rules_wins() {
         (at(3, 40), true),
         (at(2, 49), false),
     ] {
-        let installed = install(&mut keyspace(&old, 0), &current, read_at);
+        let installed = install(&mut keyspace_with(&old, 0), &current, read_at);
         assert_eq!(installed.is_current, wins, "{read_at:?}");
         assert!(installed.rules == *if wins { &current } else { &old });
     }
-    assert!(install(&mut keyspace(&old, 0), &old, at(2, 49)).is_current);
+    assert!(install(&mut keyspace_with(&old, 0), &old, at(2, 49)).is_current);
 }
 
 #[test]
@@ -70,27 +70,36 @@ fn a_partial_copy_keeps_the_settings_that_it_does_not_list() {
         partial: true,
         ..rules(&[], &[("timeout", "2"), ("replicaof", "")])
     };
-    let installed = install(&mut keyspace(&old, 0), &current, None);
+    let installed = install(&mut keyspace_with(&old, 0), &current, None);
     assert!(installed.rules == rules(&[], &[("hz", "20"), ("timeout", "2")]));
     assert_eq!(installed.notes.len(), 1);
 }
 
 #[test]
 fn restored_keys_stay_reachable() {
-    let mut ks = keyspace(&Rules::default(), 9);
-    let installed = install(&mut ks, &rules(&[], &[("databases", "2")]), None);
-    assert_eq!(ks.selectable(), 10);
+    let mut keyspace = keyspace_with(&Rules::default(), 9);
+    let installed = install(&mut keyspace, &rules(&[], &[("databases", "2")]), None);
+    assert_eq!(keyspace.selectable(), 10);
     assert!(installed.notes[0].contains("raised to 10"));
 }
 
 #[test]
 fn a_service_that_stopped_replicating_forgets_its_source() {
     for (mark, keys) in [("place", 1), ("copying", 0)] {
-        let mut ks = keyspace(&rules(&[], &[("replicaof", "a 1")]), 0);
+        let mut keyspace = keyspace_with(&rules(&[], &[("replicaof", "a 1")]), 0);
         let source = entries(&[(mark, "x")]);
-        write_table(&mut ks, &mut Effects::default(), Table::Source, &source).unwrap();
-        install(&mut ks, &Rules::default(), None);
-        assert_eq!((ks.len(), ks.system.size(Table::Source).0), (keys, 0));
+        write_table(
+            &mut keyspace,
+            &mut Effects::default(),
+            Table::Source,
+            &source,
+        )
+        .unwrap();
+        install(&mut keyspace, &Rules::default(), None);
+        assert_eq!(
+            (keyspace.len(), keyspace.system.size(Table::Source).0),
+            (keys, 0)
+        );
     }
 }
 

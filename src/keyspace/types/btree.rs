@@ -13,12 +13,12 @@ use super::Small;
 use super::chunked::Chunked;
 use super::size::alloc_size;
 
-/// Entries of a leaf: with these its size is exactly a size class (640 bytes).
+/// The capacity of a leaf, chosen so that it fills an allocator size class exactly (640 bytes).
 const LEAF_MAX: usize = 53;
-/// Children of an inner node.
-const FAN_MAX: usize = 32;
+/// The maximum number of children of an inner node.
+const FANOUT_MAX: usize = 32;
 
-/// A member and its score, at the index that is its id.
+/// A member and its score. The slot's index is the member's ID.
 #[derive(Clone, Debug)]
 pub struct Slot {
     pub member: Small,
@@ -28,7 +28,7 @@ pub struct Slot {
 /// All slots of a set.
 pub type Slots = Chunked<Slot>;
 
-/// Where an entry belongs: by score, then by member.
+/// The sort key of an entry: its score, then its member.
 #[derive(Clone, Copy)]
 pub struct Key<'a> {
     pub score: f64,
@@ -36,8 +36,8 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
-    /// How the entry (`score`, `id`) stands to this key.
-    fn order(&self, slots: &Slots, score: f64, id: u32) -> Ordering {
+    /// Compares the entry (`score`, `id`) with this key.
+    fn compare_entry(&self, slots: &Slots, score: f64, id: u32) -> Ordering {
         score
             .partial_cmp(&self.score)
             .unwrap_or(Ordering::Equal)
@@ -50,7 +50,7 @@ impl Key<'_> {
 
 /// A run of neighbouring entries.
 #[derive(Clone, Debug)]
-pub struct Leaf {
+pub(crate) struct Leaf {
     scores: [f64; LEAF_MAX],
     ids: [u32; LEAF_MAX],
     len: u32,
@@ -69,16 +69,15 @@ enum Node {
     Inner(Box<Inner>),
 }
 
-/// The tree.
 #[derive(Clone, Debug)]
-pub struct CountedTree {
+pub(crate) struct CountedTree {
     root: Node,
-    nodes: Nodes,
+    nodes: NodeCounts,
 }
 
 /// How many nodes a tree has.
 #[derive(Clone, Debug)]
-struct Nodes {
+struct NodeCounts {
     leaves: usize,
     inners: usize,
 }
@@ -87,7 +86,7 @@ impl Default for CountedTree {
     fn default() -> Self {
         Self {
             root: Node::Leaf(Leaf::boxed()),
-            nodes: Nodes {
+            nodes: NodeCounts {
                 leaves: 1,
                 inners: 0,
             },
@@ -104,12 +103,10 @@ impl Leaf {
         })
     }
 
-    /// How many entries there are.
     pub fn len(&self) -> usize {
         self.len as usize
     }
 
-    /// The id at `index`.
     pub fn id(&self, index: usize) -> u32 {
         self.ids[index]
     }
@@ -129,7 +126,7 @@ impl Leaf {
         self.len -= 1;
     }
 
-    /// Adds `other`'s entries from `from` on at the end.
+    /// Appends the entries of `other` from index `from` on.
     fn extend(&mut self, other: &Leaf, from: usize) {
         let len = self.len();
         let more = other.len() - from;
@@ -156,7 +153,7 @@ impl Leaf {
 
 impl Clone for Inner {
     fn clone(&self) -> Self {
-        // With the capacity that every inner node has, which a vector's copy would lack.
+        // A derived clone would lose the vectors' fixed capacity, which `HEAP_BYTES` assumes.
         let mut copy = *Self::boxed();
         copy.children.extend_from_slice(&self.children);
         copy.counts.extend_from_slice(&self.counts);
@@ -168,16 +165,16 @@ impl Clone for Inner {
 impl Inner {
     fn boxed() -> Box<Self> {
         Box::new(Self {
-            children: Vec::with_capacity(FAN_MAX + 1),
-            counts: Vec::with_capacity(FAN_MAX + 1),
-            firsts: Vec::with_capacity(FAN_MAX + 1),
+            children: Vec::with_capacity(FANOUT_MAX + 1),
+            counts: Vec::with_capacity(FANOUT_MAX + 1),
+            firsts: Vec::with_capacity(FANOUT_MAX + 1),
         })
     }
 
     const HEAP_BYTES: usize = alloc_size(size_of::<Inner>())
-        + alloc_size((FAN_MAX + 1) * size_of::<Node>())
-        + alloc_size((FAN_MAX + 1) * size_of::<u32>())
-        + alloc_size((FAN_MAX + 1) * size_of::<(f64, u32)>());
+        + alloc_size((FANOUT_MAX + 1) * size_of::<Node>())
+        + alloc_size((FANOUT_MAX + 1) * size_of::<u32>())
+        + alloc_size((FANOUT_MAX + 1) * size_of::<(f64, u32)>());
 
     fn insert(&mut self, at: usize, child: Node) {
         self.counts.insert(at, child.count());
@@ -193,8 +190,11 @@ impl Inner {
 
     /// The child that an entry belongs to.
     fn child(&self, slots: &Slots, key: Key) -> usize {
-        let after = |&(score, id): &(f64, u32)| key.order(slots, score, id) != Ordering::Greater;
-        self.firsts.partition_point(after).saturating_sub(1)
+        let is_at_or_before =
+            |&(score, id): &(f64, u32)| key.compare_entry(slots, score, id) != Ordering::Greater;
+        self.firsts
+            .partition_point(is_at_or_before)
+            .saturating_sub(1)
     }
 }
 
@@ -213,37 +213,40 @@ impl Node {
         }
     }
 
-    /// Room that is taken, and the most there is.
-    fn fill(&self) -> (usize, usize) {
+    /// The node's number of entries or children, and its capacity.
+    fn occupancy(&self) -> (usize, usize) {
         match self {
             Node::Leaf(leaf) => (leaf.len(), LEAF_MAX),
-            Node::Inner(inner) => (inner.children.len(), FAN_MAX),
+            Node::Inner(inner) => (inner.children.len(), FANOUT_MAX),
         }
     }
 
     /// Inserts an entry; returns the upper part if the node had to be split.
-    fn insert(&mut self, slots: &Slots, key: Key, id: u32, nodes: &mut Nodes) -> Option<Node> {
+    fn insert(&mut self, slots: &Slots, key: Key, id: u32, nodes: &mut NodeCounts) -> Option<Node> {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.partition(|s, i| key.order(slots, s, i) == Ordering::Less);
+                let at = leaf.partition(|s, i| key.compare_entry(slots, s, i) == Ordering::Less);
                 if leaf.len() < LEAF_MAX {
                     leaf.insert(at, (key.score, id));
                     return None;
                 }
-                // Entries often come in ascending or descending order: then full leaves stay full.
-                let half = match at {
+
+                // Entries often arrive in ascending or descending order. Splitting at the end then
+                // keeps the leaves full.
+                let split_at = match at {
                     LEAF_MAX => LEAF_MAX,
                     0 => 0,
                     _ => LEAF_MAX / 2,
                 };
                 nodes.leaves += 1;
                 let mut upper = Leaf::boxed();
-                upper.extend(leaf, half);
-                leaf.len = half as u32;
-                if at < half || half == 0 {
+                upper.extend(leaf, split_at);
+                leaf.len = split_at as u32;
+
+                if at < split_at || split_at == 0 {
                     leaf.insert(at, (key.score, id));
                 } else {
-                    upper.insert(at - half, (key.score, id));
+                    upper.insert(at - split_at, (key.score, id));
                 }
                 Some(Node::Leaf(upper))
             }
@@ -256,44 +259,52 @@ impl Node {
                     inner.counts[at] -= upper.count();
                     inner.insert(at + 1, upper);
                 }
-                if inner.children.len() <= FAN_MAX {
+                if inner.children.len() <= FANOUT_MAX {
                     return None;
                 }
-                let half = if at + 2 == inner.children.len() {
-                    FAN_MAX
+
+                let split_at = if at + 2 == inner.children.len() {
+                    FANOUT_MAX
                 } else {
-                    FAN_MAX / 2
+                    FANOUT_MAX / 2
                 };
                 nodes.inners += 1;
                 let mut upper = Inner::boxed();
-                upper.children.extend(inner.children.drain(half..));
-                upper.counts.extend(inner.counts.drain(half..));
-                upper.firsts.extend(inner.firsts.drain(half..));
+                upper.children.extend(inner.children.drain(split_at..));
+                upper.counts.extend(inner.counts.drain(split_at..));
+                upper.firsts.extend(inner.firsts.drain(split_at..));
                 Some(Node::Inner(upper))
             }
         }
     }
 
-    /// Removes the entry with this key, which is there.
-    fn remove(&mut self, slots: &Slots, key: Key, nodes: &mut Nodes) {
+    /// Removes the entry with this key, which must exist.
+    fn remove(&mut self, slots: &Slots, key: Key, nodes: &mut NodeCounts) {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.partition(|s, i| key.order(slots, s, i) == Ordering::Less);
-                debug_assert!(key.order(slots, leaf.scores[at], leaf.ids[at]).is_eq());
+                let at = leaf.partition(|s, i| key.compare_entry(slots, s, i) == Ordering::Less);
+                debug_assert!(
+                    key.compare_entry(slots, leaf.scores[at], leaf.ids[at])
+                        .is_eq()
+                );
                 leaf.remove(at);
             }
             Node::Inner(inner) => {
                 let at = inner.child(slots, key);
                 inner.children[at].remove(slots, key, nodes);
                 inner.counts[at] -= 1;
-                let (fill, max) = inner.children[at].fill();
-                if fill == 0 {
-                    nodes.forget(&inner.remove(at));
+
+                let (occupancy, max) = inner.children[at].occupancy();
+                if occupancy == 0 {
+                    nodes.subtract(&inner.remove(at));
                     return;
                 }
+
                 inner.firsts[at] = inner.children[at].first();
-                if fill < max / 2 {
-                    let fits = |other: usize| inner.children[other].fill().0 + fill <= max * 3 / 4;
+                if occupancy < max / 2 {
+                    let fits = |other: usize| {
+                        inner.children[other].occupancy().0 + occupancy <= max * 3 / 4
+                    };
                     if at + 1 < inner.children.len() && fits(at + 1) {
                         inner.merge(at, nodes);
                     } else if at > 0 && fits(at - 1) {
@@ -308,7 +319,7 @@ impl Node {
     fn renumber(&mut self, slots: &Slots, key: Key, id: u32) {
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.partition(|s, i| key.order(slots, s, i) == Ordering::Less);
+                let at = leaf.partition(|s, i| key.compare_entry(slots, s, i) == Ordering::Less);
                 leaf.ids[at] = id;
             }
             Node::Inner(inner) => {
@@ -322,9 +333,9 @@ impl Node {
 
 impl Inner {
     /// Moves all of the child after `at` into the one at `at`.
-    fn merge(&mut self, at: usize, nodes: &mut Nodes) {
+    fn merge(&mut self, at: usize, nodes: &mut NodeCounts) {
         let upper = self.remove(at + 1);
-        nodes.forget(&upper);
+        nodes.subtract(&upper);
         self.counts[at] += upper.count();
         match (&mut self.children[at], upper) {
             (Node::Leaf(lower), Node::Leaf(upper)) => lower.extend(&upper, 0),
@@ -338,9 +349,9 @@ impl Inner {
     }
 }
 
-impl Nodes {
-    /// Counts a node that is given up.
-    fn forget(&mut self, node: &Node) {
+impl NodeCounts {
+    /// Updates the counts for a removed node.
+    fn subtract(&mut self, node: &Node) {
         match node {
             Node::Leaf(_) => self.leaves -= 1,
             Node::Inner(_) => self.inners -= 1,
@@ -349,7 +360,7 @@ impl Nodes {
 }
 
 impl CountedTree {
-    /// Inserts an entry whose key is not there.
+    /// Inserts an entry whose key is absent.
     pub fn insert(&mut self, slots: &Slots, key: Key, id: u32) {
         let Some(upper) = self.root.insert(slots, key, id, &mut self.nodes) else {
             return;
@@ -362,7 +373,7 @@ impl CountedTree {
         }
     }
 
-    /// Removes the entry with this key, which is there.
+    /// Removes the entry with this key, which must exist.
     pub fn remove(&mut self, slots: &Slots, key: Key) {
         self.root.remove(slots, key, &mut self.nodes);
         while let Node::Inner(inner) = &mut self.root
@@ -402,10 +413,10 @@ impl CountedTree {
 
     /// How many entries come before this key.
     pub fn rank(&self, slots: &Slots, key: Key) -> usize {
-        self.partition(|score, id| key.order(slots, score, id) == Ordering::Less)
+        self.partition(|score, id| key.compare_entry(slots, score, id) == Ordering::Less)
     }
 
-    /// The leaf with the entry at `rank`, which is below the count of entries, and where it is there.
+    /// Returns the leaf and the index of the entry at `rank`, which must be in range.
     pub fn seek(&self, mut rank: usize) -> (&Leaf, usize) {
         let mut node = &self.root;
         loop {

@@ -1,7 +1,7 @@
 //! A byte string of 24 bytes that allocates only when it is long.
 //!
-//! **Invariant.** A string of at most `INLINE_MAX` bytes is always inline, so equal strings look
-//! and cost alike.
+//! Invariant: a string of at most `INLINE_MAX` bytes is always inline, so equal strings have the
+//! same representation and size.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -39,7 +39,6 @@ impl Small {
         })
     }
 
-    /// The bytes.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
             Repr::Inline { len, bytes } => &bytes[..usize::from(*len)],
@@ -53,7 +52,7 @@ impl Small {
         }
     }
 
-    /// Heap bytes beside the 24 of the value itself.
+    /// The bytes allocated on the heap, excluding the 24 bytes of the value itself.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Inline { .. } => 0,

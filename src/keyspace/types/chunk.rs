@@ -10,13 +10,13 @@
 use super::packed;
 use super::size::{reserve_class, shrink_class, vec_bytes};
 
-/// Bytes of a chunk of several elements, at most.
-pub const CHUNK_MAX: usize = 8192;
+/// The maximum bytes of a chunk that holds more than one element.
+pub(crate) const CHUNK_MAX: usize = 8192;
 
 /// A run of elements with the position of the first.
 #[derive(Clone, Debug)]
 pub struct Chunk {
-    /// The number of the first element, apart from the lag of the list, which maintains it.
+    /// The position of the first element, before the list's pending adjustment (`List::lag`).
     pub first: i64,
     len: u32,
     gap: u32,
@@ -36,7 +36,6 @@ impl Chunk {
         chunk
     }
 
-    /// How many elements there are.
     pub fn len(&self) -> usize {
         self.len as usize
     }
@@ -46,7 +45,6 @@ impl Chunk {
         self.buf.len() - self.start()
     }
 
-    /// Heap bytes.
     pub fn heap_bytes(&self) -> usize {
         vec_bytes(&self.buf)
     }
@@ -57,13 +55,13 @@ impl Chunk {
         self.gap as usize
     }
 
-    /// Offset behind the last element.
+    /// The offset just past the last element.
     #[inline]
     pub fn end(&self) -> usize {
         self.buf.len()
     }
 
-    /// Whether this element can be added here too.
+    /// Whether `value` fits in this chunk.
     pub fn has_room(&self, value: &[u8]) -> bool {
         self.bytes() + entry_size(value.len()) <= CHUNK_MAX
     }
@@ -100,32 +98,35 @@ impl Chunk {
         }
     }
 
-    /// Inserts an element at this offset. The caller has looked whether there is room.
+    /// Inserts an element at this offset. The caller must have checked that there is room.
     pub fn insert(&mut self, at: usize, value: &[u8]) {
         let size = entry_size(value.len());
         self.len += 1;
+
         if at == self.start() && at < self.end() {
             if self.start() < size {
-                self.open(size);
+                self.grow_gap(size);
             }
             let start = self.start() - size;
-            put(&mut self.buf[start..start + size], value);
+            encode_entry(&mut self.buf[start..start + size], value);
             self.gap = start as u32;
             return;
         }
+
         let mut at = at;
         if self.buf.len() + size > CHUNK_MAX && self.gap > 0 {
             at -= self.start();
-            self.close();
+            self.close_gap();
         }
+
         let len = self.buf.len();
         reserve_class(&mut self.buf, size);
         self.buf.resize(len + size, 0);
         self.buf.copy_within(at..len, at + size);
-        put(&mut self.buf[at..at + size], value);
+        encode_entry(&mut self.buf[at..at + size], value);
     }
 
-    /// Takes the element at this offset.
+    /// Removes and returns the element at this offset.
     pub fn remove(&mut self, at: usize) -> Box<[u8]> {
         let (value, end) = self.get(at);
         let value = value.into();
@@ -134,8 +135,8 @@ impl Chunk {
         value
     }
 
-    /// Removes and returns `count` elements at one end, which are fewer than all.
-    pub fn take_end(&mut self, front: bool, count: usize) -> Self {
+    /// Removes and returns `count` elements at one end. At least one element must remain.
+    pub(crate) fn take_end(&mut self, front: bool, count: usize) -> Self {
         let bytes = if front {
             self.start()..self.offset(count)
         } else {
@@ -157,25 +158,26 @@ impl Chunk {
     fn remove_bytes(&mut self, at: usize, end: usize) {
         if at == self.start() {
             self.gap = end as u32;
-            // Moving no more than was taken before, so that taking costs O(1) on average.
+            // Close the gap only once it is as large as the data, so that popping is amortized
+            // O(1).
             if self.start() >= self.bytes() {
-                self.close();
+                self.close_gap();
             }
         } else {
             packed::replace(&mut self.buf, at, end, b"");
         }
     }
 
-    /// Cuts the chunk before element `k`; returns the upper part.
+    /// Splits the chunk before element `k`, and returns the upper part.
     pub fn split(&mut self, k: usize) -> Self {
         let upper = self.take_end(false, self.len() - k);
-        self.tighten();
+        self.shrink_to_fit();
         upper
     }
 
-    /// Adds all elements of `upper` behind the last. The caller has looked whether there is room.
+    /// Appends all elements of `upper`. The caller must have checked that there is room.
     pub fn append(&mut self, upper: &Self) {
-        self.close();
+        self.close_gap();
         reserve_class(&mut self.buf, upper.bytes());
         self.buf.extend_from_slice(&upper.buf[upper.start()..]);
         self.len += upper.len;
@@ -187,18 +189,19 @@ impl Chunk {
         reserve_class(&mut self.buf, extra.min(room));
     }
 
-    /// Gives back all memory that is not in use.
-    pub fn tighten(&mut self) {
-        self.close();
+    /// Releases the unused capacity.
+    pub fn shrink_to_fit(&mut self) {
+        self.close_gap();
         self.buf.shrink_to_fit();
     }
 
-    /// Makes the gap at the front at least `size` bytes, and as large as the elements if it may be.
-    fn open(&mut self, size: usize) {
+    /// Grows the gap at the front to at least `size` bytes. If the chunk's limit allows, it also
+    /// adds as much room as the elements take.
+    fn grow_gap(&mut self, size: usize) {
         let len = self.buf.len();
         let start = self.start();
-        let most = CHUNK_MAX.saturating_sub(self.bytes());
-        let gap = (size + self.bytes()).min(most).max(size);
+        let gap_max = CHUNK_MAX.saturating_sub(self.bytes());
+        let gap = (size + self.bytes()).min(gap_max).max(size);
         reserve_class(&mut self.buf, gap - start);
         self.buf.resize(len + gap - start, 0);
         self.buf.copy_within(start..len, gap);
@@ -206,7 +209,7 @@ impl Chunk {
     }
 
     /// Closes the gap at the front.
-    fn close(&mut self) {
+    fn close_gap(&mut self) {
         if self.gap > 0 {
             self.buf.drain(..self.gap as usize);
             self.gap = 0;
@@ -215,8 +218,8 @@ impl Chunk {
     }
 }
 
-/// Writes an element, which takes the whole of `out`.
-fn put(out: &mut [u8], value: &[u8]) {
+/// Encodes an element into `out`, which must have exactly its [`entry_size`].
+fn encode_entry(out: &mut [u8], value: &[u8]) {
     let mut at = 0;
     let mut len = value.len();
     while len >= 0x80 {
@@ -227,7 +230,8 @@ fn put(out: &mut [u8], value: &[u8]) {
     out[at] = len as u8;
     at += 1;
     out[at..at + value.len()].copy_from_slice(value);
-    // The same from the back: what is read first, going backwards, are the low digits.
+
+    // The back length is LEB128 in reverse, so that a backward reader meets the low bits first.
     let mut size = at + value.len();
     let mut at = out.len() - 1;
     while size >= 0x80 {
@@ -239,7 +243,7 @@ fn put(out: &mut [u8], value: &[u8]) {
 }
 
 /// Bytes of an element of `len` bytes in a chunk.
-pub fn entry_size(len: usize) -> usize {
+pub(crate) fn entry_size(len: usize) -> usize {
     let front = packed::len_size(len as u64) + len;
     front + packed::len_size(front as u64)
 }

@@ -1,12 +1,12 @@
 //! A vector in chunks: growing it never moves more than one chunk.
 //!
-//! **Invariants.** Items are dense: indices 0..len. Every chunk but the first has capacity `CHUNK`;
-//! every chunk but the last used one is full. At most one chunk is spare.
+//! Invariants: the items occupy the indexes `0..len`. Every chunk but the first has capacity
+//! `CHUNK_LEN`, and every chunk but the last used one is full. At most one chunk is spare.
 
 use super::size::{alloc_size, vec_bytes};
 
-/// Items of a chunk.
-const CHUNK: usize = 512;
+/// The number of items in a full chunk.
+const CHUNK_LEN: usize = 512;
 
 /// A dense, growable array whose growth has no long pauses.
 #[derive(Debug)]
@@ -34,68 +34,68 @@ impl<T: Clone> Clone for Chunked<T> {
 }
 
 impl<T> Chunked<T> {
-    /// How many items there are.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// The item at `index`; panics beyond the end.
     pub fn at(&self, index: usize) -> &T {
-        &self.chunks[index / CHUNK][index % CHUNK]
+        &self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
     }
 
-    /// The item at `index`, to change; panics beyond the end.
+    /// The item at `index`; panics beyond the end.
     pub fn at_mut(&mut self, index: usize) -> &mut T {
-        &mut self.chunks[index / CHUNK][index % CHUNK]
+        &mut self.chunks[index / CHUNK_LEN][index % CHUNK_LEN]
     }
 
     /// The items from `number * LEN` on, `LEN` at most; panics beyond the end.
     #[inline]
     pub(crate) fn group<const LEN: usize>(&self, number: usize) -> &[T] {
-        const { assert!(CHUNK.is_multiple_of(LEN)) };
-        let rest = &self.chunks[number * LEN / CHUNK][number * LEN % CHUNK..];
+        const { assert!(CHUNK_LEN.is_multiple_of(LEN)) };
+        let rest = &self.chunks[number * LEN / CHUNK_LEN][number * LEN % CHUNK_LEN..];
         &rest[..rest.len().min(LEN)]
     }
 
     /// Adds an item at the end.
     pub fn push(&mut self, item: T) {
-        let chunk = self.len / CHUNK;
+        let chunk = self.len / CHUNK_LEN;
         if chunk == self.chunks.len() {
             self.chunks.push(if chunk == 0 {
                 Vec::new()
             } else {
-                Vec::with_capacity(CHUNK)
+                Vec::with_capacity(CHUNK_LEN)
             });
         }
+
         let chunk = &mut self.chunks[chunk];
         if chunk.len() == chunk.capacity() {
             // Only the first chunk grows; small structures should stay small.
-            let capacity = (chunk.len() + chunk.len() / 2).clamp(2, CHUNK);
+            let capacity = (chunk.len() + chunk.len() / 2).clamp(2, CHUNK_LEN);
             chunk.reserve_exact(capacity - chunk.len());
         }
+
         chunk.push(item);
         self.len += 1;
     }
 
-    /// Takes the last item.
+    /// Removes and returns the last item.
     pub fn pop(&mut self) -> Option<T> {
         let last = self.len.checked_sub(1)?;
-        let chunk = &mut self.chunks[last / CHUNK];
+        let chunk = &mut self.chunks[last / CHUNK_LEN];
         let item = chunk.pop();
         self.len = last;
-        if last < CHUNK && chunk.capacity() > 8 && last < chunk.capacity() / 4 {
+        if last < CHUNK_LEN && chunk.capacity() > 8 && last < chunk.capacity() / 4 {
             chunk.shrink_to(chunk.capacity() / 2);
         }
-        self.chunks.truncate(self.len.div_ceil(CHUNK) + 1);
+        self.chunks.truncate(self.len.div_ceil(CHUNK_LEN) + 1);
         item
     }
 
-    /// Takes the item at `index`; the last item takes its place. Panics beyond the end.
+    /// Removes the item at `index`, and moves the last item there. Panics beyond the end.
     pub fn swap_remove(&mut self, index: usize) -> T {
         let last = self.pop().expect("swap_remove needs an item");
         if index == self.len {
@@ -110,19 +110,19 @@ impl<T> Chunked<T> {
         self.chunks.iter().flatten()
     }
 
-    /// All items, in order of index, to change.
+    /// All items, in order of index.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.chunks.iter_mut().flatten()
     }
 
-    /// Heap bytes of the chunks, without what items own.
+    /// The heap bytes of the chunks, excluding the items' own allocations.
     pub fn heap_bytes(&self) -> usize {
         match self.chunks.first() {
             None => 0,
             Some(first) => {
                 vec_bytes(&self.chunks)
                     + vec_bytes(first)
-                    + (self.chunks.len() - 1) * alloc_size(CHUNK * size_of::<T>())
+                    + (self.chunks.len() - 1) * alloc_size(CHUNK_LEN * size_of::<T>())
             }
         }
     }
@@ -140,6 +140,7 @@ mod tests {
             ours.push(i);
             model.push(i);
         }
+
         for step in 0..4990usize {
             let at = step * 7919 % model.len();
             assert_eq!(ours.swap_remove(at), model.swap_remove(at));
@@ -148,6 +149,7 @@ mod tests {
                 assert!(ours.iter().eq(model.iter()));
             }
         }
+
         assert!(ours.iter().eq(model.iter()));
         assert!(ours.heap_bytes() < 10_000, "{}", ours.heap_bytes());
         assert!(ours.clone().iter().eq(model.iter()));

@@ -11,8 +11,6 @@
 //! expires stores nothing for expiry.
 
 mod expiry_index;
-#[cfg(test)]
-mod expiry_tests;
 mod large;
 mod pack;
 mod pair;
@@ -48,7 +46,7 @@ impl Hash {
         Self::default()
     }
 
-    /// How many fields there are.
+    /// The number of fields.
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Pack(pack) => pack.len(),
@@ -56,7 +54,6 @@ impl Hash {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -79,7 +76,6 @@ impl Hash {
         self.get_with_expiry(field).map(|(_, at)| at)
     }
 
-    /// Whether the field is there.
     pub fn contains(&self, field: &[u8]) -> bool {
         self.get(field).is_some()
     }
@@ -88,18 +84,19 @@ impl Hash {
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
         if let Repr::Pack(pack) = &mut self.0 {
             pack.oversized |= field.len().max(value.len()) > limits.hash_max_listpack_value;
-            // There may be more fields than the limit allows, where it was lowered.
+            // The hash can already exceed the entry limit if the limit was lowered.
             if pack.len() > limits.hash_max_listpack_entries
                 || !pack.has_room(field.len() + value.len())
             {
-                self.enlarge(limits.seed);
+                self.convert_to_table(limits.seed);
             }
         }
+
         match &mut self.0 {
             Repr::Pack(pack) => {
                 let old = pack.set(field, value);
                 if pack.len() > limits.hash_max_listpack_entries {
-                    self.enlarge(limits.seed);
+                    self.convert_to_table(limits.seed);
                 }
                 old
             }
@@ -115,7 +112,7 @@ impl Hash {
         }
     }
 
-    /// Takes a field out; returns its value.
+    /// Removes a field and returns its value.
     pub fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
         match &mut self.0 {
             Repr::Pack(pack) => pack.remove(field),
@@ -189,7 +186,7 @@ impl Hash {
             }
     }
 
-    /// All pairs of field and value, in an order that holds until the next change.
+    /// All fields and values. The order is stable until the next change.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.iter_with_expiry()
             .map(|(field, value, _)| (field, value))
@@ -206,9 +203,10 @@ impl Hash {
             .chain(table.into_iter().flatten())
     }
 
-    /// Visits pairs as [`super::Table::scan`] does; a listpack is visited whole, and 0 returned.
-    pub fn scan(&self, cursor: u64, count: usize, mut f: impl FnMut(&[u8], &[u8])) -> u64 {
-        self.scan_with_expiry(cursor, count, |field, value, _| f(field, value))
+    /// Visits pairs as [`super::Table::scan`] does. A listpack is visited in one call, which
+    /// returns 0.
+    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
+        self.scan_with_expiry(cursor, count, |field, value, _| visit(field, value))
     }
 
     /// Like [`Hash::scan`], with each field's expiry time.
@@ -216,24 +214,24 @@ impl Hash {
         &self,
         cursor: u64,
         count: usize,
-        mut f: impl FnMut(&[u8], &[u8], u64),
+        mut visit: impl FnMut(&[u8], &[u8], u64),
     ) -> u64 {
         match &self.0 {
             Repr::Pack(pack) => {
                 pack.iter()
-                    .for_each(|(field, value, at)| f(field, value, at));
+                    .for_each(|(field, value, at)| visit(field, value, at));
                 0
             }
             Repr::Table(Large { pairs, .. }) => {
                 pairs.table.scan(&pairs.seed, cursor, count, |pair| {
                     let (field, value, at) = pair.parts();
-                    f(field, value, at);
+                    visit(field, value, at);
                 })
             }
         }
     }
 
-    /// A pair by chance, all equally likely; `None` if there are none.
+    /// A uniformly random field and its value, or `None` if the hash is empty.
     pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<(&[u8], &[u8])> {
         self.random_with_expiry(rng)
             .map(|(field, value, _)| (field, value))
@@ -261,7 +259,7 @@ impl Hash {
         }
     }
 
-    /// Heap bytes of all of it, beside the value itself.
+    /// The bytes allocated on the heap.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Pack(pack) => pack.heap_bytes(),
@@ -286,7 +284,7 @@ impl Hash {
         }
     }
 
-    fn enlarge(&mut self, seed: Seed) {
+    fn convert_to_table(&mut self, seed: Seed) {
         let mut large = Large::new(seed);
         for (field, value, at) in self.iter_with_expiry() {
             large.set(field, value);
@@ -299,132 +297,4 @@ impl Hash {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::{BTreeMap, HashSet};
-
-    use rand::{Rng, SeedableRng, rngs::StdRng};
-
-    use super::*;
-    use crate::types::alloc_size;
-
-    type Model = BTreeMap<Vec<u8>, Vec<u8>>;
-
-    fn limits() -> Limits {
-        Limits::new(Seed::new(1, 2))
-    }
-
-    fn same(hash: &Hash, model: &Model) {
-        let all: Model = hash.iter().map(|(f, v)| (f.to_vec(), v.to_vec())).collect();
-        assert_eq!(&all, model);
-        assert_eq!(hash.iter().count(), model.len());
-    }
-
-    #[test]
-    fn behaves_as_a_map() {
-        for (seed, fields, long) in [
-            (1, 100u32, false),
-            (2, 400, false),
-            (3, 60, true),
-            (4, 5, false),
-        ] {
-            let mut rng = StdRng::seed_from_u64(seed);
-            let mut hash = Hash::new();
-            let mut model = Model::new();
-            for step in 0..20_000 {
-                let field = format!("f{}", rng.random_range(0..fields)).into_bytes();
-                match rng.random_range(0..10) {
-                    0..5 => {
-                        let max = if long && step > 10_000 { 200 } else { 65 };
-                        let value = vec![step as u8; rng.random_range(0..max)];
-                        let old = hash.set(&field, &value, &limits());
-                        assert_eq!(old.map(Vec::from), model.insert(field, value));
-                    }
-                    5..9 => {
-                        let old = hash.remove(&field);
-                        assert_eq!(old.map(Vec::from), model.remove(&field));
-                    }
-                    _ => {
-                        assert_eq!(hash.get(&field), model.get(&field).map(|v| &v[..]));
-                        assert_eq!(hash.contains(&field), model.contains_key(&field));
-                        match hash.random(&mut rng) {
-                            Some((f, v)) => assert_eq!(model.get(f).map(|v| &v[..]), Some(v)),
-                            None => assert!(model.is_empty()),
-                        }
-                    }
-                }
-                assert_eq!(hash.len(), model.len());
-                if step % 500 == 0 {
-                    same(&hash, &model);
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn grows_into_a_table_and_never_back() {
-        let mut hash = Hash::new();
-        for n in 0..128 {
-            hash.set(format!("{n}").as_bytes(), &[b'x'; 64], &limits());
-        }
-        assert_eq!(hash.encoding(), "listpack");
-        hash.set(b"one more", b"", &limits());
-        assert_eq!((hash.encoding(), hash.len()), ("hashtable", 129));
-        for n in 1..128 {
-            assert!(hash.remove(format!("{n}").as_bytes()).is_some());
-        }
-        assert_eq!((hash.encoding(), hash.len()), ("hashtable", 2));
-        let mut hash = Hash::new();
-        for n in 0..5 {
-            hash.set(format!("{n}").as_bytes(), b"1", &limits());
-        }
-        let fewer = Limits {
-            hash_max_listpack_entries: 4,
-            ..limits()
-        };
-        assert_eq!(hash.set(b"0", b"2", &fewer).as_deref(), Some(&b"1"[..]));
-        assert_eq!((hash.encoding(), hash.len()), ("hashtable", 5));
-        for (field, value) in [(65, 1), (1, 65)] {
-            let mut hash = Hash::new();
-            hash.set(b"first", b"1", &limits());
-            hash.set(&vec![b'f'; field], &vec![b'v'; value], &limits());
-            assert_eq!((hash.encoding(), hash.len()), ("hashtable", 2));
-            assert_eq!(hash.get(b"first"), Some(&b"1"[..]));
-        }
-    }
-
-    #[test]
-    fn scans_all() {
-        for len in [100, 1000] {
-            let mut hash = Hash::new();
-            for n in 0..len {
-                hash.set(format!("{n}").as_bytes(), b"v", &limits());
-            }
-            let mut seen = HashSet::new();
-            let mut cursor = 0;
-            let mut steps = 0;
-            loop {
-                cursor = hash.scan(cursor, 10, |field, _| assert!(seen.insert(field.to_vec())));
-                steps += 1;
-                if cursor == 0 {
-                    break;
-                }
-            }
-            assert_eq!((seen.len(), steps == 1), (len, len == 100));
-        }
-    }
-
-    #[test]
-    fn memory_is_counted_and_no_more_than_in_redis() {
-        let mut hash = Hash::new();
-        for n in 0..100_000 {
-            hash.set(format!("field:{n:010}").as_bytes(), &[b'v'; 100], &limits());
-        }
-        // Redis takes 169 bytes for such a pair.
-        let each = hash.heap_bytes() / 100_000;
-        assert!(each <= 169 * 12 / 10, "{each}");
-        for n in 0..100_000 {
-            hash.remove(format!("field:{n:010}").as_bytes());
-        }
-        assert_eq!(hash.heap_bytes(), alloc_size(size_of::<large::Pairs>()));
-    }
-}
+mod tests;

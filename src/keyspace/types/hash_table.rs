@@ -24,23 +24,25 @@ use super::Seed;
 use super::chunked::Chunked;
 use super::size::{relocate, reserve_class, shrink_class, vec_bytes};
 
-/// Items of a bucket, at most, unless too many hashes have a long prefix in common.
+/// The maximum items in a bucket, exceeded only if too many hashes share a long prefix.
 const BUCKET_MAX: usize = 96;
-/// Two neighbours that hold no more than this together become one.
+/// Two neighbouring buckets are merged if they hold at most this many items together.
 const MERGE_MAX: usize = BUCKET_MAX / 3;
 /// Bits of a hash that are not part of a position.
 const POSITION_SHIFT: u32 = 33;
-/// The same in the 48-bit cursors of release 382cf59, which a client may hold during an upgrade.
+/// The equivalent for the 48-bit cursors of release 0.1.0, which a client may hold during an
+/// upgrade.
 const WIDE_POSITION_SHIFT: u32 = 16;
-/// Longest prefix, bits. Items that share a position are always in one bucket.
+/// The longest prefix, in bits. Items that share a position are always in one bucket.
 const DEPTH_MAX: u32 = u64::BITS - POSITION_SHIFT;
-/// Parts that a table is built from, by the top bits of the hashes: sorting one stays within a processor's cache.
+/// The number of partitions, by the top bits of the hash, from which a table is bulk-built. Each is
+/// small enough to be sorted within the CPU cache.
 pub const PARTS: usize = 1 << PARTS_BITS;
 const PARTS_BITS: u32 = 6;
-/// Tags compared at once.
-const TAGS_AT_ONCE: usize = 16;
+/// The number of tags that one vectorized step compares.
+const TAG_GROUP_LEN: usize = 16;
 
-/// What can be found in a [`Table`].
+/// An item of a [`Table`], which contains its own key.
 pub trait Keyed {
     /// The bytes that identify the item. They never change while it is in a table.
     fn key(&self) -> &[u8];
@@ -52,33 +54,35 @@ impl<T: Keyed + ?Sized> Keyed for Box<T> {
     }
 }
 
-/// The place of a hash in a walk: [`Table::scan`]'s cursor.
+/// The position of a hash in scan order. Cursors of [`Table::scan`] are positions.
 pub fn position(hash: u64) -> u64 {
     hash >> POSITION_SHIFT
 }
 
-/// A number below `bound` (not zero), evenly chosen but for a bias of `bound / 2^64`.
+/// A random number in `0..bound`, uniform except for a bias of `bound / 2^64`. `bound` must not be
+/// 0.
 pub fn below(rng: &mut (impl RngCore + ?Sized), bound: usize) -> usize {
     ((u128::from(rng.next_u64()) * bound as u128) >> 64) as usize
 }
 
-/// Where an item lies: good until the table changes.
+/// The location of an item. It is valid until the table changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     bucket: u32,
     index: u32,
 }
 
-/// A hash table of items that carry their keys. The caller hashes, with the same seed always.
+/// A hash table of items that contain their keys. The caller computes the hashes, and must always
+/// use the same seed.
 #[derive(Clone, Debug)]
 pub struct Table<T> {
-    raw: Raw<T>,
+    raw: RawTable<T>,
 }
 
 impl<T> Default for Table<T> {
     fn default() -> Self {
         Self {
-            raw: Raw::default(),
+            raw: RawTable::default(),
         }
     }
 }
@@ -89,12 +93,10 @@ impl<T: Keyed> Table<T> {
         Self::default()
     }
 
-    /// How many items there are.
     pub fn len(&self) -> usize {
         self.raw.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.raw.len() == 0
     }
@@ -104,13 +106,14 @@ impl<T: Keyed> Table<T> {
         self.raw.find(hash, |item| item.key() == key)
     }
 
-    /// Where the item with this key lies.
+    /// The location of the item with this key.
     pub fn place(&self, hash: u64, key: &[u8]) -> Option<Place> {
         self.raw.place(hash, |item| item.key() == key)
     }
 
-    /// Where items with these hashes most likely lie, found without looking at any: what is not there may be left out,
-    /// or another item stand for it. Each step asks for the memory that the next one needs, of all hashes at once.
+    /// Returns the likely locations of the items with these hashes, without comparing keys. For an
+    /// absent key the result has either nothing or another item. Memory is prefetched for all
+    /// hashes together, so that the cache misses overlap.
     pub fn guess(&self, hashes: &[u64]) -> SmallVec<[Place; 16]> {
         self.raw.guess(hashes)
     }
@@ -120,17 +123,17 @@ impl<T: Keyed> Table<T> {
         self.raw.at(place)
     }
 
-    /// The item at a place, to change; its key must stay as it is.
+    /// The item at a location. The caller must not change its key.
     pub fn at_mut(&mut self, place: Place) -> &mut T {
         &mut self.raw.buckets.at_mut(place.bucket as usize).items[place.index as usize]
     }
 
-    /// The item with this key, to change; its key must stay as it is.
+    /// The item with this key. The caller must not change its key.
     pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut T> {
         self.raw.find_mut(hash, |item| item.key() == key)
     }
 
-    /// Puts an item in, in place of the one with the same key, which is returned.
+    /// Inserts an item. Returns the item with the same key that it replaced, if any.
     pub fn insert(&mut self, hash: u64, item: T, seed: &Seed) -> Option<T> {
         if let Some(old) = self.raw.find_mut(hash, |other| other.key() == item.key()) {
             return Some(std::mem::replace(old, item));
@@ -139,16 +142,16 @@ impl<T: Keyed> Table<T> {
         None
     }
 
-    /// Puts an item in whose key is known not to be there.
+    /// Inserts an item whose key is known to be absent.
     pub fn insert_new(&mut self, hash: u64, item: T, seed: &Seed) {
         debug_assert_eq!(hash, seed.hash(item.key()));
         self.raw.insert(hash, item, |item| seed.hash(item.key()));
     }
 
-    /// A table of items whose keys differ, each with its hash, spread by [`Table::part`]: several times as quick as one insert
-    /// after the other.
+    /// Bulk-builds a table from hashes and items with distinct keys, partitioned by
+    /// [`Table::part`]. This is several times faster than inserting them one by one.
     pub fn of_parts(parts: Vec<Vec<(u64, T)>>) -> Self {
-        let raw = Raw::of_parts(parts);
+        let raw = RawTable::of_parts(parts);
         Self { raw }
     }
 
@@ -157,7 +160,7 @@ impl<T: Keyed> Table<T> {
         (hash >> (u64::BITS - PARTS_BITS)) as usize
     }
 
-    /// Takes the item with this key out.
+    /// Removes and returns the item with this key.
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<T> {
         self.raw.remove(hash, |item| item.key() == key)
     }
@@ -167,20 +170,20 @@ impl<T: Keyed> Table<T> {
         self.raw.iter()
     }
 
-    /// All items, to change; their keys must stay as they are.
+    /// All items. The caller must not change their keys.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.raw.iter_mut()
     }
 
-    /// Visits items in the order of their hashes from `cursor` on (0 to begin): about `count`, at
-    /// least one if there is one, and all that share a position together. Returns the cursor to go
-    /// on with, or 0 at the end.
-    pub fn scan(&self, seed: &Seed, cursor: u64, count: usize, f: impl FnMut(&T)) -> u64 {
+    /// Visits about `count` items in hash order, starting at `cursor` (0 for the first call). It
+    /// visits at least one if any remain, and never separates items that share a position. Returns
+    /// the next cursor, or 0 at the end.
+    pub fn scan(&self, seed: &Seed, cursor: u64, count: usize, visit: impl FnMut(&T)) -> u64 {
         self.raw
-            .scan(cursor, count, |item| seed.hash(item.key()), f)
+            .scan(cursor, count, |item| seed.hash(item.key()), visit)
     }
 
-    /// An item by chance, all equally likely; `None` if there are none.
+    /// A uniformly random item, or `None` if the table is empty.
     pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<&T> {
         self.raw.random(rng)
     }
@@ -208,23 +211,23 @@ impl<T: Keyed> Table<T> {
         self.raw.relocate(number, relocate_item)
     }
 
-    /// Heap bytes of the table, without what items own.
+    /// The heap bytes of the table, excluding the items' own allocations.
     pub fn heap_bytes(&self) -> usize {
         self.raw.heap_bytes()
     }
 }
 
-/// The table itself, for items of which it knows nothing: the caller compares and hashes.
+/// A table of opaque items. The caller supplies the comparison and hash functions.
 #[derive(Debug)]
-pub(crate) struct Raw<T> {
-    /// Slots, `2^depth` of them: which bucket. Empty as long as there is none.
+pub(crate) struct RawTable<T> {
+    /// The bucket number for each of the `2^depth` prefixes. Empty while there are no buckets.
     directory: Vec<u32>,
     depth: u32,
     buckets: Chunked<Bucket<T>>,
-    /// Buckets whose depth is the directory's: when there is none, it can be halved.
-    deepest: u32,
+    /// The number of buckets as deep as the directory. At 0, the directory can be halved.
+    deepest_buckets: u32,
     len: usize,
-    /// The most items a bucket has held: the bound for choosing by chance.
+    /// An upper bound on the items in any bucket, for random sampling.
     bucket_max: usize,
     /// Heap bytes of all buckets' vectors.
     bytes: usize,
@@ -238,13 +241,13 @@ struct Bucket<T> {
     depth: u32,
 }
 
-impl<T> Default for Raw<T> {
+impl<T> Default for RawTable<T> {
     fn default() -> Self {
         Self {
             directory: Vec::new(),
             depth: 0,
             buckets: Chunked::default(),
-            deepest: 0,
+            deepest_buckets: 0,
             len: 0,
             bucket_max: BUCKET_MAX,
             bytes: 0,
@@ -252,7 +255,7 @@ impl<T> Default for Raw<T> {
     }
 }
 
-impl<T: Clone> Clone for Raw<T> {
+impl<T: Clone> Clone for RawTable<T> {
     /// A copy without the slack that the original's buckets may have.
     fn clone(&self) -> Self {
         let buckets = self.buckets.clone();
@@ -304,14 +307,15 @@ impl<T> Bucket<T> {
     }
 
     fn index(&self, tag: u16, mut eq: impl FnMut(&T) -> bool) -> Option<usize> {
-        let Some(last) = self.tags.len().checked_sub(TAGS_AT_ONCE) else {
+        let Some(last) = self.tags.len().checked_sub(TAG_GROUP_LEN) else {
             return (0..self.tags.len()).find(|&i| self.tags[i] == tag && eq(&self.items[i]));
         };
+
         let mut base = 0;
         loop {
-            // The compiler compares them all at once, but only if every one is shifted.
+            // The compiler vectorizes this loop only if no shift is by zero, hence `i + 1`.
             let mut matches = 0u32;
-            for (i, &other) in self.tags[base..][..TAGS_AT_ONCE].iter().enumerate() {
+            for (i, &other) in self.tags[base..][..TAG_GROUP_LEN].iter().enumerate() {
                 matches |= u32::from(other == tag) << (i + 1);
             }
             while matches != 0 {
@@ -321,16 +325,17 @@ impl<T> Bucket<T> {
                 }
                 matches &= matches - 1;
             }
+
             if base == last {
                 return None;
             }
             // The last group overlaps the one before it, so no tag is compared on its own.
-            base = last.min(base + TAGS_AT_ONCE);
+            base = last.min(base + TAG_GROUP_LEN);
         }
     }
 }
 
-impl<T> Raw<T> {
+impl<T> RawTable<T> {
     pub fn len(&self) -> usize {
         self.len
     }
@@ -342,7 +347,7 @@ impl<T> Raw<T> {
 
     /// Like [`Raw::guess`], with one result for each hash.
     #[inline]
-    pub fn guess_each(&self, hashes: &[u64]) -> SmallVec<[Option<Place>; 16]> {
+    pub(crate) fn guess_each(&self, hashes: &[u64]) -> SmallVec<[Option<Place>; 16]> {
         if self.directory.is_empty() {
             return SmallVec::from_elem(None, hashes.len());
         }
@@ -357,7 +362,7 @@ impl<T> Raw<T> {
         for &hash in hashes {
             prefetch(&bucket_of(hash).1.tags[..]);
         }
-        // A single key has no other keys' misses to overlap with, so its item is loaded with the tags.
+        // A single key has no other misses to overlap with, so prefetch the items with the tags.
         if let [hash] = *hashes {
             prefetch(&bucket_of(hash).1.items[..]);
         }
@@ -423,17 +428,19 @@ impl<T> Raw<T> {
             .map(|index| &mut bucket.items[index])
     }
 
-    /// Puts an item in; the caller knows that it is not there.
+    /// Inserts an item that is known to be absent.
     pub fn insert(&mut self, hash: u64, item: T, rehash: impl Fn(&T) -> u64) {
         if self.directory.is_empty() {
             self.directory.push(0);
             self.buckets.push(Bucket::new(0, 0));
-            self.deepest = 1;
+            self.deepest_buckets = 1;
         }
+
         let mut id = self.directory[self.slot(hash)];
         while self.buckets.at(id as usize).items.len() >= BUCKET_MAX && self.split(id, &rehash) {
             id = self.directory[self.slot(hash)];
         }
+
         let bucket = self.buckets.at_mut(id as usize);
         let before = bucket.heap_bytes();
         bucket.push(item, hash as u16);
@@ -449,39 +456,44 @@ impl<T> Raw<T> {
         if len == 0 {
             return raw;
         }
+
         let mut first_depth = PARTS_BITS;
         if len < PARTS * BUCKET_MAX {
             parts = vec![parts.into_iter().flatten().collect()];
             first_depth = 0;
         }
-        // As `split` would refuse.
+
+        // Limit the directory's size, as `split` does.
         let depth_max = (64 + 8 * (len / BUCKET_MAX)).ilog2().min(DEPTH_MAX);
         for (prefix, mut items) in parts.into_iter().enumerate() {
             items.sort_unstable_by_key(|(hash, _)| *hash);
             let mut plan = Vec::new();
-            divide(&items, (prefix as u32, first_depth), depth_max, &mut plan);
+            plan_buckets(&items, (prefix as u32, first_depth), depth_max, &mut plan);
+
             let mut items = items.into_iter();
             for (prefix, depth, count) in plan {
                 background::maybe_yield();
                 let mut bucket = Bucket::new(prefix, depth);
-                // As much slack as one has that grew.
+                // Leave the same spare capacity as `Bucket::push`.
                 reserve_class(&mut bucket.items, count + count / 16);
                 reserve_class(&mut bucket.tags, count + count / 16);
                 for (hash, item) in items.by_ref().take(count) {
                     bucket.push(item, hash as u16);
                 }
+
                 raw.bytes += bucket.heap_bytes();
                 raw.bucket_max = raw.bucket_max.max(count);
                 raw.depth = raw.depth.max(depth);
                 raw.buckets.push(bucket);
             }
         }
+
         raw.len = len;
         raw.directory.reserve_exact(1 << raw.depth);
         for (id, bucket) in raw.buckets.iter().enumerate() {
             let slots = 1 << (raw.depth - bucket.depth);
             raw.directory.extend(std::iter::repeat_n(id as u32, slots));
-            raw.deepest += u32::from(bucket.depth == raw.depth);
+            raw.deepest_buckets += u32::from(bucket.depth == raw.depth);
         }
         raw
     }
@@ -491,11 +503,13 @@ impl<T> Raw<T> {
         let id = *self.directory.get(slot)?;
         let bucket = self.buckets.at_mut(id as usize);
         let index = bucket.index(hash as u16, eq)?;
+
         let before = bucket.heap_bytes();
         let item = bucket.swap_remove(index);
         bucket.shrink();
         self.bytes = self.bytes + bucket.heap_bytes() - before;
         self.len -= 1;
+
         if self.len == 0 {
             *self = Self::default();
         } else if bucket.items.len() <= MERGE_MAX {
@@ -517,17 +531,19 @@ impl<T> Raw<T> {
         cursor: u64,
         count: usize,
         rehash: impl Fn(&T) -> u64,
-        mut f: impl FnMut(&T),
+        mut visit: impl FnMut(&T),
     ) -> u64 {
         if self.len == 0 || cursor > u64::MAX >> WIDE_POSITION_SHIFT {
             return 0;
         }
+
         // Rounding a wide cursor down may repeat an item, which SCAN allows, and skips none.
         let cursor = if cursor > position(u64::MAX) {
             position(cursor << WIDE_POSITION_SHIFT)
         } else {
             cursor
         };
+
         let count = count.max(1);
         let mut seen = 0;
         let mut slot = self.slot(cursor << POSITION_SHIFT);
@@ -542,15 +558,17 @@ impl<T> Raw<T> {
                 }
             }
             found.sort_unstable_by_key(|(position, _)| *position);
+
             let mut last = None;
             for &(position, item) in &found {
                 if seen >= count && last != Some(position) {
                     return position;
                 }
-                f(item);
+                visit(item);
                 seen += 1;
                 last = Some(position);
             }
+
             let next = u64::from(bucket.prefix) + 1;
             if next >> bucket.depth != 0 {
                 return 0;
@@ -566,14 +584,16 @@ impl<T> Raw<T> {
         if self.len == 0 {
             return None;
         }
-        // A bucket and a place in it, again until there is an item: all are equally likely. The
-        // merging keeps a fair share of places occupied, so this ends soon.
+
+        // Rejection sampling: choose a bucket and an index until that slot holds an item. Merging
+        // keeps buckets reasonably full, so few attempts are needed.
         for _ in 0..1000 {
             let bucket = self.buckets.at(below(rng, self.buckets.len()));
             if let Some(item) = bucket.items.get(below(rng, self.bucket_max)) {
                 return Some(item);
             }
         }
+
         let at = below(rng, self.len);
         self.iter().nth(at)
     }
@@ -587,8 +607,8 @@ impl<T> Raw<T> {
         (hash >> 1 >> (63 - self.depth)) as usize
     }
 
-    /// Splits a bucket in two by the next bit of the hash. Refuses, so that the bucket grows beyond
-    /// its bound instead, when the directory would be far too large for what it leads to.
+    /// Splits a bucket in two by the next bit of the hash. Returns false if the directory would
+    /// become far too large for the number of buckets; the bucket then grows beyond its limit.
     fn split(&mut self, id: u32, rehash: &impl Fn(&T) -> u64) -> bool {
         let depth = self.buckets.at(id as usize).depth;
         if depth == self.depth {
@@ -599,13 +619,15 @@ impl<T> Raw<T> {
             doubled.extend(self.directory.iter().flat_map(|&id| [id, id]));
             self.directory = doubled;
             self.depth += 1;
-            self.deepest = 0;
+            self.deepest_buckets = 0;
         }
+
         let bucket = self.buckets.at_mut(id as usize);
         let before = bucket.heap_bytes();
         bucket.depth += 1;
         bucket.prefix <<= 1;
         let mut upper = Bucket::new(bucket.prefix | 1, bucket.depth);
+
         let mut index = 0;
         while index < bucket.items.len() {
             let hash = rehash(&bucket.items[index]);
@@ -615,13 +637,15 @@ impl<T> Raw<T> {
                 index += 1;
             }
         }
+
         bucket.shrink();
         self.bytes = self.bytes + bucket.heap_bytes() + upper.heap_bytes() - before;
         if bucket.depth == self.depth {
-            self.deepest += 2;
+            self.deepest_buckets += 2;
         }
+
         let new = self.buckets.len() as u32;
-        self.direct(upper.prefix, upper.depth, new);
+        self.point_directory(upper.prefix, upper.depth, new);
         self.buckets.push(upper);
         true
     }
@@ -636,46 +660,55 @@ impl<T> Raw<T> {
             if depth == 0 {
                 return;
             }
+
             let other = self.directory[((prefix ^ 1) as usize) << (self.depth - depth)];
             let neighbour = self.buckets.at(other as usize);
             if neighbour.depth != depth || bucket.items.len() + neighbour.items.len() > MERGE_MAX {
                 return;
             }
-            let mut gone = self.buckets.swap_remove(other as usize);
+
+            let mut absorbed = self.buckets.swap_remove(other as usize);
             if (other as usize) < self.buckets.len() {
                 let moved = self.buckets.at(other as usize);
                 let prefix = moved.prefix;
                 let depth = moved.depth;
-                self.direct(prefix, depth, other);
+                self.point_directory(prefix, depth, other);
             }
             if id as usize == self.buckets.len() {
                 id = other;
             }
+
             let bucket = self.buckets.at_mut(id as usize);
-            let before = bucket.heap_bytes() + gone.heap_bytes();
-            reserve_class(&mut bucket.items, gone.items.len());
-            reserve_class(&mut bucket.tags, gone.tags.len());
-            bucket.items.append(&mut gone.items);
-            bucket.tags.append(&mut gone.tags);
+            let before = bucket.heap_bytes() + absorbed.heap_bytes();
+            reserve_class(&mut bucket.items, absorbed.items.len());
+            reserve_class(&mut bucket.tags, absorbed.tags.len());
+            bucket.items.append(&mut absorbed.items);
+            bucket.tags.append(&mut absorbed.tags);
+
             bucket.prefix >>= 1;
             bucket.depth -= 1;
             let prefix = bucket.prefix;
             let depth = bucket.depth;
             self.bytes = self.bytes + bucket.heap_bytes() - before;
-            self.direct(prefix, depth, id);
+            self.point_directory(prefix, depth, id);
+
             if depth + 1 == self.depth {
-                self.deepest -= 2;
-                self.halve();
+                self.deepest_buckets -= 2;
+                self.shrink_directory();
             }
         }
     }
 
-    /// Halves the directory while no bucket needs it and it is much larger than it must be.
-    fn halve(&mut self) {
-        while self.deepest == 0 && self.depth > 0 && self.directory.len() > 2 * self.buckets.len() {
+    /// Halves the directory while no bucket uses its full depth and it has more than two slots per
+    /// bucket.
+    fn shrink_directory(&mut self) {
+        while self.deepest_buckets == 0
+            && self.depth > 0
+            && self.directory.len() > 2 * self.buckets.len()
+        {
             self.directory = self.directory.iter().step_by(2).copied().collect();
             self.depth -= 1;
-            self.deepest = self
+            self.deepest_buckets = self
                 .buckets
                 .iter()
                 .filter(|b| b.depth == self.depth)
@@ -684,7 +717,7 @@ impl<T> Raw<T> {
     }
 
     /// Points all slots of a prefix at a bucket.
-    fn direct(&mut self, prefix: u32, depth: u32, id: u32) {
+    fn point_directory(&mut self, prefix: u32, depth: u32, id: u32) {
         let shift = self.depth - depth;
         let start = (prefix as usize) << shift;
         self.directory[start..start + (1 << shift)].fill(id);
@@ -696,6 +729,7 @@ impl<T> Raw<T> {
             assert!(self.directory.is_empty() && self.bytes == 0);
             return;
         }
+
         assert_eq!(self.directory.len(), 1 << self.depth);
         assert_eq!(
             self.len,
@@ -705,12 +739,14 @@ impl<T> Raw<T> {
             self.bytes,
             self.buckets.iter().map(Bucket::heap_bytes).sum::<usize>()
         );
-        let deepest = self
+
+        let deepest_buckets = self
             .buckets
             .iter()
             .filter(|b| b.depth == self.depth)
             .count();
-        assert_eq!(self.deepest as usize, deepest);
+        assert_eq!(self.deepest_buckets as usize, deepest_buckets);
+
         for (slot, &id) in self.directory.iter().enumerate() {
             let bucket = self.buckets.at(id as usize);
             assert_eq!(slot >> (self.depth - bucket.depth), bucket.prefix as usize);
@@ -723,8 +759,9 @@ impl<T> Raw<T> {
     }
 }
 
-/// Divides sorted items with the same prefix into buckets, ascending: prefix, depth and number of each.
-fn divide<T>(
+/// Divides sorted items that share a prefix into buckets. Appends the prefix, depth and item count
+/// of each bucket to `plan`, in ascending order.
+fn plan_buckets<T>(
     items: &[(u64, T)],
     (prefix, depth): (u32, u32),
     depth_max: u32,
@@ -734,9 +771,10 @@ fn divide<T>(
         plan.push((prefix, depth, items.len()));
         return;
     }
+
     let upper = items.partition_point(|(hash, _)| (hash >> (63 - depth)) & 1 == 0);
-    divide(&items[..upper], (prefix << 1, depth + 1), depth_max, plan);
-    divide(
+    plan_buckets(&items[..upper], (prefix << 1, depth + 1), depth_max, plan);
+    plan_buckets(
         &items[upper..],
         (prefix << 1 | 1, depth + 1),
         depth_max,

@@ -1,6 +1,6 @@
-//! A small set of integers, sorted, each as wide as the widest needs.
+//! A small sorted set of integers, all stored in the width that the largest one needs.
 //!
-//! **Invariants.** Strictly ascending. The width never goes down, as in Redis.
+//! Invariants: the integers strictly ascend. The width never decreases, as in Redis.
 
 use std::fmt;
 
@@ -12,14 +12,14 @@ pub struct IntSet(Repr);
 
 #[derive(Clone)]
 enum Repr {
-    Narrow(Vec<i16>),
-    Middle(Vec<i32>),
-    Wide(Vec<i64>),
+    I16(Vec<i16>),
+    I32(Vec<i32>),
+    I64(Vec<i64>),
 }
 
 impl Default for IntSet {
     fn default() -> Self {
-        Self(Repr::Narrow(Vec::new()))
+        Self(Repr::I16(Vec::new()))
     }
 }
 
@@ -30,48 +30,45 @@ impl fmt::Debug for IntSet {
 }
 
 impl IntSet {
-    /// How many integers there are.
     pub fn len(&self) -> usize {
         match &self.0 {
-            Repr::Narrow(v) => v.len(),
-            Repr::Middle(v) => v.len(),
-            Repr::Wide(v) => v.len(),
+            Repr::I16(v) => v.len(),
+            Repr::I32(v) => v.len(),
+            Repr::I64(v) => v.len(),
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether `value` is there.
     pub fn contains(&self, value: i64) -> bool {
         self.search(value).is_ok()
     }
 
-    /// Adds `value`; whether it is new.
+    /// Adds `value`. Returns whether it was new.
     pub fn insert(&mut self, value: i64) -> bool {
         self.widen(value);
         let Err(at) = self.search(value) else {
             return false;
         };
         match &mut self.0 {
-            Repr::Narrow(v) => insert(v, at, value as i16),
-            Repr::Middle(v) => insert(v, at, value as i32),
-            Repr::Wide(v) => insert(v, at, value),
+            Repr::I16(v) => insert(v, at, value as i16),
+            Repr::I32(v) => insert(v, at, value as i32),
+            Repr::I64(v) => insert(v, at, value),
         }
         true
     }
 
-    /// Takes `value` out; whether it was there.
+    /// Removes `value`. Returns whether it was present.
     pub fn remove(&mut self, value: i64) -> bool {
         let Ok(at) = self.search(value) else {
             return false;
         };
         match &mut self.0 {
-            Repr::Narrow(v) => remove(v, at),
-            Repr::Middle(v) => remove(v, at),
-            Repr::Wide(v) => remove(v, at),
+            Repr::I16(v) => remove(v, at),
+            Repr::I32(v) => remove(v, at),
+            Repr::I64(v) => remove(v, at),
         }
         true
     }
@@ -79,9 +76,9 @@ impl IntSet {
     /// The integer at `index` in ascending order.
     pub fn get(&self, index: usize) -> Option<i64> {
         match &self.0 {
-            Repr::Narrow(v) => v.get(index).map(|&i| i.into()),
-            Repr::Middle(v) => v.get(index).map(|&i| i.into()),
-            Repr::Wide(v) => v.get(index).copied(),
+            Repr::I16(v) => v.get(index).map(|&i| i.into()),
+            Repr::I32(v) => v.get(index).map(|&i| i.into()),
+            Repr::I64(v) => v.get(index).copied(),
         }
     }
 
@@ -90,29 +87,28 @@ impl IntSet {
         (0..self.len()).map_while(|index| self.get(index))
     }
 
-    /// Heap bytes.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
-            Repr::Narrow(v) => vec_bytes(v),
-            Repr::Middle(v) => vec_bytes(v),
-            Repr::Wide(v) => vec_bytes(v),
+            Repr::I16(v) => vec_bytes(v),
+            Repr::I32(v) => vec_bytes(v),
+            Repr::I64(v) => vec_bytes(v),
         }
     }
 
     /// The bytes of each integer.
     pub(super) fn width(&self) -> usize {
         match &self.0 {
-            Repr::Narrow(_) => 2,
-            Repr::Middle(_) => 4,
-            Repr::Wide(_) => 8,
+            Repr::I16(_) => 2,
+            Repr::I32(_) => 4,
+            Repr::I64(_) => 8,
         }
     }
 
     pub(super) fn write_bytes(&self, out: &mut Vec<u8>) {
         match &self.0 {
-            Repr::Narrow(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
-            Repr::Middle(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
-            Repr::Wide(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
+            Repr::I16(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
+            Repr::I32(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
+            Repr::I64(v) => out.extend(v.iter().flat_map(|i| i.to_le_bytes())),
         }
     }
 
@@ -123,26 +119,26 @@ impl IntSet {
         }
 
         Self(match width {
-            2 => Repr::Narrow(read(bytes, i16::from_le_bytes)),
-            4 => Repr::Middle(read(bytes, i32::from_le_bytes)),
-            _ => Repr::Wide(read(bytes, i64::from_le_bytes)),
+            2 => Repr::I16(read(bytes, i16::from_le_bytes)),
+            4 => Repr::I32(read(bytes, i32::from_le_bytes)),
+            _ => Repr::I64(read(bytes, i64::from_le_bytes)),
         })
     }
 
     fn search(&self, value: i64) -> Result<usize, usize> {
         match &self.0 {
-            Repr::Narrow(v) => v.binary_search_by(|&i| i64::from(i).cmp(&value)),
-            Repr::Middle(v) => v.binary_search_by(|&i| i64::from(i).cmp(&value)),
-            Repr::Wide(v) => v.binary_search(&value),
+            Repr::I16(v) => v.binary_search_by(|&i| i64::from(i).cmp(&value)),
+            Repr::I32(v) => v.binary_search_by(|&i| i64::from(i).cmp(&value)),
+            Repr::I64(v) => v.binary_search(&value),
         }
     }
 
     fn widen(&mut self, value: i64) {
-        if matches!(self.0, Repr::Narrow(_)) && i16::try_from(value).is_err() {
-            self.0 = Repr::Middle(self.iter().map(|i| i as i32).collect());
+        if matches!(self.0, Repr::I16(_)) && i16::try_from(value).is_err() {
+            self.0 = Repr::I32(self.iter().map(|i| i as i32).collect());
         }
-        if matches!(self.0, Repr::Middle(_)) && i32::try_from(value).is_err() {
-            self.0 = Repr::Wide(self.iter().collect());
+        if matches!(self.0, Repr::I32(_)) && i32::try_from(value).is_err() {
+            self.0 = Repr::I64(self.iter().collect());
         }
     }
 }
@@ -179,6 +175,7 @@ mod tests {
                     63 - bits
                 };
                 let value = rng.random::<i64>() >> shift;
+
                 if rng.random_bool(0.6) {
                     assert_eq!(ours.insert(value), model.insert(value));
                 } else {
@@ -189,6 +186,7 @@ mod tests {
             assert!(ours.iter().eq(model.iter().copied()));
             assert_eq!(ours.len(), model.len());
         }
+
         for value in [i64::MIN, i64::MAX, i64::from(i32::MIN), -1, 0] {
             let mut ours = IntSet::default();
             assert!(ours.insert(value) && !ours.insert(value));

@@ -2,31 +2,32 @@
 
 use super::Seed;
 
-/// Thresholds between encodings, as CONFIG names them (Redis's redis.conf, "ADVANCED CONFIG"), and
-/// the seed with which a structure that becomes a hash table hashes.
+/// The thresholds between encodings, named as in CONFIG (see "ADVANCED CONFIG" in redis.conf), and
+/// the seed for hash tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// The service's hash seed; copied into a structure when it becomes a table.
     pub seed: Seed,
-    /// Fields that a listpack hash holds at most.
+    /// The maximum number of fields in a listpack hash.
     pub hash_max_listpack_entries: usize,
-    /// Bytes of a field or value in a listpack hash, at most.
+    /// The maximum bytes of a field or value in a listpack hash.
     pub hash_max_listpack_value: usize,
-    /// Members of an intset, at most.
+    /// The maximum number of members in an intset.
     pub set_max_intset_entries: usize,
-    /// Members of a listpack set, at most.
+    /// The maximum number of members in a listpack set.
     pub set_max_listpack_entries: usize,
-    /// Bytes of a member in a listpack set, at most.
+    /// The maximum bytes of a member in a listpack set.
     pub set_max_listpack_value: usize,
-    /// Members of a listpack sorted set, at most.
+    /// The maximum number of members in a listpack sorted set.
     pub zset_max_listpack_entries: usize,
-    /// Bytes of a member in a listpack sorted set, at most.
+    /// The maximum bytes of a member in a listpack sorted set.
     pub zset_max_listpack_value: usize,
     /// Size of a listpack list: a count when positive, else -1 to -5 for 4, 8, 16, 32 or 64 KiB.
     pub list_max_listpack_size: i64,
-    /// Entries that a stream's chunk is given; 0: no limit of its own.
+    /// The maximum number of entries added to one chunk of a stream. 0 leaves only the built-in
+    /// limit.
     pub stream_node_max_entries: usize,
-    /// Bytes of fields after which a stream's chunk takes no more entries; 0: no limit of its own.
+    /// The maximum bytes of fields in one chunk of a stream. 0 leaves only the built-in limit.
     pub stream_node_max_bytes: usize,
 }
 

@@ -11,6 +11,8 @@
 mod labels;
 mod record;
 mod sparse;
+#[cfg(test)]
+mod testing;
 
 use std::collections::VecDeque;
 
@@ -21,21 +23,21 @@ use super::{Limits, packed};
 use labels::Labels;
 pub(crate) use labels::{Label, WHOLE};
 
-/// Two neighbours of no more than this together become one, bytes.
+/// Two neighbouring chunks are merged if they hold at most this many bytes together.
 const MERGE_MAX: usize = CHUNK_MAX / 2;
-/// This many chunks at an end are renumbered at once. See `List::lag`.
+/// Up to this many chunks at an end are renumbered immediately, instead of through `List::lag`.
 const NEAR_END: usize = 16;
 /// Bytes of an empty listpack in Redis: its header and its end.
-const LISTPACK_EMPTY: usize = 7;
-/// A listpack that is bounded by its count is bounded by this too, bytes.
-const LISTPACK_SAFE: usize = 8192;
+const EMPTY_LISTPACK_BYTES: usize = 7;
+/// The maximum bytes of a listpack if `list-max-listpack-size` limits only the element count.
+const LISTPACK_BYTES_MAX: usize = 8192;
 
 /// Which side's elements changed their positions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shift {
-    /// Those before the place: by one down on an insertion, by one up on a removal.
+    /// The elements before the index: down by one for an insertion, up by one for a removal.
     Front,
-    /// Those after the place: by one up on an insertion, by one down on a removal.
+    /// The elements after the index: up by one for an insertion, down by one for a removal.
     Back,
 }
 
@@ -47,13 +49,13 @@ pub struct List {
     first: i64,
     len: usize,
     labels: Option<Box<Labels>>,
-    /// What has yet to be added to the numbers of the chunks from `lag_from` on. A series of
-    /// changes in the middle then renumbers only the chunks between them.
+    /// An offset that has yet to be added to `Chunk::first` of the chunks from `lag_from` on. A
+    /// series of changes in the middle then renumbers only the chunks between them.
     lag: i16,
     lag_from: u32,
-    /// Whether it is a quicklist: grown beyond a listpack, and not yet small again.
-    quick: bool,
-    /// Bytes of all elements as Redis's listpack holds them: what decides about the encoding.
+    /// Whether the encoding is reported as "quicklist" rather than "listpack".
+    is_quicklist: bool,
+    /// The bytes that the elements would take in a Redis listpack, which determines the encoding.
     listpack_bytes: usize,
     /// Heap bytes of all chunks.
     bytes: usize,
@@ -78,12 +80,10 @@ impl List {
         Self::default()
     }
 
-    /// How many elements there are.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -112,7 +112,8 @@ impl List {
     /// Adds an element before all others; its position is one below the first.
     pub fn push_front(&mut self, value: &[u8], limits: &Limits) {
         self.push_label(true);
-        self.grow(value, limits);
+        self.upgrade_encoding(value, limits);
+
         self.first -= 1;
         match self.chunks.front() {
             Some(chunk) if chunk.has_room(value) => {
@@ -121,18 +122,19 @@ impl List {
             }
             _ => {
                 if !self.chunks.is_empty() {
-                    self.edit(0, Chunk::tighten);
+                    self.edit(0, Chunk::shrink_to_fit);
                 }
                 self.insert_chunk(0, self.first, Chunk::new(value));
             }
         }
-        self.added(value);
+
+        self.count_added(value);
     }
 
-    /// Adds an element behind all others; its position is one above the last.
+    /// Appends an element; its position is one above the last.
     pub fn push_back(&mut self, value: &[u8], limits: &Limits) {
         self.push_label(false);
-        self.grow(value, limits);
+        self.upgrade_encoding(value, limits);
         self.append(value);
     }
 
@@ -154,73 +156,78 @@ impl List {
             }
             _ => {
                 if !self.chunks.is_empty() {
-                    self.edit(self.chunks.len() - 1, Chunk::tighten);
+                    self.edit(self.chunks.len() - 1, Chunk::shrink_to_fit);
                 }
                 let position = self.first + self.len as i64;
                 self.insert_chunk(self.chunks.len(), position, Chunk::new(value));
             }
         }
-        self.added(value);
+        self.count_added(value);
     }
 
-    /// Takes the first element; no other changes its position.
+    /// Removes and returns the first element. The other positions do not change.
     pub fn pop_front(&mut self, limits: &Limits) -> Option<Box<[u8]>> {
         if self.is_empty() || self.labels.is_some() {
             return Some(self.remove_labelled(0, limits)?.1);
         }
 
-        let value = self.take(0, 0, Shift::Front);
-        self.shrink(limits);
+        let value = self.remove_from_chunk(0, 0, Shift::Front);
+        self.downgrade_encoding(limits);
         Some(value)
     }
 
-    /// Takes the last element; no other changes its position.
+    /// Removes and returns the last element. The other positions do not change.
     pub fn pop_back(&mut self, limits: &Limits) -> Option<Box<[u8]>> {
         let last = self.len.checked_sub(1)?;
         if self.labels.is_some() {
             return Some(self.remove_labelled(last, limits)?.1);
         }
 
-        let c = self.chunks.len() - 1;
-        let value = self.take(c, self.chunks[c].len() - 1, Shift::Back);
-        self.shrink(limits);
+        let chunk_index = self.chunks.len() - 1;
+        let value =
+            self.remove_from_chunk(chunk_index, self.chunks[chunk_index].len() - 1, Shift::Back);
+        self.downgrade_encoding(limits);
         Some(value)
     }
 
-    /// Replaces element `i`; returns what it was. `None`, and nothing is changed, beyond the end.
+    /// Replaces element `i` and returns its old value. Returns `None` if `i` is out of range.
     pub fn set(&mut self, i: usize, value: &[u8], limits: &Limits) -> Option<Box<[u8]>> {
-        let (mut c, mut k) = self.locate(i)?;
-        let chunk = &self.chunks[c];
+        let (mut chunk_index, mut k) = self.locate(i)?;
+        let chunk = &self.chunks[chunk_index];
         let start = chunk.offset(k);
         let (old, end) = chunk.get(start);
         let old: Box<[u8]> = old.into();
+
         let size = chunk.bytes() - (end - start) + entry_size(value.len());
         if size > CHUNK_MAX && chunk.len() > 1 {
-            // It gets a chunk of its own.
+            // The new value does not fit, so isolate the element in a chunk of its own.
             if k + 1 < chunk.len() {
-                self.split(c, k + 1);
+                self.split(chunk_index, k + 1);
             }
             if k > 0 {
-                self.split(c, k);
-                (c, k) = (c + 1, 0);
+                self.split(chunk_index, k);
+                (chunk_index, k) = (chunk_index + 1, 0);
             }
         }
-        // As in Redis there must be room for it beside the old one.
-        self.grow(value, limits);
+
+        // As in Redis, the encoding is chosen as if the old and the new value were both present.
+        self.upgrade_encoding(value, limits);
         self.listpack_bytes -= listpack_size(&old);
         self.listpack_bytes += listpack_size(value);
-        self.edit(c, |chunk| {
+
+        self.edit(chunk_index, |chunk| {
             chunk.remove(chunk.offset(k));
             chunk.insert(chunk.offset(k), value);
         });
-        self.merge_around(c);
-        self.shrink(limits);
+
+        self.merge_around(chunk_index);
+        self.downgrade_encoding(limits);
         Some(old)
     }
 
-    /// Inserts an element so that it becomes element `i`. With `i < len / 2` the elements before it
-    /// move one position down, else those from `i` on move one up; which, is returned. Panics
-    /// beyond the end.
+    /// Inserts an element at index `i`, and returns the side that moved. If `i < len / 2`, the
+    /// elements before it move one position down; otherwise the others move one up. Panics if `i >
+    /// len`.
     pub fn insert(&mut self, i: usize, value: &[u8], limits: &Limits) -> Shift {
         assert!(i <= self.len, "insertion at {i} of {}", self.len);
         let shift = self.shorter_side(i);
@@ -238,37 +245,38 @@ impl List {
     }
 
     fn insert_value(&mut self, i: usize, value: &[u8], shift: Shift, limits: &Limits) {
-        self.grow(value, limits);
-        let Some((mut c, k)) = self.locate(i) else {
+        self.upgrade_encoding(value, limits);
+        let Some((mut chunk_index, k)) = self.locate(i) else {
             return self.append(value);
         };
 
-        if self.chunks[c].has_room(value) {
-            self.edit(c, |chunk| chunk.insert(chunk.offset(k), value));
-        } else if k == 0 && c > 0 && self.chunks[c - 1].has_room(value) {
-            c -= 1;
-            self.edit(c, |chunk| chunk.insert(chunk.end(), value));
+        if self.chunks[chunk_index].has_room(value) {
+            self.edit(chunk_index, |chunk| chunk.insert(chunk.offset(k), value));
+        } else if k == 0 && chunk_index > 0 && self.chunks[chunk_index - 1].has_room(value) {
+            chunk_index -= 1;
+            self.edit(chunk_index, |chunk| chunk.insert(chunk.end(), value));
         } else {
             if k > 0 {
-                self.split(c, k);
-                c += 1;
+                self.split(chunk_index, k);
+                chunk_index += 1;
             }
-            if k > 0 && self.chunks[c - 1].has_room(value) {
-                c -= 1;
-                self.edit(c, |chunk| chunk.insert(chunk.end(), value));
-            } else if self.chunks[c].has_room(value) {
-                self.edit(c, |chunk| chunk.insert(chunk.start(), value));
+            if k > 0 && self.chunks[chunk_index - 1].has_room(value) {
+                chunk_index -= 1;
+                self.edit(chunk_index, |chunk| chunk.insert(chunk.end(), value));
+            } else if self.chunks[chunk_index].has_room(value) {
+                self.edit(chunk_index, |chunk| chunk.insert(chunk.start(), value));
             } else {
-                self.insert_chunk(c, self.first + i as i64, Chunk::new(value));
+                self.insert_chunk(chunk_index, self.first + i as i64, Chunk::new(value));
             }
         }
 
-        self.added(value);
-        self.renumber(c + 1, 1, shift);
+        self.count_added(value);
+        self.renumber(chunk_index + 1, 1, shift);
     }
 
-    /// Takes element `i` out. With `i < len / 2` the elements before it move one position up, else
-    /// those after it move one down; which, is returned. `None` beyond the end.
+    /// Removes element `i`, and returns it with the side that moved. If `i < len / 2`, the elements
+    /// before it move one position up; otherwise those after it move one down. Returns `None` if
+    /// `i` is out of range.
     pub fn remove(&mut self, i: usize, limits: &Limits) -> Option<(Box<[u8]>, Shift)> {
         let shift = self.shorter_side(i);
         self.make_contiguous();
@@ -276,10 +284,10 @@ impl List {
     }
 
     fn remove_value(&mut self, i: usize, shift: Shift, limits: &Limits) -> Option<Box<[u8]>> {
-        let (c, k) = self.locate(i)?;
-        let value = self.take(c, k, shift);
-        self.merge_around(c.min(self.chunks.len().saturating_sub(1)));
-        self.shrink(limits);
+        let (chunk_index, k) = self.locate(i)?;
+        let value = self.remove_from_chunk(chunk_index, k, shift);
+        self.merge_around(chunk_index.min(self.chunks.len().saturating_sub(1)));
+        self.downgrade_encoding(limits);
         Some(value)
     }
 
@@ -290,13 +298,13 @@ impl List {
                 list: self,
                 chunk: 0,
                 at: 0,
-                left: 0,
+                remaining: 0,
             },
             Some((chunk, k)) => Iter {
                 list: self,
                 chunk,
                 at: self.chunks[chunk].offset(k),
-                left: self.len - i,
+                remaining: self.len - i,
             },
         }
     }
@@ -306,14 +314,14 @@ impl List {
         self.iter_from(0)
     }
 
-    /// Element `i` and all before it, downwards; nothing if `i` is beyond the end.
+    /// Iterates backwards from element `i`. Yields nothing if `i` is out of range.
     pub fn iter_back_from(&self, i: usize) -> IterBack<'_> {
         match self.locate(i) {
             None => IterBack {
                 list: self,
                 chunk: 0,
                 end: 0,
-                left: 0,
+                remaining: 0,
             },
             Some((chunk, k)) => {
                 let end = self.chunks[chunk].offset(k + 1);
@@ -321,7 +329,7 @@ impl List {
                     list: self,
                     chunk,
                     end,
-                    left: i + 1,
+                    remaining: i + 1,
                 }
             }
         }
@@ -329,16 +337,20 @@ impl List {
 
     /// Redis's name: "listpack" or "quicklist".
     pub fn encoding(&self) -> &'static str {
-        if self.quick { "quicklist" } else { "listpack" }
+        if self.is_quicklist {
+            "quicklist"
+        } else {
+            "listpack"
+        }
     }
 
-    /// Heap bytes of all of it, beside the value itself.
+    /// The bytes allocated on the heap.
     pub fn heap_bytes(&self) -> usize {
         let labels = self.labels.as_deref().map_or(0, Labels::heap_bytes);
         alloc_size(self.chunks.capacity() * size_of::<Chunk>()) + self.bytes + labels
     }
 
-    /// The chunk of element `i`, and its number there.
+    /// The index of the chunk that holds element `i`, and the element's index in that chunk.
     fn locate(&self, i: usize) -> Option<(usize, usize)> {
         if i >= self.len {
             return None;
@@ -364,15 +376,15 @@ impl List {
         Some((low, (number - self.start(low)) as usize))
     }
 
-    /// The number of the first element of chunk `c`.
+    /// The number of the first element of chunk `chunk_index`.
     #[inline]
-    fn start(&self, c: usize) -> i64 {
-        self.chunks[c].first + self.lag_of(c)
+    fn start(&self, chunk_index: usize) -> i64 {
+        self.chunks[chunk_index].first + self.lag_of(chunk_index)
     }
 
     #[inline]
-    fn lag_of(&self, c: usize) -> i64 {
-        i64::from(if c >= self.lag_from as usize {
+    fn lag_of(&self, chunk_index: usize) -> i64 {
+        i64::from(if chunk_index >= self.lag_from as usize {
             self.lag
         } else {
             0
@@ -380,62 +392,63 @@ impl List {
     }
 
     /// Changes a chunk and keeps count of its memory.
-    fn edit<R>(&mut self, c: usize, f: impl FnOnce(&mut Chunk) -> R) -> R {
-        let chunk = &mut self.chunks[c];
+    fn edit<R>(&mut self, chunk_index: usize, f: impl FnOnce(&mut Chunk) -> R) -> R {
+        let chunk = &mut self.chunks[chunk_index];
         let before = chunk.heap_bytes();
         let result = f(chunk);
         self.bytes = self.bytes + chunk.heap_bytes() - before;
         result
     }
 
-    fn insert_chunk(&mut self, c: usize, start: i64, mut chunk: Chunk) {
-        self.lag_from += u32::from(c < self.lag_from as usize);
-        chunk.first = start - self.lag_of(c);
+    fn insert_chunk(&mut self, chunk_index: usize, start: i64, mut chunk: Chunk) {
+        self.lag_from += u32::from(chunk_index < self.lag_from as usize);
+        chunk.first = start - self.lag_of(chunk_index);
 
         self.bytes += chunk.heap_bytes();
         if self.chunks.capacity() == 0 {
-            // Most lists are short: room for one, where a deque would make it for four.
+            // Most lists have one chunk, but a deque would allocate room for four.
             self.chunks.reserve_exact(1);
         }
-        self.chunks.insert(c, chunk);
+        self.chunks.insert(chunk_index, chunk);
     }
 
-    fn remove_chunk(&mut self, c: usize) -> Chunk {
-        let chunk = self.chunks.remove(c).expect("the chunk exists");
-        self.lag_from -= u32::from(c < self.lag_from as usize);
+    fn remove_chunk(&mut self, chunk_index: usize) -> Chunk {
+        let chunk = self.chunks.remove(chunk_index).expect("the chunk exists");
+        self.lag_from -= u32::from(chunk_index < self.lag_from as usize);
         self.bytes -= chunk.heap_bytes();
         shrink_deque(&mut self.chunks);
         chunk
     }
 
-    /// Removes element `k` of chunk `c`, and the chunk if it becomes empty.
-    fn take(&mut self, c: usize, k: usize, shift: Shift) -> Box<[u8]> {
-        let value = self.edit(c, |chunk| chunk.remove(chunk.offset(k)));
+    /// Removes element `k` of chunk `chunk_index`, and the chunk if it becomes empty.
+    fn remove_from_chunk(&mut self, chunk_index: usize, k: usize, shift: Shift) -> Box<[u8]> {
+        let value = self.edit(chunk_index, |chunk| chunk.remove(chunk.offset(k)));
         self.listpack_bytes -= listpack_size(&value);
         self.len -= 1;
 
-        self.renumber(c + 1, -1, shift);
-        if self.chunks[c].len() == 0 {
-            self.remove_chunk(c);
+        self.renumber(chunk_index + 1, -1, shift);
+        if self.chunks[chunk_index].len() == 0 {
+            self.remove_chunk(chunk_index);
         }
         value
     }
 
-    /// Cuts chunk `c` before its element `k`, which is neither the first nor beyond the last.
-    fn split(&mut self, c: usize, k: usize) {
-        let upper = self.edit(c, |chunk| chunk.split(k));
-        self.insert_chunk(c + 1, self.start(c) + k as i64, upper);
+    /// Splits chunk `chunk_index` before its element `k`. Neither part may be empty.
+    fn split(&mut self, chunk_index: usize, k: usize) {
+        let upper = self.edit(chunk_index, |chunk| chunk.split(k));
+        self.insert_chunk(chunk_index + 1, self.start(chunk_index) + k as i64, upper);
     }
 
-    /// Merges chunk `c` with a neighbour if both are small.
-    fn merge_around(&mut self, c: usize) {
-        for lower in [c, c.wrapping_sub(1)] {
+    /// Merges chunk `chunk_index` with a neighbour if both are small.
+    fn merge_around(&mut self, chunk_index: usize) {
+        for lower in [chunk_index, chunk_index.wrapping_sub(1)] {
             if lower >= self.chunks.len() || lower + 1 >= self.chunks.len() {
                 continue;
             }
             if self.chunks[lower].bytes() + self.chunks[lower + 1].bytes() > MERGE_MAX {
                 continue;
             }
+
             let upper = self.remove_chunk(lower + 1);
             self.edit(lower, |chunk| chunk.append(&upper));
             return;
@@ -477,30 +490,30 @@ impl List {
         }
     }
 
-    fn added(&mut self, value: &[u8]) {
+    fn count_added(&mut self, value: &[u8]) {
         self.len += 1;
         self.listpack_bytes += listpack_size(value);
     }
 
-    /// Becomes a quicklist if a listpack with one more element, this one, would be beyond the limit.
-    fn grow(&mut self, value: &[u8], limits: &Limits) {
-        if !self.quick {
-            let bytes = LISTPACK_EMPTY + self.listpack_bytes + value.len();
+    /// Switches to the quicklist encoding if adding `value` would exceed the listpack limit.
+    fn upgrade_encoding(&mut self, value: &[u8], limits: &Limits) {
+        if !self.is_quicklist {
+            let bytes = EMPTY_LISTPACK_BYTES + self.listpack_bytes + value.len();
             let (bytes_max, len_max) = listpack_max(limits);
-            self.quick = bytes > bytes_max || self.len + 1 > len_max;
+            self.is_quicklist = bytes > bytes_max || self.len + 1 > len_max;
         }
     }
 
-    /// Becomes a listpack again when it is no more than half of what one may be: of the bytes, or, where the count is
-    /// limited, of that.
-    fn shrink(&mut self, limits: &Limits) {
-        if self.quick {
+    /// Switches back to the listpack encoding once the list is at most half the configured limit,
+    /// which is either in bytes or in elements.
+    fn downgrade_encoding(&mut self, limits: &Limits) {
+        if self.is_quicklist {
             let (mut bytes_max, len_max) = listpack_max(limits);
             if len_max == usize::MAX {
                 bytes_max /= 2;
             }
-            let bytes = LISTPACK_EMPTY + self.listpack_bytes;
-            self.quick = bytes > bytes_max || self.len > len_max / 2;
+            let bytes = EMPTY_LISTPACK_BYTES + self.listpack_bytes;
+            self.is_quicklist = bytes > bytes_max || self.len > len_max / 2;
         }
     }
 }
@@ -511,7 +524,7 @@ fn shrink_deque<T>(deque: &mut VecDeque<T>) {
     }
 }
 
-/// Bytes that an element takes in Redis's listpack (7.2, listpack.c): there integers are packed.
+/// The bytes that an element takes in a Redis 7.2 listpack, which stores integers compactly.
 fn listpack_size(value: &[u8]) -> usize {
     let size = match parse_int(value) {
         Some(0..=127) => 1,
@@ -527,20 +540,20 @@ fn listpack_size(value: &[u8]) -> usize {
     size + packed::len_size(size as u64)
 }
 
-/// The most bytes and elements of a listpack.
-fn listpack_max(limits: &Limits) -> (usize, usize) {
+/// The maximum bytes and the maximum number of elements of a listpack.
+pub(crate) fn listpack_max(limits: &Limits) -> (usize, usize) {
     match limits.list_max_listpack_size {
-        len @ 0.. => (LISTPACK_SAFE, (len as usize).max(1)),
+        len @ 0.. => (LISTPACK_BYTES_MAX, (len as usize).max(1)),
         level => (4096 << ((-level).min(5) - 1), usize::MAX),
     }
 }
 
-/// Elements upwards.
+/// A forward iterator over a list's elements.
 pub struct Iter<'a> {
     list: &'a List,
     chunk: usize,
     at: usize,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Iterator for Iter<'a> {
@@ -548,7 +561,7 @@ impl<'a> Iterator for Iter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let mut chunk = &self.list.chunks[self.chunk];
         if self.at == chunk.end() {
             self.chunk += 1;
@@ -561,18 +574,18 @@ impl<'a> Iterator for Iter<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 
 impl ExactSizeIterator for Iter<'_> {}
 
-/// Elements downwards.
+/// A backward iterator over a list's elements.
 pub struct IterBack<'a> {
     list: &'a List,
     chunk: usize,
     end: usize,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> Iterator for IterBack<'a> {
@@ -580,7 +593,7 @@ impl<'a> Iterator for IterBack<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let mut chunk = &self.list.chunks[self.chunk];
         if self.end == chunk.start() {
             self.chunk -= 1;
@@ -592,7 +605,7 @@ impl<'a> Iterator for IterBack<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

@@ -18,17 +18,18 @@ pub fn put_len(out: &mut Vec<u8>, mut len: u64) {
 }
 
 /// Bytes of the length prefix of `len`.
-pub fn len_size(len: u64) -> usize {
+pub(crate) fn len_size(len: u64) -> usize {
     (64 - (len | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// Reads a length prefix at `at`: the length, and where what follows begins.
+/// Reads the length prefix at offset `at`. Returns the length and the offset after the prefix.
 #[inline]
-pub fn get_len(buf: &[u8], mut at: usize) -> (u64, usize) {
+pub(crate) fn get_len(buf: &[u8], mut at: usize) -> (u64, usize) {
     let first = buf[at];
     if first < 0x80 {
         return (u64::from(first), at + 1);
     }
+
     let mut len = 0u64;
     let mut shift = 0;
     loop {
@@ -49,7 +50,7 @@ pub fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// The entry at `at`, and where the next begins.
+/// Returns the entry at offset `at`, and the offset of the next entry.
 #[inline]
 pub fn get(buf: &[u8], at: usize) -> (&[u8], usize) {
     let (len, at) = get_len(buf, at);
@@ -57,9 +58,9 @@ pub fn get(buf: &[u8], at: usize) -> (&[u8], usize) {
     (&buf[at..end], end)
 }
 
-/// Appends the image of a packed collection, if it has at most `max_len` bytes: a number that
-/// describes it, and its entries.
-pub fn put_image(out: &mut Vec<u8>, header: usize, entries: &[u8], max_len: usize) -> bool {
+/// Appends the image of a packed collection: a type-specific header and the entries. Returns false,
+/// and appends nothing, if the entries exceed `max_len` bytes.
+pub(crate) fn put_image(out: &mut Vec<u8>, header: usize, entries: &[u8], max_len: usize) -> bool {
     let fits = entries.len() <= max_len;
     if fits {
         put_len(out, header as u64);
@@ -69,19 +70,19 @@ pub fn put_image(out: &mut Vec<u8>, header: usize, entries: &[u8], max_len: usiz
 }
 
 /// The header and the entries of an image.
-pub fn get_image(image: &[u8]) -> (usize, &[u8]) {
+pub(crate) fn get_image(image: &[u8]) -> (usize, &[u8]) {
     let (header, at) = get_len(image, 0);
     (header as usize, &image[at..])
 }
 
-/// Whether two names are the same. Those of one collection often begin alike: their ends tell most apart, without the call that
-/// comparing all of them is.
+/// Compares two names. Names in a collection often share a prefix, so comparing the last eight
+/// bytes first avoids most calls to `memcmp`.
 #[inline]
 pub fn same(a: &[u8], b: &[u8]) -> bool {
     a.last_chunk::<8>() == b.last_chunk::<8>() && a == b
 }
 
-/// Replaces `start..end` by `bytes`; what follows moves.
+/// Replaces `start..end` with `bytes`, and shifts the rest of the buffer.
 pub fn replace(buf: &mut Vec<u8>, start: usize, end: usize, bytes: &[u8]) {
     let old = end - start;
     let new = bytes.len();
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back() {
+    fn entries_round_trip() {
         let lens = [0usize, 1, 127, 128, 16383, 16384, 70000];
         let mut buf = Vec::new();
         for len in lens {
@@ -111,6 +112,7 @@ mod tests {
             put(&mut buf, &vec![7; len]);
             assert_eq!(buf.len() - start, len + len_size(len as u64));
         }
+
         let mut at = 0;
         for len in lens {
             let (bytes, next) = get(&buf, at);
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_the_same_as_a_whole() {
+    fn names_are_compared_in_full() {
         for len in 0..20 {
             let name = vec![7u8; len];
             assert!(same(&name, &name.clone()));

@@ -15,7 +15,6 @@ pub struct Seed {
 }
 
 impl Seed {
-    /// A seed of these two words.
     pub const fn new(k0: u64, k1: u64) -> Self {
         Self { k0, k1 }
     }
@@ -33,8 +32,8 @@ mod tests {
     use super::Seed;
 
     #[test]
-    fn hash_is_fixed_for_all_time() {
-        // A changed value would break cursors and digests between versions.
+    fn the_hash_function_is_stable() {
+        // A change to the hash function would invalidate cursors during an upgrade.
         let seed = Seed::new(1, 2);
         assert_eq!(seed.hash(b"pontoon"), seed.hash(b"pontoon"));
         assert_ne!(seed.hash(b"pontoon"), Seed::new(1, 3).hash(b"pontoon"));

@@ -52,8 +52,8 @@ impl Large {
     }
 }
 
-/// Where a member begins and ends in a listpack.
-fn place(buf: &[u8], member: &[u8]) -> Option<(usize, usize)> {
+/// The start and end offsets of a member in a listpack.
+fn find_in_pack(buf: &[u8], member: &[u8]) -> Option<(usize, usize)> {
     let mut start = 0;
     while start < buf.len() {
         let (candidate, end) = packed::get(buf, start);
@@ -71,7 +71,6 @@ impl Set {
         Self::default()
     }
 
-    /// How many members there are.
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Ints(ints) => ints.len(),
@@ -80,33 +79,33 @@ impl Set {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Whether `member` is there.
     pub fn contains(&self, member: &[u8]) -> bool {
         match &self.0 {
             Repr::Ints(ints) => parse_int(member).is_some_and(|int| ints.contains(int)),
-            Repr::Pack { buf, .. } => place(buf, member).is_some(),
+            Repr::Pack { buf, .. } => find_in_pack(buf, member).is_some(),
             Repr::Table(large) => large.table.find(large.seed.hash(member), member).is_some(),
         }
     }
 
-    /// Adds a member; whether it is new.
+    /// Adds a member. Returns whether it was new.
     pub fn insert(&mut self, member: &[u8], limits: &Limits) -> bool {
         if let Repr::Ints(ints) = &mut self.0 {
             match parse_int(member) {
                 Some(int) if ints.contains(int) => return false,
                 Some(int) if ints.len() < limits.set_max_intset_entries => return ints.insert(int),
-                // Too many integers: a table at once, as in Redis, unless this is the first.
-                Some(_) if !ints.is_empty() => self.enlarge(limits.seed),
-                _ => self.leave_ints(member, limits),
+                // As in Redis, a full intset converts directly to a hash table. An empty one means
+                // that intsets are disabled, and may still become a listpack.
+                Some(_) if !ints.is_empty() => self.convert_to_table(limits.seed),
+                _ => self.convert_from_intset(member, limits),
             }
         }
+
         if let Repr::Pack { buf, len } = &mut self.0 {
-            if place(buf, member).is_some() {
+            if find_in_pack(buf, member).is_some() {
                 return false;
             }
             if *len < limits.set_max_listpack_entries
@@ -116,20 +115,21 @@ impl Set {
                 *len += 1;
                 return true;
             }
-            self.enlarge(limits.seed);
+            self.convert_to_table(limits.seed);
         }
+
         match &mut self.0 {
             Repr::Table(large) => large.insert(member),
             _ => unreachable!("the other encodings returned or became a table"),
         }
     }
 
-    /// Takes a member out; whether it was there.
+    /// Removes a member. Returns whether it was present.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         match &mut self.0 {
             Repr::Ints(ints) => parse_int(member).is_some_and(|int| ints.remove(int)),
             Repr::Pack { buf, len } => {
-                let Some((start, end)) = place(buf, member) else {
+                let Some((start, end)) = find_in_pack(buf, member) else {
                     return false;
                 };
                 packed::replace(buf, start, end, b"");
@@ -146,7 +146,7 @@ impl Set {
         }
     }
 
-    /// All members, in an order that holds until the next change.
+    /// All members. The order is stable until the next change.
     pub fn iter(&self) -> impl Iterator<Item = View<'_>> {
         let (ints, pack, table) = match &self.0 {
             Repr::Ints(ints) => (Some(ints.iter().map(View::int)), None, None),
@@ -162,21 +162,21 @@ impl Set {
             .chain(table.into_iter().flatten())
     }
 
-    /// Visits members as [`Table::scan`] does; an intset or listpack is visited whole, and 0
-    /// returned.
-    pub fn scan(&self, cursor: u64, count: usize, mut f: impl FnMut(&[u8])) -> u64 {
+    /// Visits members as [`Table::scan`] does. An intset or listpack is visited in one call, which
+    /// returns 0.
+    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8])) -> u64 {
         match &self.0 {
             Repr::Table(large) => large
                 .table
-                .scan(&large.seed, cursor, count, |member| f(member)),
+                .scan(&large.seed, cursor, count, |member| visit(member)),
             _ => {
-                self.iter().for_each(|member| f(&member));
+                self.iter().for_each(|member| visit(&member));
                 0
             }
         }
     }
 
-    /// A member by chance, all equally likely; `None` if there are none.
+    /// A uniformly random member, or `None` if the set is empty.
     pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<View<'_>> {
         if self.is_empty() {
             return None;
@@ -197,7 +197,7 @@ impl Set {
         }
     }
 
-    /// Heap bytes of all of it, beside the value itself.
+    /// The bytes allocated on the heap.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Ints(ints) => ints.heap_bytes(),
@@ -241,16 +241,18 @@ impl Set {
         }
     }
 
-    /// Makes room in an intset for a member that does not fit: a listpack if all fit there.
-    fn leave_ints(&mut self, member: &[u8], limits: &Limits) {
+    /// Converts an intset that cannot hold `member` to a listpack if everything fits in one, and
+    /// otherwise to a hash table.
+    fn convert_from_intset(&mut self, member: &[u8], limits: &Limits) {
         let fits = self.len() < limits.set_max_listpack_entries
             && member.len() <= limits.set_max_listpack_value
             && self
                 .iter()
                 .all(|member| member.len() <= limits.set_max_listpack_value);
         if !fits {
-            return self.enlarge(limits.seed);
+            return self.convert_to_table(limits.seed);
         }
+
         let mut buf = Vec::new();
         let len = self.len();
         for member in self.iter() {
@@ -259,7 +261,7 @@ impl Set {
         self.0 = Repr::Pack { buf, len };
     }
 
-    fn enlarge(&mut self, seed: Seed) {
+    fn convert_to_table(&mut self, seed: Seed) {
         let mut large = Box::new(Large {
             seed,
             table: Table::new(),
@@ -322,6 +324,7 @@ mod tests {
                     format!("m{n}")
                 };
                 let member = member.into_bytes();
+
                 match rng.random_range(0..10) {
                     0..5 => assert_eq!(set.insert(&member, &limits()), model.insert(member)),
                     5..9 => assert_eq!(set.remove(&member), model.remove(&member)),
@@ -330,6 +333,7 @@ mod tests {
                         None => assert!(model.is_empty()),
                     },
                 }
+
                 assert_eq!(set.len(), model.len());
                 if step % 500 == 0 {
                     let all: BTreeSet<Vec<u8>> = set.iter().map(|m| m.to_vec()).collect();
@@ -344,7 +348,7 @@ mod tests {
 
     #[test]
     fn encodings_follow_redis() {
-        let with = |ints: usize, strings: &[&[u8]]| {
+        let encoding_with = |ints: usize, strings: &[&[u8]]| {
             let mut set = Set::new();
             for n in 0..ints {
                 assert!(set.insert(n.to_string().as_bytes(), &limits()));
@@ -355,15 +359,17 @@ mod tests {
             assert_eq!(set.len(), ints + strings.len());
             set.encoding()
         };
-        assert_eq!(with(512, &[]), "intset");
-        assert_eq!(with(513, &[]), "hashtable");
-        assert_eq!(with(127, &[b"a"]), "listpack");
-        assert_eq!(with(128, &[b"a"]), "hashtable");
-        assert_eq!(with(1, &[&[b'a'; 64]]), "listpack");
-        assert_eq!(with(1, &[&[b'a'; 65]]), "hashtable");
-        assert_eq!(with(0, &[&[b'a'; 65]]), "hashtable");
-        assert_eq!(with(0, &[b"01"]), "listpack");
-        // An intset may be switched off.
+
+        assert_eq!(encoding_with(512, &[]), "intset");
+        assert_eq!(encoding_with(513, &[]), "hashtable");
+        assert_eq!(encoding_with(127, &[b"a"]), "listpack");
+        assert_eq!(encoding_with(128, &[b"a"]), "hashtable");
+        assert_eq!(encoding_with(1, &[&[b'a'; 64]]), "listpack");
+        assert_eq!(encoding_with(1, &[&[b'a'; 65]]), "hashtable");
+        assert_eq!(encoding_with(0, &[&[b'a'; 65]]), "hashtable");
+        assert_eq!(encoding_with(0, &[b"01"]), "listpack");
+
+        // A limit of 0 disables intsets.
         let mut set = Set::new();
         let limits = Limits {
             set_max_intset_entries: 0,
@@ -374,12 +380,13 @@ mod tests {
     }
 
     #[test]
-    fn scans_all() {
+    fn a_scan_returns_every_member() {
         for (len, steps_expected) in [(100, 1), (1000, 20)] {
             let mut set = Set::new();
             for n in 0..len {
                 set.insert(n.to_string().as_bytes(), &limits());
             }
+
             let mut seen = HashSet::new();
             let mut cursor = 0;
             let mut steps = 0;
@@ -401,9 +408,10 @@ mod tests {
         for n in 0..100_000 {
             set.insert(format!("member:{n:09}").as_bytes(), &limits());
         }
+
         // Redis takes about 24 + 24 + 8 bytes for such a member.
-        let each = set.heap_bytes() / 100_000;
-        assert!(each <= 40, "{each}");
+        let bytes_per_member = set.heap_bytes() / 100_000;
+        assert!(bytes_per_member <= 40, "{bytes_per_member}");
         for n in 0..100_000 {
             assert!(set.remove(format!("member:{n:09}").as_bytes()));
         }

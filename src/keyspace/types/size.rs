@@ -34,7 +34,7 @@ pub fn reserve_class<T>(v: &mut Vec<T>, extra: usize) {
     }
 }
 
-/// Gives back what a vector no longer needs, once more than half of it is unused.
+/// Shrinks a vector to its size class once more than half of its capacity is unused.
 pub fn shrink_class<T>(v: &mut Vec<T>) {
     if v.capacity() > 16 && v.len() < v.capacity() / 2 {
         v.shrink_to((alloc_size(v.len() * size_of::<T>()) / size_of::<T>()).max(4));

@@ -21,27 +21,27 @@ pub(crate) use trim::Trimmed;
 /// An entry's id: milliseconds in the upper half, a sequence number in the lower.
 pub type Id = u128;
 
-/// Entries that one chunk is given, at most, and bytes of fields after which it takes no more, whatever
-/// the limits are: deleting an entry moves what lies behind it.
+/// The built-in limits on a chunk's entries and bytes, which apply regardless of the settings. They
+/// bound the cost of a deletion, which shifts the rest of the chunk.
 const CHUNK_ENTRIES_MAX: usize = 10_000;
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-/// Estimated heap bytes of an entry beside its fields, a chunk, a group or consumer beside its
-/// name, and a pending entry.
+/// The estimated overhead in heap bytes of an entry, a chunk, a group or consumer, and a pending
+/// entry. Fields and names are counted separately.
 const ENTRY_COST: usize = 24;
 const CHUNK_COST: usize = 176;
 const NAMED_COST: usize = 192;
 const PENDING_COST: usize = 224;
 
-/// Entries next to each other.
+/// A run of consecutive entries.
 #[derive(Debug, Clone, Default)]
 struct Chunk {
     ids: Vec<Id>,
     /// Where the fields of each entry end in `bytes`.
     ends: Vec<u32>,
     bytes: Vec<u8>,
-    /// Entries that it was ever given: deleted ones leave no room behind.
-    given: usize,
+    /// The number of entries ever added. Deleted entries still count toward the chunk's limit.
+    added_count: usize,
 }
 
 impl Chunk {
@@ -65,7 +65,7 @@ impl Chunk {
         for end in &mut self.ends[i..] {
             *end += fields.len() as u32;
         }
-        self.given += 1;
+        self.added_count += 1;
     }
 
     fn remove(&mut self, i: usize) -> Box<[u8]> {
@@ -81,11 +81,17 @@ impl Chunk {
         fields
     }
 
-    /// Whether another entry is to go into the next chunk.
-    fn full(&self, fields: usize, limits: &Limits) -> bool {
-        let max = |limit: usize, most: usize| if limit == 0 { most } else { limit.min(most) };
-        self.given >= max(limits.stream_node_max_entries, CHUNK_ENTRIES_MAX)
-            || self.bytes.len() + fields >= max(limits.stream_node_max_bytes, CHUNK_BYTES_MAX)
+    /// Whether an entry with `fields_len` bytes of fields must go into a new chunk.
+    fn is_full(&self, fields_len: usize, limits: &Limits) -> bool {
+        let max = |limit: usize, hard_limit: usize| {
+            if limit == 0 {
+                hard_limit
+            } else {
+                limit.min(hard_limit)
+            }
+        };
+        self.added_count >= max(limits.stream_node_max_entries, CHUNK_ENTRIES_MAX)
+            || self.bytes.len() + fields_len >= max(limits.stream_node_max_bytes, CHUNK_BYTES_MAX)
     }
 
     fn iter(&self, from: usize, to: usize) -> impl DoubleEndedIterator<Item = (Id, &[u8])> {
@@ -97,18 +103,19 @@ impl Chunk {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
     pub consumer: Arc<[u8]>,
-    /// When it was last delivered, milliseconds since 1970.
+    /// The time of the last delivery, in milliseconds since 1970.
     pub time: u64,
-    /// How often it was delivered.
+    /// The number of deliveries.
     pub count: u64,
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Consumer {
-    /// When it last tried to read, and last read something; milliseconds since 1970.
+    /// The time of the last attempt to read, in milliseconds since 1970.
     pub seen: u64,
+    /// The time of the last successful read, if there was one.
     pub active: Option<u64>,
-    /// What is pending with it.
+    /// The IDs of the pending entries that this consumer owns.
     pub pending: BTreeSet<Id>,
 }
 
@@ -116,7 +123,7 @@ pub struct Consumer {
 pub struct Group {
     /// The last id that was delivered.
     pub last: Id,
-    /// Entries read, counted from the stream's first; `None` where nobody knows.
+    /// The number of entries read since the start of the stream, or `None` if it is unknown.
     pub read: Option<u64>,
     pub pending: BTreeMap<Id, Pending>,
     pub consumers: BTreeMap<Arc<[u8]>, Consumer>,
@@ -129,28 +136,28 @@ impl Group {
     }
 }
 
-/// What a stream knows beside its entries.
+/// A stream's metadata.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Header {
     pub last: Id,
     pub max_deleted: Id,
-    /// Entries that were ever added.
+    /// The number of entries ever added.
     pub added: u64,
 }
 
-/// Which of a stream's first entries are too many.
+/// The threshold for trimming a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bound {
-    /// Those that make it longer than this.
+    /// Keep at most this many entries (MAXLEN).
     Len(u64),
-    /// Those with a smaller id.
+    /// Remove the entries with a smaller ID (MINID).
     Id(Id),
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Stream {
     pub header: Header,
-    /// By an id not above the first entry's and above all before.
+    /// A chunk's key is at most its first ID, and greater than all IDs of earlier chunks.
     chunks: BTreeMap<Id, Chunk>,
     /// Boxed, because a map's node has room for eleven values and most streams have one group.
     groups: BTreeMap<Box<[u8]>, Box<OrderedGroup>>,
@@ -158,7 +165,7 @@ pub struct Stream {
     pending_max: Id,
     len: usize,
     heap: usize,
-    /// The consumers of all groups.
+    /// The total number of consumers in all groups.
     consumers: usize,
 }
 
@@ -184,7 +191,7 @@ impl Stream {
         "stream"
     }
 
-    /// Chunks of entries.
+    /// The number of chunks.
     pub fn chunks(&self) -> usize {
         self.chunks.len()
     }
@@ -196,39 +203,42 @@ impl Stream {
 
     // ---- entries ---------------------------------------------------------------------------------
 
-    /// Puts an entry in its place; its id is not there yet. The header stays as it is.
+    /// Inserts an entry whose ID is absent. The header is not updated.
     pub fn insert(&mut self, id: Id, fields: &[u8], limits: &Limits) {
-        self.place(id, fields, |chunk| !chunk.full(fields.len(), limits));
+        self.insert_with(id, fields, |chunk| !chunk.is_full(fields.len(), limits));
     }
 
-    /// Puts an entry back that was taken out: into the chunk that was given it before.
+    /// Undoes the removal of an entry, without counting it toward its chunk's limit again.
     pub fn put_back(&mut self, id: Id, fields: &[u8], limits: &Limits) {
-        self.place(id, fields, |chunk| {
-            let had = chunk.ids.len() < chunk.given;
-            chunk.given -= usize::from(had);
-            had || !chunk.full(fields.len(), limits)
+        self.insert_with(id, fields, |chunk| {
+            let was_counted = chunk.ids.len() < chunk.added_count;
+            chunk.added_count -= usize::from(was_counted);
+            was_counted || !chunk.is_full(fields.len(), limits)
         });
     }
 
-    /// Puts an entry into the chunk it lies in, or the one before it where that has room.
-    fn place(&mut self, id: Id, fields: &[u8], room: impl FnOnce(&mut Chunk) -> bool) {
+    /// Inserts an entry into the chunk whose IDs surround it, or appends it to the preceding chunk
+    /// if `has_room` allows. Otherwise it starts a new chunk.
+    fn insert_with(&mut self, id: Id, fields: &[u8], has_room: impl FnOnce(&mut Chunk) -> bool) {
         self.set_in_stream(id..=id, true);
         self.len += 1;
         self.heap += ENTRY_COST + fields.len();
+
         if let Some((_, chunk)) = self.chunks.range_mut(..=id).next_back() {
             let at = chunk.ids.partition_point(|&other| other < id);
-            if room(chunk) || at < chunk.ids.len() {
+            if has_room(chunk) || at < chunk.ids.len() {
                 chunk.insert(at, id, fields);
                 return;
             }
         }
+
         let mut chunk = Chunk::default();
         chunk.insert(0, id, fields);
         self.chunks.insert(id, chunk);
         self.heap += CHUNK_COST;
     }
 
-    /// Takes the entry out that was added last, as if its chunk had never been given it.
+    /// Undoes the last insertion, so that the entry no longer counts toward its chunk's limit.
     pub fn take_back(&mut self, id: Id) -> Option<Box<[u8]>> {
         let chunks = self.chunks.len();
         let fields = self.remove(id)?;
@@ -236,18 +246,18 @@ impl Stream {
             && let Some(mut chunk) = self.chunks.last_entry()
         {
             let chunk = chunk.get_mut();
-            chunk.given = (chunk.given - 1).max(chunk.ids.len());
+            chunk.added_count = (chunk.added_count - 1).max(chunk.ids.len());
         }
         Some(fields)
     }
 
-    /// Takes an entry out; its fields.
+    /// Removes an entry and returns its fields.
     pub fn remove(&mut self, id: Id) -> Option<Box<[u8]>> {
-        let (&name, chunk) = self.chunks.range_mut(..=id).next_back()?;
+        let (&chunk_key, chunk) = self.chunks.range_mut(..=id).next_back()?;
         let at = chunk.ids.binary_search(&id).ok()?;
         let fields = chunk.remove(at);
         if chunk.ids.is_empty() {
-            self.chunks.remove(&name);
+            self.chunks.remove(&chunk_key);
             self.heap -= CHUNK_COST;
         }
         self.set_in_stream(id..=id, false);
@@ -256,16 +266,16 @@ impl Stream {
         Some(fields)
     }
 
-    /// Takes the first `n` entries out, of which there are as many.
+    /// Removes and returns the first `n` entries, or all if there are fewer.
     pub fn pop_front(&mut self, n: usize) -> Vec<(Id, Box<[u8]>)> {
         let trimmed = self.trim(n);
         let entries = trimmed.iter();
         entries.map(|(id, fields)| (id, fields.into())).collect()
     }
 
-    /// How many of the first entries are beyond a bound. With `whole`, no more than so many, and only
-    /// those that fill chunks: what is cheap to take out.
-    pub fn beyond(&self, bound: Bound, whole: Option<usize>) -> usize {
+    /// The number of entries that trimming to `bound` removes. With `chunk_limit`, the trimming is
+    /// approximate: it removes only whole chunks, and at most that many entries.
+    pub fn beyond(&self, bound: Bound, chunk_limit: Option<usize>) -> usize {
         let mut count = 0;
         for chunk in self.chunks.values() {
             let excess = match bound {
@@ -275,24 +285,25 @@ impl Stream {
                 }
                 Bound::Id(min) => chunk.ids.partition_point(|&id| id < min),
             };
-            let part = excess < chunk.ids.len();
-            if whole.is_some_and(|limit| part || count + excess > limit) {
+
+            let is_partial = excess < chunk.ids.len();
+            if chunk_limit.is_some_and(|limit| is_partial || count + excess > limit) {
                 break;
             }
             count += excess;
-            if part {
+            if is_partial {
                 break;
             }
         }
         count
     }
 
-    /// The id of the first entry that is there.
+    /// The ID of the oldest existing entry.
     pub fn first(&self) -> Option<Id> {
         self.chunks.first_key_value()?.1.ids.first().copied()
     }
 
-    /// The id of the last entry that is there.
+    /// The ID of the newest existing entry.
     pub fn top(&self) -> Option<Id> {
         self.chunks.last_key_value()?.1.ids.last().copied()
     }
@@ -304,23 +315,24 @@ impl Stream {
         Some(chunk.fields(at))
     }
 
-    /// Entries from `from` to `to`, both included, in order or from the last on.
+    /// The entries with IDs in `from..=to`, in ascending order.
     pub fn range(&self, from: Id, to: Id) -> impl DoubleEndedIterator<Item = (Id, &[u8])> {
-        let none = from > to;
+        let is_empty = from > to;
         let to = to.max(from);
         let first = self
             .chunks
             .range(..=from)
             .next_back()
-            .map_or(from, |(&name, _)| name);
-        self.chunks.range(first..=to).flat_map(move |(_, c)| {
-            let start = c.ids.partition_point(|&id| id < from);
-            let end = if none {
+            .map_or(from, |(&chunk_key, _)| chunk_key);
+
+        self.chunks.range(first..=to).flat_map(move |(_, chunk)| {
+            let start = chunk.ids.partition_point(|&id| id < from);
+            let end = if is_empty {
                 start
             } else {
-                c.ids.partition_point(|&id| id <= to)
+                chunk.ids.partition_point(|&id| id <= to)
             };
-            c.iter(start, end.max(start))
+            chunk.iter(start, end.max(start))
         })
     }
 
@@ -346,7 +358,7 @@ impl Stream {
         self.groups.get_mut(name).map(|g| &mut g.group)
     }
 
-    /// Makes a group or moves it; where it stood before.
+    /// Creates a group or sets its position. Returns the previous position, if it existed.
     pub fn set_group(
         &mut self,
         name: &[u8],
@@ -354,10 +366,11 @@ impl Stream {
         read: Option<u64>,
     ) -> Option<(Id, Option<u64>)> {
         if let Some(group) = self.group_mut(name) {
-            let was = (group.last, group.read);
+            let old = (group.last, group.read);
             (group.last, group.read) = (last, read);
-            return Some(was);
+            return Some(old);
         }
+
         let group = Group {
             last,
             read,
@@ -367,8 +380,8 @@ impl Stream {
         None
     }
 
-    /// Puts a whole group where there is none of that name. Pending entries that no consumer has
-    /// are released in ID order.
+    /// Inserts a complete group whose name is absent. Pending entries without a consumer are
+    /// released in ID order.
     pub fn put_group(&mut self, name: &[u8], group: Group) {
         let mut order = ClaimOrder::default();
         for (&id, pending) in &group.pending {
@@ -400,7 +413,8 @@ impl Stream {
         Some(group)
     }
 
-    /// Makes a consumer or sets its times; those before. `None` where the group is absent.
+    /// Creates a consumer or sets its times. Returns its previous times if it existed. The outer
+    /// `None` means that the group does not exist.
     pub fn set_consumer(
         &mut self,
         group: &[u8],
@@ -410,10 +424,11 @@ impl Stream {
     ) -> Option<Option<(u64, Option<u64>)>> {
         let group = self.group_mut(group)?;
         if let Some(consumer) = group.consumers.get_mut(name) {
-            let was = (consumer.seen, consumer.active);
+            let old = (consumer.seen, consumer.active);
             (consumer.seen, consumer.active) = (seen, active);
-            return Some(Some(was));
+            return Some(Some(old));
         }
+
         let consumer = Consumer {
             seen,
             active,
@@ -425,7 +440,7 @@ impl Stream {
         Some(None)
     }
 
-    /// Takes a consumer out, and all that is pending with it.
+    /// Removes a consumer and its pending entries.
     pub fn remove_consumer(
         &mut self,
         group: &[u8],
@@ -438,12 +453,14 @@ impl Stream {
             order.remove(*id);
             pending.extend(group.pending.remove_entry(id));
         }
+
         self.consumers -= 1;
         self.heap -= NAMED_COST + name.len() + PENDING_COST * pending.len();
         Some((consumer, pending))
     }
 
-    /// Says with whom an entry is pending; what was said before. `None` where group or consumer is absent.
+    /// Assigns a pending entry to a consumer, and returns the entry's previous state. The outer
+    /// `None` means that the group or the consumer does not exist.
     pub fn set_pending(
         &mut self,
         group: &[u8],
@@ -463,7 +480,8 @@ impl Stream {
         self.put_pending(group, id, (b"", 0, count), place)
     }
 
-    /// Sets a pending entry's consumer, delivery time and count, at a place that is free.
+    /// Sets a pending entry's consumer, delivery time and count. `place` must be unused in the
+    /// claim order.
     pub(crate) fn put_pending(
         &mut self,
         group: &[u8],
@@ -482,34 +500,36 @@ impl Stream {
             time,
             count,
         };
-        let was = group.pending.insert(id, pending);
-        match &was {
-            Some(was) => {
+
+        let old = group.pending.insert(id, pending);
+        match &old {
+            Some(old) => {
                 order.remove(id);
-                if let Some(before) = group.consumers.get_mut(&was.consumer) {
+                if let Some(before) = group.consumers.get_mut(&old.consumer) {
                     before.pending.remove(&id);
                 }
             }
             None => self.heap += PENDING_COST,
         }
+
         if let Some(consumer) = owner.and_then(|name| group.consumers.get_mut(&name)) {
             consumer.pending.insert(id);
         }
         order.insert(id, place, in_stream);
         self.pending_max = self.pending_max.max(id);
-        Some(was)
+        Some(old)
     }
 
-    /// An entry is not pending any more.
+    /// Removes an entry from a group's pending entries, and returns its state.
     pub fn remove_pending(&mut self, group: &[u8], id: Id) -> Option<Pending> {
         let OrderedGroup { group, order } = &mut **self.groups.get_mut(group)?;
-        let was = group.pending.remove(&id)?;
+        let old = group.pending.remove(&id)?;
         order.remove(id);
-        if let Some(consumer) = group.consumers.get_mut(&was.consumer) {
+        if let Some(consumer) = group.consumers.get_mut(&old.consumer) {
             consumer.pending.remove(&id);
         }
         self.heap -= PENDING_COST;
-        Some(was)
+        Some(old)
     }
 
     // ---- the claim order -------------------------------------------------------------------------
@@ -564,45 +584,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_in_order_whatever_order_they_came_in_and_cost_nothing_once_gone() {
+    fn entries_stay_sorted_and_removal_frees_their_memory() {
         let limits = &Limits::default();
-        let mut s = Stream::new();
+        let mut stream = Stream::new();
         let ids: Vec<Id> = (1..=250).collect();
         for &id in &ids {
-            s.insert(id, &id.to_be_bytes(), limits);
+            stream.insert(id, &id.to_be_bytes(), limits);
         }
-        assert_eq!((s.len(), s.chunks()), (250, 3));
+        assert_eq!((stream.len(), stream.chunks()), (250, 3));
+
         for id in (2..=250).step_by(2) {
-            assert_eq!(s.remove(id).as_deref(), Some(&id.to_be_bytes()[..]));
+            assert_eq!(stream.remove(id).as_deref(), Some(&id.to_be_bytes()[..]));
         }
-        assert!(s.remove(2).is_none() && s.get(2).is_none());
+        assert!(stream.remove(2).is_none() && stream.get(2).is_none());
+
         for id in (2..=250).rev().step_by(2) {
-            s.insert(id, &id.to_be_bytes(), limits);
+            stream.insert(id, &id.to_be_bytes(), limits);
         }
-        assert!(s.iter().map(|(id, _)| id).eq(ids.iter().copied()));
-        assert!(s.iter().all(|(id, f)| f == id.to_be_bytes()));
-        let back: Vec<Id> = s.range(99, 102).rev().map(|(id, _)| id).collect();
+        assert!(stream.iter().map(|(id, _)| id).eq(ids.iter().copied()));
+        assert!(stream.iter().all(|(id, f)| f == id.to_be_bytes()));
+
+        let back: Vec<Id> = stream.range(99, 102).rev().map(|(id, _)| id).collect();
         assert_eq!(back, [102, 101, 100, 99]);
-        assert_eq!(s.range(9, 3).count(), 0);
-        assert_eq!((s.first(), s.top()), (Some(1), Some(250)));
+        assert_eq!(stream.range(9, 3).count(), 0);
+        assert_eq!((stream.first(), stream.top()), (Some(1), Some(250)));
+
         for &id in &ids {
-            assert!(s.remove(id).is_some());
+            assert!(stream.remove(id).is_some());
         }
-        assert_eq!((s.len(), s.heap_bytes(), s.chunks()), (0, 0, 0));
+        assert_eq!(
+            (stream.len(), stream.heap_bytes(), stream.chunks()),
+            (0, 0, 0)
+        );
     }
 
     #[test]
-    fn the_front_is_taken_off_by_length_or_id_in_whole_chunks_or_exactly() {
+    fn trims_by_length_or_id_exactly_or_in_whole_chunks() {
         let mut limits = Limits {
             stream_node_max_entries: 10,
             ..Limits::default()
         };
-        let mut s = Stream::new();
+        let mut stream = Stream::new();
         for id in 1..=95 {
-            s.insert(id, b"fields", &limits);
+            stream.insert(id, b"fields", &limits);
         }
-        assert_eq!(s.chunks(), 10);
-        for (bound, whole, count) in [
+        assert_eq!(stream.chunks(), 10);
+
+        for (bound, chunk_limit, count) in [
             (Bound::Len(100), None, 0),
             (Bound::Len(42), None, 53),
             (Bound::Len(42), Some(1000), 50),
@@ -618,100 +646,125 @@ mod tests {
             (Bound::Id(1000), None, 95),
             (Bound::Id(1000), Some(1000), 95),
         ] {
-            assert_eq!(s.beyond(bound, whole), count, "{bound:?} {whole:?}");
+            assert_eq!(
+                stream.beyond(bound, chunk_limit),
+                count,
+                "{bound:?} {chunk_limit:?}"
+            );
         }
-        let gone = s.pop_front(25);
-        assert!(gone.iter().map(|(id, _)| *id).eq(1..=25));
-        assert!(gone.iter().all(|(_, fields)| **fields == *b"fields"));
-        assert_eq!((s.first(), s.len(), s.chunks()), (Some(26), 70, 8));
-        assert_eq!(s.get(26), Some(&b"fields"[..]));
-        s.pop_front(70);
-        assert_eq!((s.first(), s.top(), s.heap_bytes()), (None, None, 0));
-        // Without limits chunks are bounded all the same.
+
+        let removed = stream.pop_front(25);
+        assert!(removed.iter().map(|(id, _)| *id).eq(1..=25));
+        assert!(removed.iter().all(|(_, fields)| **fields == *b"fields"));
+        assert_eq!(
+            (stream.first(), stream.len(), stream.chunks()),
+            (Some(26), 70, 8)
+        );
+        assert_eq!(stream.get(26), Some(&b"fields"[..]));
+        stream.pop_front(70);
+        assert_eq!(
+            (stream.first(), stream.top(), stream.heap_bytes()),
+            (None, None, 0)
+        );
+
+        // The built-in limits apply even if the settings are 0.
         limits.stream_node_max_entries = 0;
         limits.stream_node_max_bytes = 0;
         for id in 1..=10_001 {
-            s.insert(id, b"", &limits);
+            stream.insert(id, b"", &limits);
         }
-        assert_eq!(s.chunks(), 2);
-        // An entry that alone is too long has a chunk for itself.
+        assert_eq!(stream.chunks(), 2);
+
+        // An oversized entry gets a chunk of its own.
         limits.stream_node_max_bytes = 10;
         for id in 20_000..20_003 {
-            s.insert(id, &[0; 20], &limits);
+            stream.insert(id, &[0; 20], &limits);
         }
-        assert_eq!(s.chunks(), 5);
+        assert_eq!(stream.chunks(), 5);
     }
 
     #[test]
-    fn what_is_undone_leaves_chunks_as_they_were() {
+    fn undo_preserves_chunk_boundaries() {
         let limits = &Limits {
             stream_node_max_entries: 10,
             ..Limits::default()
         };
-        let mut s = Stream::new();
+        let mut stream = Stream::new();
         for id in 1..=30 {
-            s.insert(id, b"f", limits);
-            assert!(s.take_back(id).is_some());
-            s.insert(id, b"f", limits);
-            s.remove(id);
-            s.put_back(id, b"f", limits);
+            stream.insert(id, b"f", limits);
+            assert!(stream.take_back(id).is_some());
+            stream.insert(id, b"f", limits);
+            stream.remove(id);
+            stream.put_back(id, b"f", limits);
         }
-        for (id, fields) in s.pop_front(15) {
-            s.put_back(id, &fields, limits);
+
+        for (id, fields) in stream.pop_front(15) {
+            stream.put_back(id, &fields, limits);
         }
-        let lens: Vec<usize> = s.chunks.values().map(|c| c.ids.len()).collect();
+        let lens: Vec<usize> = stream
+            .chunks
+            .values()
+            .map(|chunk| chunk.ids.len())
+            .collect();
         assert_eq!(lens, [10, 10, 10]);
     }
 
     #[test]
-    fn a_pending_entry_is_with_one_consumer() {
-        let mut s = Stream::new();
-        assert!(s.set_pending(b"g", 1, b"c", 0, 1).is_none());
-        s.set_group(b"g", 0, None);
-        s.set_consumer(b"g", b"c", 5, None);
-        s.set_consumer(b"g", b"d", 5, None);
-        s.set_pending(b"g", 1, b"c", 5, 1);
-        s.set_pending(b"g", 1, b"d", 6, 2);
-        let g = s.group(b"g").expect("made");
+    fn a_pending_entry_has_one_owner() {
+        let mut stream = Stream::new();
+        assert!(stream.set_pending(b"g", 1, b"c", 0, 1).is_none());
+        stream.set_group(b"g", 0, None);
+        stream.set_consumer(b"g", b"c", 5, None);
+        stream.set_consumer(b"g", b"d", 5, None);
+
+        stream.set_pending(b"g", 1, b"c", 5, 1);
+        stream.set_pending(b"g", 1, b"d", 6, 2);
+        let g = stream.group(b"g").expect("created above");
         assert!(g.consumers[&b"c"[..]].pending.is_empty());
         assert_eq!(g.consumers[&b"d"[..]].pending.len(), 1);
-        let (_, pending) = s.remove_consumer(b"g", b"d").expect("made");
+
+        let (_, pending) = stream.remove_consumer(b"g", b"d").expect("created above");
         assert_eq!(pending.len(), 1);
-        assert!(s.remove_pending(b"g", 1).is_none());
-        s.remove_group(b"g");
-        assert_eq!(s.heap_bytes(), 0);
+        assert!(stream.remove_pending(b"g", 1).is_none());
+        stream.remove_group(b"g");
+        assert_eq!(stream.heap_bytes(), 0);
     }
 
     #[test]
     fn released_entries_are_claimed_first_and_deleted_ones_never() {
         let limits = &Limits::default();
-        let mut s = Stream::new();
-        s.set_group(b"g", 0, None);
-        s.set_consumer(b"g", b"", 5, None);
+        let mut stream = Stream::new();
+        stream.set_group(b"g", 0, None);
+        stream.set_consumer(b"g", b"", 5, None);
         for id in [6, 5, 4, 3, 2, 1] {
-            s.insert(id, b"f", limits);
-            s.set_pending(b"g", id, b"", if id == 6 { 20 } else { 10 }, 1);
+            stream.insert(id, b"f", limits);
+            stream.set_pending(b"g", id, b"", if id == 6 { 20 } else { 10 }, 1);
         }
         for id in [2, 1, 3, 2] {
-            s.release(b"g", id, 0);
+            stream.release(b"g", id, 0);
         }
-        let claimable = |s: &Stream, min_idle| s.claimable(b"g", 20, min_idle).collect::<Vec<_>>();
-        assert_eq!(claimable(&s, 0), [1, 3, 2, 5, 4, 6]);
-        assert_eq!(claimable(&s, 10), [1, 3, 2, 5, 4]);
-        assert_eq!(claimable(&s, 20), [1, 3, 2]);
-        assert!(claimable(&s, 21).is_empty());
-        s.remove(5);
-        s.pop_front(1);
-        assert_eq!(claimable(&s, 0), [3, 2, 4, 6]);
-        s.put_back(5, b"f", limits);
-        assert_eq!(claimable(&s, 0), [3, 2, 5, 4, 6]);
+
+        let claimable =
+            |stream: &Stream, min_idle| stream.claimable(b"g", 20, min_idle).collect::<Vec<_>>();
+        assert_eq!(claimable(&stream, 0), [1, 3, 2, 5, 4, 6]);
+        assert_eq!(claimable(&stream, 10), [1, 3, 2, 5, 4]);
+        assert_eq!(claimable(&stream, 20), [1, 3, 2]);
+        assert!(claimable(&stream, 21).is_empty());
+
+        stream.remove(5);
+        stream.pop_front(1);
+        assert_eq!(claimable(&stream, 0), [3, 2, 4, 6]);
+        stream.put_back(5, b"f", limits);
+        assert_eq!(claimable(&stream, 0), [3, 2, 5, 4, 6]);
+
         // A consumer with an empty name does not own the released entries.
-        let (_, pending) = s.remove_consumer(b"g", b"").expect("made");
+        let (_, pending) = stream.remove_consumer(b"g", b"").expect("created above");
         assert_eq!(pending.len(), 3);
-        assert!(s.released(b"g").eq([1, 3, 2]));
-        let group = s.remove_group(b"g").expect("made");
-        assert!(!s.has_released());
-        s.put_group(b"g", group);
-        assert!(s.has_released() && s.is_released(b"g", 1));
+        assert!(stream.released(b"g").eq([1, 3, 2]));
+
+        let group = stream.remove_group(b"g").expect("created above");
+        assert!(!stream.has_released());
+        stream.put_group(b"g", group);
+        assert!(stream.has_released() && stream.is_released(b"g", 1));
     }
 }

@@ -1,8 +1,8 @@
 //! The value of a string key.
 //!
-//! **Invariants.** It takes 24 bytes plus at most one block (two once it was changed in place). An
-//! `Int` is stored only for canonical decimal text. A value changed in place stays "raw", as in
-//! Redis.
+//! Invariants: a value takes 24 bytes plus at most one allocation, or two if it is shared or was
+//! changed in place. An `Int` is stored only for canonical decimal text. A value changed in place
+//! stays "raw", as in Redis.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use super::view::{View, parse_int};
 
 /// Bytes that fit without an allocation.
 const INLINE_MAX: usize = 22;
-/// The longest string that Redis calls "embstr", bytes.
+/// The maximum length in bytes of a string that Redis reports as "embstr".
 const EMBSTR_MAX: usize = 44;
 /// From this length on, in bytes, the store's rows share a value instead of copying it.
 const SHARED_MIN: usize = 128 * 1024;
-/// From here on a buffer grows by an eighth instead of doubling, bytes.
+/// From this length on, a buffer grows by an eighth instead of doubling.
 const GROWTH_SLOW_FROM: usize = 1024 * 1024;
 
-/// A string value: an integer, short and inline, in a block of its exact size, or a buffer that
-/// was changed in place and may be again.
+/// A string value. It is stored as an integer, inline, in an allocation of its exact size, or in a
+/// growable buffer once it has been changed in place.
 #[derive(Clone, Debug)]
 pub struct Str(Repr);
 
@@ -52,12 +52,11 @@ impl Str {
         }
     }
 
-    /// The integer as a value.
     pub fn from_int(int: i64) -> Self {
         Self(Repr::Int(int))
     }
 
-    /// A value that is never looked at as an integer (what INCRBYFLOAT stores).
+    /// A value that never gets the integer encoding, as INCRBYFLOAT stores it.
     pub fn plain(bytes: &[u8]) -> Self {
         Self(if bytes.len() <= INLINE_MAX {
             let mut inline = [0; INLINE_MAX];
@@ -81,7 +80,7 @@ impl Str {
         }
     }
 
-    /// A value that counts as changed in place, as SETRANGE and SETBIT make them: always "raw".
+    /// A value with the "raw" encoding, as SETRANGE and SETBIT create it.
     pub fn buffer(bytes: Vec<u8>) -> Self {
         Self(Repr::Buffer(Box::new(bytes), false))
     }
@@ -100,23 +99,23 @@ impl Str {
         }
     }
 
-    /// Loads a short value into the cache by reading it. Kept because it is public.
+    /// Loads a short value into the CPU cache by reading it. Kept only because it was released.
     pub fn fetch(&self) -> u64 {
         const CACHE_LINE: usize = 64;
         const LINES_MAX: usize = 8;
         match &self.0 {
             Repr::Boxed(bytes, _) => {
                 let lines = bytes.iter().step_by(CACHE_LINE).take(LINES_MAX);
-                // The value need not start at a line, so its end may be in one more.
+                // The value may not be aligned, so its last byte can be in one more cache line.
                 lines
                     .chain(bytes.last())
-                    .fold(0, |seen, byte| seen ^ u64::from(*byte))
+                    .fold(0, |checksum, byte| checksum ^ u64::from(*byte))
             }
             _ => 0,
         }
     }
 
-    /// The value's bytes; an integer's are its text.
+    /// The value's bytes. An integer is formatted as decimal text.
     pub fn as_bytes(&self) -> View<'_> {
         match &self.0 {
             Repr::Int(int) => View::int(*int),
@@ -127,7 +126,7 @@ impl Str {
         }
     }
 
-    /// The integer whose canonical text the value is, in whatever encoding.
+    /// The value as an integer, if it is canonical decimal text, regardless of its encoding.
     pub fn as_int(&self) -> Option<i64> {
         match &self.0 {
             Repr::Int(int) => Some(*int),
@@ -161,15 +160,15 @@ impl Str {
         }
     }
 
-    /// Adds `bytes` at the end. The caller checks the length against the bound for strings.
+    /// Appends `bytes`. The caller must enforce the maximum string length.
     pub fn append(&mut self, bytes: &[u8]) {
         let buffer = self.buffer_mut();
         reserve(buffer, bytes.len());
         buffer.extend_from_slice(bytes);
     }
 
-    /// Writes `bytes` at `offset`, filling with zeros from the end to there. The caller checks the
-    /// length against the bound for strings.
+    /// Writes `bytes` at `offset`, padding with zeros if the string is shorter. The caller must
+    /// enforce the maximum string length.
     pub fn set_range(&mut self, offset: usize, bytes: &[u8]) {
         let buffer = self.buffer_mut();
         let end = offset + bytes.len();
@@ -180,24 +179,24 @@ impl Str {
         buffer[offset..end].copy_from_slice(bytes);
     }
 
-    /// Writes other bytes in the place of a string's in a block of its own, where they are as many: as [`Str::new`], but
-    /// nothing is allocated. Says whether it did.
+    /// Replaces the value without allocating, if it has an unshared, fixed-size allocation of the
+    /// same length as `bytes`. Returns whether it did.
     pub fn overwrite(&mut self, bytes: &[u8]) -> bool {
         match &mut self.0 {
-            Repr::Boxed(own, _) if own.len() == bytes.len() => {
-                own.copy_from_slice(bytes);
+            Repr::Boxed(stored, _) if stored.len() == bytes.len() => {
+                stored.copy_from_slice(bytes);
                 true
             }
             _ => false,
         }
     }
 
-    /// Whether [`Str::overwrite`] would do it.
+    /// Whether [`Str::overwrite`] would succeed with these bytes.
     pub fn takes(&self, bytes: &[u8]) -> bool {
-        matches!(&self.0, Repr::Boxed(own, _) if own.len() == bytes.len())
+        matches!(&self.0, Repr::Boxed(stored, _) if stored.len() == bytes.len())
     }
 
-    /// Cuts the value to `len` bytes; does nothing if it is no longer.
+    /// Shortens the value to at most `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         if len < self.len() {
             let buffer = self.buffer_mut();
@@ -218,7 +217,7 @@ impl Str {
         }
     }
 
-    /// Heap bytes beside the 24 of the value itself.
+    /// The bytes allocated on the heap, excluding the 24 bytes of the value itself.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Int(_) | Repr::Inline { .. } => 0,
@@ -235,7 +234,7 @@ impl Str {
         )
     }
 
-    /// Marks a long string. The mark survives changes in place and cloning.
+    /// Marks a long string as digested by piece. The mark survives changes in place and cloning.
     pub(crate) fn set_digested_by_piece(&mut self) {
         if let Repr::Boxed(_, mark) | Repr::Shared(_, mark) | Repr::Buffer(_, mark) = &mut self.0 {
             *mark = true;
@@ -266,7 +265,7 @@ impl PartialEq for Str {
 
 impl Eq for Str {}
 
-/// Makes room so that many appends cost amortized O(1) without doubling what is already large.
+/// Reserves spare capacity so that appends are amortized O(1), without doubling a large buffer.
 fn reserve(buffer: &mut Vec<u8>, extra: usize) {
     let need = buffer.len() + extra;
     if need > buffer.capacity() {
@@ -310,6 +309,7 @@ mod tests {
             assert_eq!(&*str.as_bytes(), bytes);
             assert_eq!(str.len(), bytes.len());
         }
+
         assert_eq!(Str::plain(b"12").encoding(), "embstr");
         assert_eq!(Str::plain(b"12").as_int(), Some(12));
         let mut str = Str::new(b"12");

@@ -106,32 +106,10 @@ impl fmt::Debug for View<'_> {
     }
 }
 
-/// The integer whose canonical decimal text this is: no plus, no leading zero, no "-0", no spaces.
+/// Parses canonical decimal text, which has no plus sign, leading zero or spaces, and is not "-0".
+#[inline]
 pub fn parse_int(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        _ => (false, text),
-    };
-    match digits {
-        [b'0'] if !negative => return Some(0),
-        [b'1'..=b'9', ..] if digits.len() < INT_LEN_MAX => {}
-        _ => return None,
-    }
-    let mut value: i64 = 0;
-    for &digit in digits {
-        if !digit.is_ascii_digit() {
-            return None;
-        }
-        // Downwards, because i64::MIN has no positive counterpart.
-        value = value
-            .checked_mul(10)?
-            .checked_sub(i64::from(digit - b'0'))?;
-    }
-    if negative {
-        Some(value)
-    } else {
-        value.checked_neg()
-    }
+    pontoon_resp::number::parse_i64(text)
 }
 
 #[cfg(test)]
@@ -153,6 +131,7 @@ mod tests {
             assert_eq!(parse_int(&View::int(value)), Some(value));
             assert_eq!(&*View::int(value), value.to_string().as_bytes());
         }
+
         for text in [
             "",
             "-",

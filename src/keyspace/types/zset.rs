@@ -15,7 +15,7 @@ use std::ops;
 use rand::RngCore;
 
 use super::btree::{CountedTree, Key, Leaf, Slot, Slots};
-use super::hash_table::{Raw, below};
+use super::hash_table::{RawTable, below};
 use super::size::{alloc_size, reserve_class, vec_bytes};
 use super::{Limits, Seed, Small, packed};
 
@@ -42,13 +42,13 @@ impl Default for Repr {
 struct Large {
     seed: Seed,
     slots: Slots,
-    index: Raw<u32>,
+    index: RawTable<u32>,
     order: CountedTree,
     /// Heap bytes of members that are not inline.
     bytes: usize,
 }
 
-/// How (`score`, `member`) stands to (`other_score`, `other`) in a sorted set.
+/// Compares two entries of a sorted set: by score, then by member.
 pub fn order(score: f64, member: &[u8], other_score: f64, other: &[u8]) -> Ordering {
     score
         .partial_cmp(&other_score)
@@ -62,7 +62,6 @@ impl ZSet {
         Self::default()
     }
 
-    /// How many members there are.
     pub fn len(&self) -> usize {
         match &self.0 {
             Repr::Pack { len, .. } => *len,
@@ -70,7 +69,6 @@ impl ZSet {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -85,16 +83,17 @@ impl ZSet {
         }
     }
 
-    /// Sets a member's score; returns its old one, or `None` if it is new. The score is no NaN.
+    /// Sets a member's score, which must not be NaN. Returns the old score, or `None` if it is new.
     pub fn insert(&mut self, member: &[u8], score: f64, limits: &Limits) -> Option<f64> {
         debug_assert!(!score.is_nan());
         if let Repr::Pack { buf, len } = &mut self.0 {
             if let Some((start, end, old)) = find(buf, member) {
                 if old != score {
-                    change(buf, start..end, score > old, member, score);
+                    update_score(buf, start..end, score > old, member, score);
                 }
                 return Some(old);
             }
+
             if *len < limits.zset_max_listpack_entries
                 && member.len() <= limits.zset_max_listpack_value
             {
@@ -102,15 +101,16 @@ impl ZSet {
                 put(buf, member, score);
                 return None;
             }
-            self.enlarge(limits.seed);
+            self.convert_to_tree(limits.seed);
         }
+
         match &mut self.0 {
             Repr::Tree(large) => large.insert(member, score),
             Repr::Pack { .. } => unreachable!("handled above"),
         }
     }
 
-    /// Takes a member out; returns its score.
+    /// Removes a member and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         match &mut self.0 {
             Repr::Pack { buf, len } => {
@@ -141,17 +141,18 @@ impl ZSet {
         self.range_by_rank(rank, 1, false).next()
     }
 
-    /// At most `count` members with their scores from the one at `start` on: upwards, or downwards
-    /// if `rev`. `start` counts from the lowest either way; beyond the last there is nothing. The
-    /// first costs O(log n), each other O(1).
+    /// Iterates over at most `count` members from rank `start`, in descending order if `rev` is
+    /// set. Ranks always count from the lowest member. The first item costs O(log n), and the
+    /// others amortized O(1).
     pub fn range_by_rank(&self, start: usize, count: usize, rev: bool) -> Range<'_> {
-        let left = match self.len().checked_sub(start) {
+        let remaining = match self.len().checked_sub(start) {
             None | Some(0) => 0,
             Some(_) if rev => count.min(start + 1),
             Some(above) => count.min(above),
         };
+
         let source = match &self.0 {
-            _ if left == 0 => Source::Empty,
+            _ if remaining == 0 => Source::Empty,
             Repr::Tree(large) => {
                 let (leaf, index) = large.order.seek(start);
                 Source::Tree { large, leaf, index }
@@ -167,7 +168,7 @@ impl ZSet {
                 }
             }
             Repr::Pack { buf, .. } => {
-                // A listpack is read forwards only: note where each entry begins.
+                // A listpack can only be read forwards, so collect the entries' offsets first.
                 let starts = Entries::new(buf).map(|entry| entry.start);
                 Source::PackBack {
                     buf,
@@ -175,10 +176,11 @@ impl ZSet {
                 }
             }
         };
+
         Range {
             source,
             rank: start,
-            left,
+            remaining,
             rev,
         }
     }
@@ -201,8 +203,8 @@ impl ZSet {
     }
 
     /// The rank of the first member that is at least `bound` in byte order (above it, if
-    /// `exclusive`); the count of members if there is none. Means something only where all scores
-    /// are equal, as with ZRANGEBYLEX.
+    /// `exclusive`), or the length if there is none. As with ZRANGEBYLEX, the result is meaningful
+    /// only if all scores are equal.
     pub fn lower_bound_lex(&self, bound: &[u8], exclusive: bool) -> usize {
         let before = |member: &[u8]| member < bound || (exclusive && member == bound);
         match &self.0 {
@@ -215,24 +217,25 @@ impl ZSet {
         }
     }
 
-    /// Visits members as [`super::Table::scan`] does; a listpack is visited whole, and 0 returned.
-    pub fn scan(&self, cursor: u64, count: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
+    /// Visits members as [`super::Table::scan`] does. A listpack is visited in one call, which
+    /// returns 0.
+    pub fn scan(&self, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], f64)) -> u64 {
         match &self.0 {
             Repr::Pack { .. } => {
-                self.iter().for_each(|(member, score)| f(member, score));
+                self.iter().for_each(|(member, score)| visit(member, score));
                 0
             }
             Repr::Tree(large) => {
                 let slot = |id: &u32| large.slots.at(*id as usize);
                 let rehash = |id: &u32| large.seed.hash(&slot(id).member);
                 large.index.scan(cursor, count, rehash, |id| {
-                    f(&slot(id).member, slot(id).score)
+                    visit(&slot(id).member, slot(id).score)
                 })
             }
         }
     }
 
-    /// A member by chance, all equally likely, with its score; `None` if there are none.
+    /// A uniformly random member and its score, or `None` if the set is empty.
     pub fn random(&self, rng: &mut (impl RngCore + ?Sized)) -> Option<(&[u8], f64)> {
         if self.is_empty() {
             return None;
@@ -255,7 +258,7 @@ impl ZSet {
         }
     }
 
-    /// Heap bytes of all of it, beside the value itself.
+    /// The bytes allocated on the heap.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Pack { buf, .. } => vec_bytes(buf),
@@ -314,11 +317,11 @@ impl ZSet {
         }
     }
 
-    fn enlarge(&mut self, seed: Seed) {
+    fn convert_to_tree(&mut self, seed: Seed) {
         let mut large = Box::new(Large {
             seed,
             slots: Slots::default(),
-            index: Raw::default(),
+            index: RawTable::default(),
             order: CountedTree::default(),
             bytes: 0,
         });
@@ -345,6 +348,7 @@ impl Large {
             }
             return Some(old);
         }
+
         let id = u32::try_from(self.slots.len()).expect("fewer than 2^32 members");
         let slot = Slot {
             member: Small::new(member),
@@ -352,6 +356,7 @@ impl Large {
         };
         self.bytes += slot.member.heap_bytes();
         self.slots.push(slot);
+
         self.order.insert(&self.slots, Key { score, member }, id);
         let slots = &self.slots;
         let seed = &self.seed;
@@ -367,28 +372,32 @@ impl Large {
         let id = self.index.remove(self.seed.hash(member), eq)?;
         let score = slots.at(id as usize).score;
         self.order.remove(slots, Key { score, member });
+
         let last = slots.len() as u32 - 1;
         if id != last {
-            // The last slot moves into the gap: whoever names it has to follow.
+            // The last slot will move into the gap, so update its ID in the tree and the index.
             let moved = slots.at(last as usize);
             let key = Key {
                 score: moved.score,
                 member: &moved.member,
             };
             self.order.renumber(slots, key, id);
-            let name = self
+            let indexed_id = self
                 .index
                 .find_mut(self.seed.hash(&moved.member), |id| *id == last);
-            *name.expect("every slot is in the index") = id;
+            *indexed_id.expect("every slot is in the index") = id;
         }
+
         let slot = self.slots.swap_remove(id as usize);
         self.bytes -= slot.member.heap_bytes();
         Some(score)
     }
 }
 
-/// An entry of a listpack: score, then member. A whole score below 2^47 is one more than its
-/// zigzag, as a length is written; any other is a zero byte and the eight of the number.
+/// A decoded entry and its offsets in the listpack, which stores the score before the member.
+///
+/// An integer score of a magnitude below 2^47 is stored as its zigzag encoding plus one, in LEB128.
+/// Any other is a zero byte followed by the eight bytes of the double.
 struct Entry<'a> {
     start: usize,
     end: usize,
@@ -396,13 +405,13 @@ struct Entry<'a> {
     score: f64,
 }
 
-/// Whole scores from here on are written in eight bytes.
-const WHOLE_MAX: f64 = (1u64 << 47) as f64;
+/// Integer scores of this magnitude or more are stored as doubles.
+const INTEGER_SCORE_LIMIT: f64 = (1u64 << 47) as f64;
 
-/// Bytes of a score, at most.
+/// The maximum bytes of an encoded score.
 const SCORE_LEN_MAX: usize = 9;
 
-/// Bytes of an entry beside the member, at most: the score, and the length.
+/// The bytes reserved for an entry's score and length prefix.
 const ENTRY_EXTRA_MAX: usize = SCORE_LEN_MAX + 2;
 
 struct Entries<'a> {
@@ -425,7 +434,7 @@ impl<'a> Iterator for Entries<'a> {
         if start == self.buf.len() {
             return None;
         }
-        let (score, at) = get_score(self.buf, start);
+        let (score, at) = decode_score(self.buf, start);
         let (member, end) = packed::get(self.buf, at);
         self.at = end;
         Some(Entry {
@@ -437,30 +446,31 @@ impl<'a> Iterator for Entries<'a> {
     }
 }
 
-/// The score of the entry at `at`, and where its member begins.
+/// Decodes the score of the entry at offset `at`. Also returns the offset of its member.
 #[inline]
-fn get_score(buf: &[u8], at: usize) -> (f64, usize) {
-    let (whole, at) = packed::get_len(buf, at);
-    if whole == 0 {
+fn decode_score(buf: &[u8], at: usize) -> (f64, usize) {
+    let (integer, at) = packed::get_len(buf, at);
+    if integer == 0 {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(&buf[at..at + 8]);
         return (f64::from_le_bytes(bytes), at + 8);
     }
-    let zigzag = whole - 1;
+    let zigzag = integer - 1;
     let score = (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64);
     (score as f64, at)
 }
 
-/// A score as an entry has it, and how many of the bytes that takes.
-fn score_bytes(score: f64) -> ([u8; SCORE_LEN_MAX], usize) {
+/// Encodes a score. Returns a buffer and the number of bytes used.
+fn encode_score(score: f64) -> ([u8; SCORE_LEN_MAX], usize) {
     let mut bytes = [0; SCORE_LEN_MAX];
-    let whole = score as i64;
+    let integer = score as i64;
     let negative_zero = score == 0.0 && score.is_sign_negative();
-    if whole as f64 != score || score.abs() >= WHOLE_MAX || negative_zero {
+    if integer as f64 != score || score.abs() >= INTEGER_SCORE_LIMIT || negative_zero {
         bytes[1..].copy_from_slice(&score.to_le_bytes());
         return (bytes, SCORE_LEN_MAX);
     }
-    let mut rest = ((whole << 1) ^ (whole >> 63)) as u64 + 1;
+
+    let mut rest = ((integer << 1) ^ (integer >> 63)) as u64 + 1;
     let mut len = 0;
     while rest >= 0x80 {
         bytes[len] = rest as u8 | 0x80;
@@ -471,11 +481,11 @@ fn score_bytes(score: f64) -> ([u8; SCORE_LEN_MAX], usize) {
     (bytes, len + 1)
 }
 
-/// Where the member's entry begins and ends, and its score.
+/// The start and end offsets of a member's entry, and its score.
 fn find(buf: &[u8], member: &[u8]) -> Option<(usize, usize, f64)> {
     let mut start = 0;
     while start < buf.len() {
-        // Nobody asks for the scores of the others: they are passed over unread.
+        // Skip the score without decoding it.
         let mut at = start;
         if buf[at] == 0 {
             at += SCORE_LEN_MAX - 1;
@@ -484,45 +494,53 @@ fn find(buf: &[u8], member: &[u8]) -> Option<(usize, usize, f64)> {
                 at += 1;
             }
         }
+
         let (other, end) = packed::get(buf, at + 1);
         if packed::same(other, member) {
-            return Some((start, end, get_score(buf, start).0));
+            return Some((start, end, decode_score(buf, start).0));
         }
         start = end;
     }
     None
 }
 
-/// Where an entry belongs, which is not before the one at `from`.
-fn place(buf: &[u8], from: usize, member: &[u8], score: f64) -> usize {
+/// The offset at which an entry belongs, searching from offset `from`.
+fn insertion_offset(buf: &[u8], from: usize, member: &[u8], score: f64) -> usize {
     Entries { buf, at: from }
         .find(|entry| order(entry.score, entry.member, score, member) == Ordering::Greater)
         .map_or(buf.len(), |entry| entry.start)
 }
 
-/// Writes an entry of a new member where it belongs.
+/// Inserts a new member in sort order.
 fn put(buf: &mut Vec<u8>, member: &[u8], score: f64) {
-    let at = place(buf, 0, member, score);
+    let at = insertion_offset(buf, 0, member, score);
     let len = buf.len();
     reserve_class(buf, member.len() + ENTRY_EXTRA_MAX);
-    let (bytes, used) = score_bytes(score);
+    let (bytes, used) = encode_score(score);
     buf.extend_from_slice(&bytes[..used]);
     packed::put(buf, member);
     let size = buf.len() - len;
     buf[at..].rotate_right(size);
 }
 
-/// Gives the member of an entry another score, and moves the entry up or down to where it belongs by that. What is beyond either
-/// place stays where it is.
-fn change(buf: &mut Vec<u8>, entry: ops::Range<usize>, rises: bool, member: &[u8], score: f64) {
-    let at = place(buf, if rises { entry.end } else { 0 }, member, score);
-    // The member, and the length before it, are written as they are to be.
+/// Changes an entry's score, and rotates the entry to its new position in the sort order.
+fn update_score(
+    buf: &mut Vec<u8>,
+    entry: ops::Range<usize>,
+    rises: bool,
+    member: &[u8],
+    score: f64,
+) {
+    let at = insertion_offset(buf, if rises { entry.end } else { 0 }, member, score);
+
+    // Replace only the score, and keep the member and its length prefix.
     let kept = packed::len_size(member.len() as u64) + member.len();
-    let (bytes, used) = score_bytes(score);
+    let (bytes, used) = encode_score(score);
     packed::replace(buf, entry.start, entry.end - kept, &bytes[..used]);
+
     let size = used + kept;
     if rises {
-        // All behind the entry moved by what its length has changed.
+        // The target offset has shifted by the change in the entry's length.
         let at = at - entry.end + entry.start + size;
         buf[entry.start..at].rotate_left(size);
     } else {
@@ -530,12 +548,12 @@ fn change(buf: &mut Vec<u8>, entry: ops::Range<usize>, rises: bool, member: &[u8
     }
 }
 
-/// Members with their scores, one after the other: see [`ZSet::range_by_rank`].
+/// An iterator over members and their scores; see [`ZSet::range_by_rank`].
 pub struct Range<'a> {
     source: Source<'a>,
-    /// The rank of the next.
+    /// The rank of the next member.
     rank: usize,
-    left: usize,
+    remaining: usize,
     rev: bool,
 }
 
@@ -560,7 +578,7 @@ impl<'a> Iterator for Range<'a> {
     type Item = (&'a [u8], f64);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         match &mut self.source {
             Source::Empty => None,
             Source::Pack { buf, at } => {
@@ -578,8 +596,8 @@ impl<'a> Iterator for Range<'a> {
             }
             Source::Tree { large, leaf, index } => {
                 let slot = large.slots.at(leaf.id(*index) as usize);
-                if self.left > 0 {
-                    // Within the leaf, or from the root once in a leaf's length.
+                if self.remaining > 0 {
+                    // Advance within the leaf. At its end, seek the next leaf from the root.
                     let inside = if self.rev {
                         *index > 0
                     } else {
@@ -602,7 +620,7 @@ impl<'a> Iterator for Range<'a> {
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the forms that Redis 7.4, Redis 8.8 and Valkey 9 added, with bytes that those servers
 //! wrote or accepted.
 
-use super::{Chance, bytes, show};
+use super::{XorShift, bytes, show};
 use crate::rdb::{
     Dialect, Error, Item, KEY_METADATA, PRODUCER_STATE, Reader, Value, ValueRef, Writer, is_rdb,
     kind, payload,
@@ -82,6 +82,7 @@ fn items(header: &str, parts: &[&str]) -> Result<Vec<String>, Error> {
     let end = join(&["00 017a 0176 ff 0000000000000000"]);
     let file = [header.as_bytes(), &join(parts), &end, b"*1\r\n"].concat();
     let mut reader = Reader::new(&file[..], Limits::default())?;
+
     let mut found = Vec::new();
     while let Some(item) = reader.next_item()? {
         found.push(match item {
@@ -93,6 +94,7 @@ fn items(header: &str, parts: &[&str]) -> Result<Vec<String>, Error> {
             other => format!("{other:?}"),
         });
     }
+
     assert_eq!(reader.into_inner(), b"*1\r\n");
     assert_eq!(found.pop().as_deref(), Some("z string 1 v"));
     Ok(found)
@@ -100,10 +102,10 @@ fn items(header: &str, parts: &[&str]) -> Result<Vec<String>, Error> {
 
 #[test]
 fn every_form_of_a_hash_with_expiring_fields_is_read() {
-    let wanted = expiring_hash().view().fingerprint();
+    let expected = expiring_hash().view().fingerprint();
     for (version, body) in HASHES {
         let found = read(version, &[body]).unwrap_or_else(|e| panic!("{body}: {e}"));
-        assert_eq!(found.value.view().fingerprint(), wanted, "{body}");
+        assert_eq!(found.value.view().fingerprint(), expected, "{body}");
     }
 }
 
@@ -155,6 +157,7 @@ fn released_entries_are_kept_by_redis_8_and_get_an_owner_elsewhere() {
     let value = ValueRef::Stream(&stream);
     let id = 1 << 64 | 1;
     assert!(stream.is_released(b"g", id));
+
     let dumped = payload::encode(value, &limits);
     assert_eq!((dumped[0], dumped[dumped.len() - 10]), (kind::STREAM_5, 14));
     let again = payload::read(&dumped, &limits).unwrap().value;
@@ -177,15 +180,15 @@ fn released_entries_are_kept_by_redis_8_and_get_an_owner_elsewhere() {
 #[test]
 fn streams_that_the_servers_load_despite_a_flaw_are_read() {
     let unlisted = read(11, &["15", ENTRIES, GROUP]).unwrap().value;
-    let wanted = ValueRef::Stream(&released_stream()).fingerprint();
-    assert_eq!(unlisted.view().fingerprint(), wanted);
+    let expected = ValueRef::Stream(&released_stream()).fingerprint();
+    assert_eq!(unlisted.view().fingerprint(), expected);
     let miscounted = ENTRIES.replace("ff 01", "ff 07");
     let value = read(11, &["15", &miscounted, "00"]).unwrap().value;
     assert_eq!(show(value.view()), "stream 1 1-1=f,v");
 }
 
 #[test]
-fn what_is_dropped_from_a_payload_is_named() {
+fn dropped_parts_of_a_payload_are_reported() {
     for (parts, dropped) in [
         (&["1a", ENTRIES, "00", NO_PRODUCERS][..], None),
         (&["1a", ENTRIES, "00", PRODUCER], Some(PRODUCER_STATE)),
@@ -220,7 +223,8 @@ fn a_redis_file_continues_after_what_cannot_be_kept() {
         // A library of Redis 7.0's release candidates, with a description.
         "f6 016c 034c5541 01 0164 0163",
     ];
-    let wanted = [
+
+    let expected = [
         "a array (unsupported value of the type array)",
         "b vectorset (unsupported value of the module vectorset)",
         "c stream 1 1-1=f,v",
@@ -231,7 +235,7 @@ fn a_redis_file_continues_after_what_cannot_be_kept() {
         "f empty",
         "#!lua name=l\\nc",
     ];
-    assert_eq!(items("REDIS0014", &parts).unwrap(), wanted);
+    assert_eq!(items("REDIS0014", &parts).unwrap(), expected);
 }
 
 #[test]
@@ -243,12 +247,14 @@ fn numbers_have_the_meaning_of_the_files_family() {
     ];
     assert_eq!(items("VALKEY080", &valkey).unwrap(), ["h hash 1 f=v"]);
     assert!(items("REDIS0012", &valkey).is_err());
+
     let redis = ["18 0168 00409452a3030000 01 01 0166 0176"];
     assert_eq!(items("REDIS0012", &redis).unwrap(), ["h hash 1 f=v"]);
     assert!(matches!(
         items("VALKEY080", &redis),
         Err(Error::Unknown(24))
     ));
+
     let unknown = items("REDIS0015", &["f0 7fff"]);
     assert!(matches!(unknown, Err(Error::Unknown(0xf0))));
     assert!(is_rdb(b"VALKEY") && is_rdb(b"REDIS0001") && !is_rdb(b"*2\r\n$6\r\n"));
@@ -271,6 +277,7 @@ fn payloads_are_converted_to_the_dialect_of_a_file() {
             let loss = writer.key_payload(0, b"k", &dumped, 0, &limits).unwrap();
             let file = writer.finish().unwrap();
             assert!(file.starts_with(header.as_bytes()));
+
             let mut reader = Reader::new(&file[..], limits).unwrap();
             let Some(Item::Key(key)) = reader.next_item().unwrap() else {
                 panic!("no key in {header}");
@@ -328,7 +335,7 @@ fn malformed_new_forms_are_errors() {
 }
 
 #[test]
-fn truncated_or_damaged_new_forms_never_panic() {
+fn truncated_or_corrupt_new_forms_never_panic() {
     let limits = Limits::default();
     let mut bodies = HASHES.map(|(v, body)| (v, join(&[body]))).to_vec();
     bodies.extend([
@@ -336,16 +343,18 @@ fn truncated_or_damaged_new_forms_never_panic() {
         (13, join(&[METADATA, "1a", ENTRIES, "00", PRODUCER])),
         (14, join(&["1c", ARRAY])),
     ]);
-    let mut chance = Chance(28);
+
+    let mut rng = XorShift(28);
     for (version, body) in bodies {
         for len in 0..body.len() {
             let cut = payload::read_opened(version, &body[..len], &limits);
             assert!(matches!(cut, Err(Error::Short)), "{len} of {body:x?}");
         }
+
         for _ in 0..2000 {
             let mut body = body.clone();
-            let at = chance.below(body.len());
-            body[at] = chance.below(256) as u8;
+            let at = rng.below(body.len());
+            body[at] = rng.below(256) as u8;
             if let Ok(found) = payload::read_opened(version, &body, &limits) {
                 let value = found.value.view();
                 let again = payload::read(&payload::encode(value, &limits), &limits).unwrap();

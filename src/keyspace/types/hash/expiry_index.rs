@@ -18,7 +18,7 @@ const ROOT: usize = 1;
 
 /// The expiry times of a set of fields.
 #[derive(Clone, Copy, Debug)]
-pub struct Summary {
+pub(crate) struct Summary {
     pub count: usize,
     pub earliest: u64,
     pub latest: u64,
@@ -31,7 +31,7 @@ impl Summary {
         latest: 0,
     };
 
-    /// The summary of one field; 0 is no time.
+    /// The summary of one field. An `at` of 0 means that the field does not expire.
     fn of(at: u64) -> Summary {
         match at {
             0 => Summary::NONE,
@@ -43,7 +43,7 @@ impl Summary {
         }
     }
 
-    fn and(self, other: Summary) -> Summary {
+    fn merge(self, other: Summary) -> Summary {
         Summary {
             count: self.count + other.count,
             earliest: self.earliest.min(other.earliest),
@@ -51,26 +51,28 @@ impl Summary {
         }
     }
 
-    /// The summary of a bucket from which the time `was` has gone.
-    fn without(mut self, was: u64, pairs: &[Pair]) -> Summary {
+    /// Updates a bucket's summary after the time `old_at` has been removed. `pairs` is the bucket's
+    /// current content.
+    fn without(mut self, old_at: u64, pairs: &[Pair]) -> Summary {
         self.count -= 1;
-        if was != self.earliest && was != self.latest {
+        if old_at != self.earliest && old_at != self.latest {
             return self;
         }
+
         let mut found = Summary::NONE;
         for at in pairs.iter().map(Pair::expiry) {
             // Fields often share a time, and each pair that is not read saves a cache miss.
-            if at == was {
+            if at == old_at {
                 return self;
             }
-            found = found.and(Summary::of(at));
+            found = found.merge(Summary::of(at));
         }
         found
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct ExpiryIndex {
+pub(crate) struct ExpiryIndex {
     nodes: Vec<Summary>,
 }
 
@@ -80,8 +82,8 @@ pub struct Change {
     pub hash: u64,
     /// The depth of the field's bucket before the change.
     pub depth: u32,
-    /// The old and the new time; 0 for none, or for no field.
-    pub was: u64,
+    /// The old and the new expiry time. 0 means that the field has none or does not exist.
+    pub old_at: u64,
     pub at: u64,
 }
 
@@ -116,28 +118,32 @@ impl ExpiryIndex {
 
     /// Records a change that was just made to `table`.
     pub fn update(&mut self, table: &Table<Pair>, change: &Change) {
-        let &Change { hash, was, at, .. } = change;
+        let &Change {
+            hash, old_at, at, ..
+        } = change;
         let len = 2 << table.depth();
         if len != self.nodes.len() {
             self.nodes.resize(len, Summary::NONE);
             self.nodes.shrink_to_fit();
         }
+
         // A merge needs no work: the node of the merged bucket already covers both halves.
         let (depth, pairs) = table.bucket(hash);
         let mut node = node_of(hash, depth.min(change.depth));
         if depth > change.depth {
             self.rebuild(table, node);
-        } else if was == at {
+        } else if old_at == at {
             return;
         } else {
-            let summary = self.nodes[node].and(Summary::of(at));
-            self.nodes[node] = match was {
+            let summary = self.nodes[node].merge(Summary::of(at));
+            self.nodes[node] = match old_at {
                 0 => summary,
-                _ => summary.without(was, pairs),
+                _ => summary.without(old_at, pairs),
             };
         }
+
         while node > ROOT {
-            self.nodes[node / 2] = self.nodes[node].and(self.nodes[node ^ 1]);
+            self.nodes[node / 2] = self.nodes[node].merge(self.nodes[node ^ 1]);
             node /= 2;
         }
     }
@@ -147,11 +153,11 @@ impl ExpiryIndex {
         let summary = match bucket_at(table, node) {
             Some(pairs) => {
                 let each = pairs.iter().map(|pair| Summary::of(pair.expiry()));
-                each.fold(Summary::NONE, Summary::and)
+                each.fold(Summary::NONE, Summary::merge)
             }
             None => {
                 let lower = self.rebuild(table, 2 * node);
-                lower.and(self.rebuild(table, 2 * node + 1))
+                lower.merge(self.rebuild(table, 2 * node + 1))
             }
         };
         self.nodes[node] = summary;
@@ -159,7 +165,7 @@ impl ExpiryIndex {
     }
 
     /// The buckets in which a field is due, starting with that of the earliest field.
-    pub fn due_buckets<'a>(
+    pub(crate) fn due_buckets<'a>(
         &'a self,
         table: &'a Table<Pair>,
         now_ms: u64,
@@ -174,6 +180,7 @@ impl ExpiryIndex {
                 if let Some(pairs) = bucket_at(table, node) {
                     return Some(pairs);
                 }
+
                 let upper_first = self.nodes[2 * node + 1].earliest < self.nodes[2 * node].earliest;
                 let first = 2 * node + usize::from(upper_first);
                 stack.extend([first ^ 1, first]);
@@ -186,6 +193,7 @@ impl ExpiryIndex {
     pub fn count_due(&self, table: &Table<Pair>, now_ms: u64, mut buckets_max: usize) -> usize {
         let mut stack: SmallVec<[usize; 32]> = smallvec![ROOT];
         let mut count = 0;
+
         while buckets_max > 0
             && let Some(node) = stack.pop()
         {

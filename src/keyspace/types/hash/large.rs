@@ -10,7 +10,7 @@ use crate::types::hash_table::Table;
 use crate::types::size::alloc_size;
 
 #[derive(Clone, Debug)]
-pub struct Large {
+pub(crate) struct Large {
     pub pairs: Box<Pairs>,
     pub index: Option<Box<ExpiryIndex>>,
 }
@@ -48,7 +48,7 @@ impl Large {
 
     /// Sets a field and clears its expiry time. Returns the old value.
     pub fn set(&mut self, field: &[u8], value: &[u8]) -> Option<Box<[u8]>> {
-        let mut change = self.change_of(field);
+        let mut change = self.begin_change(field);
         let pairs = &mut *self.pairs;
         let old = match pairs.table.find_mut(change.hash, field) {
             None => {
@@ -58,19 +58,20 @@ impl Large {
                 None
             }
             Some(pair) => {
-                let (_, old, was) = pair.parts();
+                let (_, old, old_at) = pair.parts();
                 let old = Box::<[u8]>::from(old);
-                if was == 0 && old.len() == value.len() {
+                if old_at == 0 && old.len() == value.len() {
                     pair.overwrite(value);
                 } else {
                     let new = Pair::new(field, value, 0);
                     pairs.bytes = pairs.bytes + new.heap_bytes() - pair.heap_bytes();
                     *pair = new;
                 }
-                change.was = was;
+                change.old_at = old_at;
                 Some(old)
             }
         };
+
         self.update_index(&change);
         old
     }
@@ -79,38 +80,40 @@ impl Large {
         let hash = self.pairs.seed.hash(field);
         let pairs = &mut *self.pairs;
         let pair = pairs.table.find_mut(hash, field)?;
-        let (_, value, was) = pair.parts();
-        if was == at {
-            return Some(was);
+        let (_, value, old_at) = pair.parts();
+        if old_at == at {
+            return Some(old_at);
         }
+
         let new = Pair::new(field, value, at);
         pairs.bytes = pairs.bytes + new.heap_bytes() - pair.heap_bytes();
         *pair = new;
+
         let depth = pairs.table.bucket(hash).0;
         self.index
             .get_or_insert_with(|| Box::new(ExpiryIndex::new(&pairs.table)));
         self.update_index(&Change {
             hash,
             depth,
-            was,
+            old_at,
             at,
         });
-        Some(was)
+        Some(old_at)
     }
 
     pub fn remove(&mut self, field: &[u8]) -> Option<Box<[u8]>> {
-        let mut change = self.change_of(field);
+        let mut change = self.begin_change(field);
         let pair = self.pairs.table.remove(change.hash, field)?;
         self.pairs.bytes -= pair.heap_bytes();
-        let (_, value, was) = pair.parts();
-        change.was = was;
+        let (_, value, old_at) = pair.parts();
+        change.old_at = old_at;
         self.update_index(&change);
         Some(value.into())
     }
 
-    /// What the index must know from before a field is set or removed.
+    /// Captures the field's hash and bucket depth, which the index needs from before the change.
     #[inline]
-    fn change_of(&self, field: &[u8]) -> Change {
+    fn begin_change(&self, field: &[u8]) -> Change {
         let hash = self.pairs.seed.hash(field);
         let depth = match self.index {
             Some(_) => self.pairs.table.bucket(hash).0,
@@ -119,7 +122,7 @@ impl Large {
         Change {
             hash,
             depth,
-            was: 0,
+            old_at: 0,
             at: 0,
         }
     }

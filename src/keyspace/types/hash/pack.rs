@@ -11,17 +11,17 @@ const OVERSIZED_FIELDS_MAX: u16 = 16;
 const OVERSIZED_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, Debug, Default)]
-pub struct Pack {
+pub(crate) struct Pack {
     buf: Vec<u8>,
     len: u16,
     expiring: u16,
-    /// It has held a field or value that is too long for a listpack, so Redis would call it a hash
-    /// table.
+    /// Set once the hash has held a field or value that is too long for a listpack. Redis would
+    /// then report the encoding "hashtable".
     pub oversized: bool,
 }
 
 /// The offsets of a field's parts in the vector, and its expiry time.
-struct Place {
+struct Offsets {
     start: usize,
     value: usize,
     value_bytes: usize,
@@ -54,7 +54,7 @@ impl Pack {
     }
 
     /// Appends the image for a record, unless a field expires or it is longer than `max_len`.
-    pub fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
         let header = self.len() << 1 | usize::from(self.oversized);
         self.expiring == 0 && packed::put_image(out, header, &self.buf, max_len)
     }
@@ -78,7 +78,7 @@ impl Pack {
         }
     }
 
-    fn place(&self, field: &[u8]) -> Option<Place> {
+    fn place(&self, field: &[u8]) -> Option<Offsets> {
         let mut start = 0;
         while start < self.buf.len() {
             let (candidate, value) = packed::get(&self.buf, start);
@@ -86,7 +86,7 @@ impl Pack {
             let value_end = value_bytes + len as usize;
             let (at, end) = self.time_at(value_end);
             if packed::same(candidate, field) {
-                return Some(Place {
+                return Some(Offsets {
                     start,
                     value,
                     value_bytes,
@@ -117,6 +117,7 @@ impl Pack {
             self.len += 1;
             return None;
         };
+
         let old = self.buf[place.value_bytes..place.value_end].into();
         if value.len() == place.value_end - place.value_bytes {
             self.buf[place.value_bytes..place.value_end].copy_from_slice(value);
@@ -125,6 +126,7 @@ impl Pack {
             packed::put(&mut entry, value);
             packed::replace(&mut self.buf, place.value, place.value_end, &entry);
         }
+
         if place.at != 0 {
             self.set_expiry(field, 0);
         }
@@ -136,6 +138,7 @@ impl Pack {
         if place.at == at {
             return Some(at);
         }
+
         if self.expiring == 0 {
             self.buf = self.repacked(true);
             self.expiring = 1;
@@ -143,11 +146,12 @@ impl Pack {
         } else if place.at == 0 {
             self.expiring += 1;
         }
+
         let mut time = Vec::with_capacity(10);
         packed::put_len(&mut time, at);
         packed::replace(&mut self.buf, place.value_end, place.end, &time);
         if at == 0 {
-            self.one_less_expiring();
+            self.decrement_expiring();
         }
         Some(place.at)
     }
@@ -158,12 +162,12 @@ impl Pack {
         packed::replace(&mut self.buf, place.start, place.end, b"");
         self.len -= 1;
         if place.at != 0 {
-            self.one_less_expiring();
+            self.decrement_expiring();
         }
         Some(old)
     }
 
-    fn one_less_expiring(&mut self) {
+    fn decrement_expiring(&mut self) {
         if self.expiring == 1 {
             self.buf = self.repacked(false);
         }
@@ -178,6 +182,7 @@ impl Pack {
             .map(|(field, value, _)| size(field) + size(value) + usize::from(with_times));
         let mut buf = Vec::new();
         reserve_class(&mut buf, sizes.sum());
+
         for (field, value, _) in self.iter() {
             packed::put(&mut buf, field);
             packed::put(&mut buf, value);

@@ -3,8 +3,8 @@
 //! Evenly spaced labels form a run, which takes a few bytes however long it is. A block holds a
 //! few encoded runs and is rewritten as a whole.
 //!
-//! Invariants: no block or run is empty, and `finger` is a block's number and first index, or
-//! `(0, 0)`. Only the sequence of labels has a meaning: its division differs between nodes.
+//! Invariants: no block or run is empty, and `finger` is a block's number and first index, or `(0,
+//! 0)`. Only the sequence of labels is significant: nodes may divide it into runs differently.
 
 use std::collections::VecDeque;
 
@@ -112,7 +112,7 @@ pub(super) struct Labels {
 
 impl Labels {
     /// The labels of `len` contiguous positions.
-    pub fn contiguous(first: Label, len: usize) -> Labels {
+    pub(crate) fn contiguous(first: Label, len: usize) -> Labels {
         let mut labels = Labels::default();
         if len > 0 {
             let step = WHOLE;
@@ -122,7 +122,7 @@ impl Labels {
     }
 
     /// Whether the labels are known, in constant time, to be contiguous positions.
-    pub fn is_one_whole_run(&self) -> bool {
+    pub(crate) fn is_one_whole_run(&self) -> bool {
         let first = self.blocks.front().and_then(|block| block.runs().next());
         first.is_none_or(|run| {
             run.len == self.len && run.first % WHOLE == 0 && (run.len == 1 || run.step == WHOLE)
@@ -154,21 +154,21 @@ impl Labels {
             len: 1,
         };
         self.edit(i, |runs, k| {
-            let at = cut(runs, k);
+            let at = split_run(runs, k);
             runs.insert(at, run);
         });
     }
 
     pub fn remove(&mut self, i: usize) {
         self.edit(i, |runs, k| {
-            let at = cut(runs, k);
-            cut(runs, k + 1);
+            let at = split_run(runs, k);
+            split_run(runs, k + 1);
             runs.remove(at);
         });
     }
 
     /// Removes and returns `count` labels at one end.
-    pub fn take_end(&mut self, front: bool, count: usize) -> Labels {
+    pub(crate) fn take_end(&mut self, front: bool, count: usize) -> Labels {
         let mut taken = Labels::default();
         while taken.len < count {
             let mut block = self.take(if front { 0 } else { self.blocks.len() - 1 });
@@ -176,7 +176,7 @@ impl Labels {
             let wanted = count - taken.len;
             if block.len > wanted {
                 let mut runs: Runs = block.runs().collect();
-                let at = cut(&mut runs, if front { wanted } else { block.len - wanted });
+                let at = split_run(&mut runs, if front { wanted } else { block.len - wanted });
                 let (lower, upper) = runs.split_at(at);
                 self.put_at_end(front, Block::new(if front { upper } else { lower }));
                 block = Block::new(if front { lower } else { upper });
@@ -279,7 +279,7 @@ impl Labels {
 }
 
 /// Splits a run if necessary so that one starts at index `k`, and returns that run's number.
-fn cut(runs: &mut Runs, mut k: usize) -> usize {
+fn split_run(runs: &mut Runs, mut k: usize) -> usize {
     let mut at = 0;
     while k > 0 {
         let run = runs[at];

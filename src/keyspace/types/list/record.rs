@@ -13,7 +13,7 @@ impl List {
     /// with contiguous positions whose image has at most `max_len` bytes.
     pub(crate) fn write_record(&self, max_len: usize, out: &mut Vec<u8>) -> bool {
         // An element takes at most twice as much in a listpack as in the image.
-        if self.quick || self.labels.is_some() || self.listpack_bytes / 2 > max_len {
+        if self.is_quicklist || self.labels.is_some() || self.listpack_bytes / 2 > max_len {
             return false;
         }
 
@@ -62,15 +62,15 @@ impl List {
         }
 
         let mut moved = 0;
-        for c in cursor..self.chunks.len() {
+        for chunk_index in cursor..self.chunks.len() {
             if moved >= RELOCATE_STEP {
-                return Some(c);
+                return Some(chunk_index);
             }
 
             // A larger block has pages of its own, so moving it would free nothing.
-            let bytes = self.chunks[c].heap_bytes();
+            let bytes = self.chunks[chunk_index].heap_bytes();
             if bytes <= RELOCATE_STEP {
-                self.edit(c, |chunk| *chunk = chunk.clone());
+                self.edit(chunk_index, |chunk| *chunk = chunk.clone());
             }
             moved += bytes;
         }

@@ -93,8 +93,8 @@ impl List {
         }
     }
 
-    /// Removes `count` elements at one end, of which there are that many, and returns them with
-    /// their labels. Whole chunks are moved, not copied.
+    /// Removes `count` elements at one end, and returns them with their labels. `count` must not
+    /// exceed the length. Whole chunks are moved, not copied.
     pub(crate) fn take_end(&mut self, front: bool, count: usize, limits: &Limits) -> List {
         if count == self.len {
             return std::mem::take(self);
@@ -104,7 +104,7 @@ impl List {
         let mut taken = List {
             labels: labels.map(|labels| Box::new(labels.take_end(front, count))),
             first: self.first + if front { 0 } else { self.len as i64 },
-            quick: self.quick,
+            is_quicklist: self.is_quicklist,
             ..List::default()
         };
         while taken.len < count {
@@ -119,7 +119,7 @@ impl List {
         };
         self.listpack_bytes -= taken.listpack_bytes;
 
-        self.shrink(limits);
+        self.downgrade_encoding(limits);
         self.drop_needless_labels();
         taken
     }
@@ -143,17 +143,17 @@ impl List {
         self.merge_around(seam);
 
         self.listpack_bytes += taken.listpack_bytes;
-        self.quick = taken.quick;
+        self.is_quicklist = taken.is_quicklist;
         self.drop_needless_labels();
     }
 
-    /// Moves the chunk at one end, or `most` of its elements, to the opposite end of `to`.
-    fn move_chunk(&mut self, front: bool, most: usize, to: &mut List) {
-        let c = if front { 0 } else { self.chunks.len() - 1 };
-        let chunk = if most >= self.chunks[c].len() {
-            self.remove_chunk(c)
+    /// Moves the chunk at one end, or `max_len` of its elements, to the opposite end of `to`.
+    fn move_chunk(&mut self, front: bool, max_len: usize, to: &mut List) {
+        let chunk_index = if front { 0 } else { self.chunks.len() - 1 };
+        let chunk = if max_len >= self.chunks[chunk_index].len() {
+            self.remove_chunk(chunk_index)
         } else {
-            self.edit(c, |chunk| chunk.take_end(front, most))
+            self.edit(chunk_index, |chunk| chunk.take_end(front, max_len))
         };
 
         let count = chunk.len();
@@ -171,7 +171,7 @@ impl List {
     /// The side whose chunks are renumbered. With stored labels, either is correct.
     fn cheaper_shift(&self, i: usize) -> Shift {
         match self.locate(i) {
-            Some((c, _)) if c < NEAR_END => Shift::Front,
+            Some((chunk_index, _)) if chunk_index < NEAR_END => Shift::Front,
             _ => Shift::Back,
         }
     }

@@ -11,7 +11,7 @@ fn limits() -> Limits {
 }
 
 impl List {
-    /// A list of these elements, the first of which has position `first_pos`: made as it is when its rows are loaded.
+    /// Builds a list whose first element has position `first_pos`, as loading its rows would.
     fn from_positions<V: AsRef<[u8]>>(first_pos: i64, values: impl IntoIterator<Item = V>) -> Self {
         let mut list = Self::new();
         for value in values {
@@ -20,41 +20,9 @@ impl List {
         list.set_first_pos(first_pos);
         list
     }
-
-    /// Whether everything that is kept beside the elements agrees with them.
-    pub(crate) fn check(&self) {
-        let mut position = self.first;
-        for (c, chunk) in self.chunks.iter().enumerate() {
-            assert_eq!(self.start(c), position);
-            assert!(chunk.len() > 0);
-            assert!(
-                chunk.end() <= CHUNK_MAX || chunk.len() == 1,
-                "{}",
-                chunk.end()
-            );
-            let mut at = chunk.start();
-            let mut count = 0;
-            while at < chunk.end() {
-                let (_, next) = chunk.get(at);
-                assert_eq!(chunk.previous(next), at);
-                (at, count) = (next, count + 1);
-            }
-            assert_eq!(count, chunk.len());
-            position += count as i64;
-        }
-        assert_eq!(position, self.first + self.len as i64);
-        assert_eq!(
-            self.bytes,
-            self.chunks.iter().map(Chunk::heap_bytes).sum::<usize>()
-        );
-        assert_eq!(
-            self.listpack_bytes,
-            self.iter().map(listpack_size).sum::<usize>()
-        );
-    }
 }
 
-fn same(list: &List, model: &VecDeque<Vec<u8>>, rng: &mut StdRng) {
+fn assert_matches_model(list: &List, model: &VecDeque<Vec<u8>>, rng: &mut StdRng) {
     list.check();
     assert!(list.iter().eq(model.iter().map(|v| &v[..])));
     if !model.is_empty() {
@@ -84,6 +52,7 @@ fn behaves_as_a_deque() {
             let value: Vec<u8> = (0..len).map(|i| (step + i) as u8).collect();
             let grow = step / 1500 % 2 == 0;
             let i = rng.random_range(0..=model.len());
+
             match rng.random_range(if grow { 0..10 } else { 6..16 }) {
                 0..2 => {
                     let first = list.first_pos();
@@ -138,27 +107,30 @@ fn behaves_as_a_deque() {
                     }
                 }
             }
+
             assert_eq!(list.len(), model.len());
             if step % 100 == 0 {
                 list = list.clone();
-                same(&list, &model, &mut rng);
+                assert_matches_model(&list, &model, &mut rng);
             }
         }
-        same(&list, &model, &mut rng);
+        assert_matches_model(&list, &model, &mut rng);
     }
 }
 
 #[test]
-fn positions_move_only_on_the_side_that_is_told() {
+fn positions_move_only_on_the_reported_side() {
     let mut rng = StdRng::seed_from_u64(9);
     let mut list = List::from_positions(-500, (0..3000).map(|n| n.to_string()));
     let mut rows: BTreeMap<i64, Vec<u8>> = (0..3000)
         .map(|n| (i64::from(n) - 500, n.to_string().into_bytes()))
         .collect();
+
     for step in 0..2000 {
         let i = rng.random_range(0..list.len());
         let position = list.first_pos() + i as i64;
-        // What a store does that knows nothing but the mutation and the side.
+
+        // Update the rows as a store would that knows only the mutation and the side that moved.
         if rng.random() {
             let value = format!("new:{step}");
             match list.insert(i, value.as_bytes(), &limits()) {
@@ -180,7 +152,7 @@ fn positions_move_only_on_the_side_that_is_told() {
                 }
             }
         } else {
-            let (value, shift) = list.remove(i, &limits()).expect("it is within");
+            let (value, shift) = list.remove(i, &limits()).expect("the index is in range");
             assert_eq!(rows.remove(&position).as_deref(), Some(&value[..]));
             let by = if shift == Shift::Front { 1 } else { -1 };
             let moved: Vec<i64> = match shift {
@@ -194,6 +166,7 @@ fn positions_move_only_on_the_side_that_is_told() {
         }
         assert_eq!(rows.keys().next(), Some(&list.first_pos()));
     }
+
     assert!(list.iter().eq(rows.values().map(|v| &v[..])));
     let again = List::from_positions(list.first_pos(), list.iter());
     assert!(again.iter().eq(list.iter()));
@@ -203,20 +176,22 @@ fn positions_move_only_on_the_side_that_is_told() {
 #[test]
 fn encodings_follow_redis() {
     let mut list = List::new();
-    // 7 bytes of frame and 2 + 100 + 1 an element: 79 elements are 8144 bytes.
+    // The header and terminator take 7 bytes and each element 103, so 79 elements take 8144.
     for _ in 0..79 {
         list.push_back(&[b'x'; 100], &limits());
     }
     assert_eq!(list.encoding(), "listpack");
     list.push_back(&[b'x'; 49], &limits());
     assert_eq!(list.encoding(), "quicklist");
-    // Back at no more than half: 39 elements are 4024 bytes, 40 are 4127.
+
+    // It converts back at half the limit, 4096 bytes: 39 elements take 4024, and 40 take 4127.
     for _ in 0..40 {
         list.pop_back(&limits());
     }
     assert_eq!((list.encoding(), list.len()), ("quicklist", 40));
     list.pop_front(&limits());
     assert_eq!(list.encoding(), "listpack");
+
     list.set(3, &[b'y'; 10_000], &limits());
     assert_eq!(list.encoding(), "quicklist");
     list.check();
@@ -233,12 +208,14 @@ fn encodings_follow_redis() {
         list.push_front(&[n], &by_count);
     }
     assert_eq!(list.encoding(), "quicklist");
+
     list.pop_front(&by_count);
     list.pop_front(&by_count);
     assert_eq!(list.encoding(), "quicklist");
     list.pop_back(&by_count);
     assert_eq!(list.encoding(), "listpack");
-    // Where the count is limited it need not be half of the bytes.
+
+    // With a limit on the count, the list converts back even above half the byte limit.
     let mut list = List::new();
     for _ in 0..3 {
         list.push_back(&[b'x'; 3000], &by_count);
@@ -246,7 +223,8 @@ fn encodings_follow_redis() {
     assert_eq!(list.encoding(), "quicklist");
     list.pop_back(&by_count);
     assert_eq!(list.encoding(), "listpack");
-    // An element that replaces another must have room beside it.
+
+    // Replacing an element counts as adding one, so it converts a full listpack.
     list.push_back(b"3", &by_count);
     list.set(0, b"1", &by_count);
     assert_eq!(list.encoding(), "listpack");
@@ -284,8 +262,9 @@ fn memory_follows_the_elements() {
     for n in 0..100_000 {
         list.push_front(format!("{n:020}").as_bytes(), &limits());
     }
-    let each = list.heap_bytes() as f64 / 100_000.0;
-    assert!(each < 23.0, "{each}");
+    let bytes_per_element = list.heap_bytes() as f64 / 100_000.0;
+    assert!(bytes_per_element < 23.0, "{bytes_per_element}");
+
     while list.len() > 10 {
         list.pop_back(&limits());
     }

@@ -33,7 +33,7 @@ impl Place {
     }
 
     /// The rank in the release order; `None` for an entry that has a consumer.
-    pub fn release_rank(self) -> Option<u64> {
+    pub(crate) fn release_rank(self) -> Option<u64> {
         (self.slot == 0).then_some(self.rank)
     }
 }
@@ -59,7 +59,7 @@ impl ClaimOrder {
     }
 
     /// The place after all entries that were delivered up to `time`.
-    pub fn next_delivery(&mut self, time: u64) -> Place {
+    pub(crate) fn next_delivery(&mut self, time: u64) -> Place {
         self.deliveries += 1;
         Place {
             slot: time.saturating_add(1),
@@ -88,7 +88,7 @@ impl ClaimOrder {
     }
 
     /// Records that the entries with these IDs entered or left the stream.
-    pub fn set_in_stream(&mut self, ids: RangeInclusive<Id>, in_stream: bool) {
+    pub(crate) fn set_in_stream(&mut self, ids: RangeInclusive<Id>, in_stream: bool) {
         for (&id, &place) in self.places.range(ids) {
             if in_stream {
                 self.queue.insert(place, id);

@@ -7,7 +7,9 @@ pub(crate) struct Trimmed(Vec<Chunk>);
 
 impl Trimmed {
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (Id, &[u8])> {
-        self.0.iter().flat_map(|c| c.iter(0, c.ids.len()))
+        self.0
+            .iter()
+            .flat_map(|chunk| chunk.iter(0, chunk.ids.len()))
     }
 
     /// The first and the last ID.
@@ -17,7 +19,7 @@ impl Trimmed {
 
     /// The estimated heap bytes of the entries, without those of their chunks.
     pub fn bytes(&self) -> usize {
-        let bytes = |c: &Chunk| ENTRY_COST * c.ids.len() + c.bytes.len();
+        let bytes = |chunk: &Chunk| ENTRY_COST * chunk.ids.len() + chunk.bytes.len();
         self.0.iter().map(bytes).sum()
     }
 }
@@ -29,7 +31,7 @@ impl Chunk {
             ids: self.ids.drain(..n).collect(),
             ends: self.ends.drain(..n).collect(),
             bytes: self.bytes[..bytes].to_vec(),
-            given: n,
+            added_count: n,
         };
 
         self.bytes.drain(..bytes);

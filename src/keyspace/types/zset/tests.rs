@@ -24,7 +24,7 @@ fn pairs(range: Range<'_>) -> Pairs {
         .collect()
 }
 
-fn same(zset: &ZSet, model: &BTreeMap<Vec<u8>, f64>, rng: &mut StdRng) {
+fn assert_matches_model(zset: &ZSet, model: &BTreeMap<Vec<u8>, f64>, rng: &mut StdRng) {
     let expected = sorted(model);
     let n = expected.len();
     assert_eq!(zset.len(), n);
@@ -32,6 +32,7 @@ fn same(zset: &ZSet, model: &BTreeMap<Vec<u8>, f64>, rng: &mut StdRng) {
     let mut down = pairs(zset.range_by_rank(n.wrapping_sub(1), usize::MAX, true));
     down.reverse();
     assert_eq!(down, expected);
+
     for _ in 0..20 {
         let start = rng.random_range(0..n + 2);
         let count = rng.random_range(0..n + 2);
@@ -45,6 +46,7 @@ fn same(zset: &ZSet, model: &BTreeMap<Vec<u8>, f64>, rng: &mut StdRng) {
                 .cloned()
                 .collect();
             assert_eq!(pairs(zset.range_by_rank(start, count, true)), down);
+
             let (member, score) = &expected[start];
             assert_eq!(zset.rank(member), Some(start));
             assert_eq!(zset.score(member), Some(*score));
@@ -60,6 +62,7 @@ fn same(zset: &ZSet, model: &BTreeMap<Vec<u8>, f64>, rng: &mut StdRng) {
             assert!(pairs(zset.range_by_rank(start, count, true)).is_empty());
         }
     }
+
     for bound in [f64::NEG_INFINITY, f64::INFINITY] {
         let first = expected.iter().position(|e| e.1 > bound).unwrap_or(n);
         assert_eq!(zset.lower_bound_score(bound, true), first);
@@ -97,15 +100,18 @@ fn behaves_as_a_sorted_vector() {
             } else {
                 assert_eq!(zset.remove(&member), model.remove(&member));
             }
+
             assert_eq!(zset.len(), model.len());
             if step % 1000 == 0 {
                 zset = zset.clone();
-                same(&zset, &model, &mut rng);
+                assert_matches_model(&zset, &model, &mut rng);
             }
         }
-        same(&zset, &model, &mut rng);
+
+        assert_matches_model(&zset, &model, &mut rng);
         assert_eq!(zset.rank(b"none"), None);
         assert_eq!(zset.score(b"none"), None);
+
         for (member, score) in &model {
             assert_eq!(zset.remove(member), Some(*score));
         }
@@ -125,8 +131,9 @@ fn ordered_insertion_fills_leaves() {
                 None
             );
         }
-        let each = zset.heap_bytes() / 100_000;
-        assert!(each <= 57, "{each}");
+
+        let bytes_per_member = zset.heap_bytes() / 100_000;
+        assert!(bytes_per_member <= 57, "{bytes_per_member}");
         assert_eq!(
             zset.rank(b"0000000000000007"),
             Some(if descending { 99_992 } else { 7 })
@@ -147,6 +154,7 @@ fn equal_scores_are_ordered_by_bytes() {
                 &limits(),
             );
         }
+
         for _ in 0..200 {
             let i = rng.random_range(0..n);
             let bound = members[i].as_bytes();
@@ -186,14 +194,17 @@ fn grows_into_a_tree_and_never_back() {
         zset.insert(format!("{n}").as_bytes(), 1.5, &limits());
     }
     assert_eq!(zset.encoding(), "listpack");
+
     zset.insert(b"5", 2.0, &limits());
     assert_eq!(zset.encoding(), "listpack");
     zset.insert(b"one more", 2.0, &limits());
     assert_eq!((zset.encoding(), zset.len()), ("skiplist", 129));
+
     for n in 0..128 {
         assert!(zset.remove(format!("{n}").as_bytes()).is_some());
     }
     assert_eq!((zset.encoding(), zset.len()), ("skiplist", 1));
+
     let mut zset = ZSet::new();
     zset.insert(&[b'm'; 64], 1.0, &limits());
     assert_eq!(zset.encoding(), "listpack");
@@ -202,7 +213,7 @@ fn grows_into_a_tree_and_never_back() {
 }
 
 #[test]
-fn listpack_scores_come_back_exactly() {
+fn listpack_scores_round_trip_exactly() {
     let limit = 2f64.powi(47);
     let scores = [
         0.0,
@@ -225,6 +236,7 @@ fn listpack_scores_come_back_exactly() {
         f64::INFINITY,
         f64::NEG_INFINITY,
     ];
+
     for score in scores.into_iter().chain(more) {
         let mut zset = ZSet::new();
         zset.insert(b"m", score, &limits());
@@ -233,35 +245,37 @@ fn listpack_scores_come_back_exactly() {
 }
 
 #[test]
-fn a_scan_meets_all_that_stays() {
+fn a_scan_returns_every_item_present_throughout() {
     let mut zset = ZSet::new();
     for n in 0..3000 {
         zset.insert(format!("stay:{n}").as_bytes(), f64::from(n), &limits());
     }
-    let mut met = HashSet::new();
+
+    let mut visited = HashSet::new();
     let mut cursor = 0;
     let mut step = 0;
     loop {
         cursor = zset.scan(cursor, 10, |member, score| {
             if let Some(n) = member.strip_prefix(b"stay:") {
                 assert_eq!(String::from_utf8_lossy(n), format!("{score}"));
-                met.insert(member.to_vec());
+                visited.insert(member.to_vec());
             }
         });
         if cursor == 0 {
             break;
         }
+
         for n in 0..50 {
             zset.insert(format!("{step}:{n}").as_bytes(), 0.0, &limits());
             zset.remove(format!("{}:{n}", step - 3).as_bytes());
         }
         step += 1;
     }
-    assert_eq!(met.len(), 3000);
+    assert_eq!(visited.len(), 3000);
 }
 
 #[test]
-fn chance_is_fair() {
+fn random_selection_is_uniform() {
     for n in [50, 500] {
         let mut rng = StdRng::seed_from_u64(4);
         let mut zset = ZSet::new();
@@ -269,6 +283,7 @@ fn chance_is_fair() {
         for i in 0..n {
             zset.insert(format!("{i}").as_bytes(), 0.0, &limits());
         }
+
         let mut times = BTreeMap::new();
         for _ in 0..n * 200 {
             let (member, _) = zset.random(&mut rng).expect("it is not empty");
@@ -287,6 +302,6 @@ fn memory_is_less_than_in_redis() {
         zset.insert(format!("member:{n:09}").as_bytes(), rng.random(), &limits());
     }
     // Redis takes 103 bytes for such a member.
-    let each = zset.heap_bytes() / 100_000;
-    assert!(each <= 70, "{each}");
+    let bytes_per_member = zset.heap_bytes() / 100_000;
+    assert!(bytes_per_member <= 70, "{bytes_per_member}");
 }

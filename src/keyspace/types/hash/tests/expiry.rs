@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use super::*;
+use crate::types::hash::*;
 
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
 const LIMITS: Limits = Limits::new(Seed::new(1, 2));
 const NOW: u64 = 1_800_000_000_000;
 
-fn compare(hash: &Hash, model: &Model, now: u64) {
+fn assert_matches_model(hash: &Hash, model: &Model, now: u64) {
     let all = hash.iter_with_expiry();
     let all: Model = all.map(|(f, v, at)| (f.into(), (v.into(), at))).collect();
     assert_eq!(&all, model);
+
     let times = || model.values().map(|(_, at)| *at).filter(|at| *at != 0);
     assert_eq!(hash.expiring(), times().count());
     assert_eq!(hash.earliest(), times().min());
+
     let mut due: Vec<&[u8]> = hash.due(now).collect();
     due.sort_unstable();
     let expected = model.iter().filter(|(_, (_, at))| (1..=now).contains(at));
@@ -65,11 +67,12 @@ fn times_agree_with_a_model_while_the_hash_grows_and_shrinks() {
                     assert_eq!(old, model.remove(&field).map(|(v, _)| v));
                 }
             }
+
             if step % (1 + fields / 10) == 0 {
-                compare(&hash, &model, NOW + rng.random_range(0..600));
+                assert_matches_model(&hash, &model, NOW + rng.random_range(0..600));
             }
         }
-        compare(&hash.clone(), &model, u64::MAX);
+        assert_matches_model(&hash.clone(), &model, u64::MAX);
     }
 }
 
@@ -94,6 +97,7 @@ fn fields_become_due_in_the_order_of_their_times() {
         hash.set_expiry(&name(n), at);
         order.insert((at, name(n)));
     }
+
     for (at, field) in order {
         assert_eq!(hash.earliest(), Some(at));
         assert_eq!(hash.due(at - 1).count(), 0);
@@ -105,11 +109,12 @@ fn fields_become_due_in_the_order_of_their_times() {
 
 #[test]
 fn a_hash_without_expiring_fields_pays_nothing_for_expiry() {
-    // The sizes in release 382cf59.
+    // These are the sizes in release 0.1.0, which had no field expiry.
     assert_eq!((size_of::<Hash>(), size_of::<large::Pairs>()), (32, 112));
     assert_eq!(Pair::new(&[0; 100], &[0; 27], 0).heap_bytes(), 128);
     // Five entries of 1 + 13 + 1 + 10 bytes.
     assert_eq!(filled(5).heap_bytes(), 128);
+
     for len in [5, 1000] {
         let mut hash = filled(len);
         let bytes = hash.heap_bytes();
@@ -146,10 +151,12 @@ fn a_few_long_values_need_no_table() {
         assert_eq!(matches!(hash.0, Repr::Pack(_)), n < 16);
         assert_eq!(hash.encoding(), "hashtable");
     }
+
     for n in 0..40 {
         let expected = (&[n as u8; 100][..], NOW + n);
         assert_eq!(hash.get_with_expiry(&name(n)), Some(expected));
     }
+
     let mut hash = Hash::new();
     hash.set(b"f", &[0; 5000], &LIMITS);
     assert!(matches!(hash.0, Repr::Table(_)));

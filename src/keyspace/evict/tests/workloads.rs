@@ -4,9 +4,9 @@ use pontoon_common::limits::MEMORY_BASE;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::estimator::SAMPLE_KEYS_MAX;
-use super::hints::{self, Cursor};
-use super::*;
+use crate::evict::estimator::SAMPLE_KEYS_MAX;
+use crate::evict::hints::{self, Cursor};
+use crate::evict::*;
 use crate::mutation::Mutation;
 use crate::types::Seed;
 use crate::{Effects, Keys as _};
@@ -16,7 +16,7 @@ const RANKED_POLICIES: [&str; 3] = ["allkeys-lru", "allkeys-lfu", "allkeys-s3fif
 
 /// A primary, and an application that writes each key that it misses.
 struct Cache {
-    ks: Keyspace,
+    keyspace: Keyspace,
     standby: Option<(Keyspace, Cursor)>,
     settings: Settings,
     maxmemory: u64,
@@ -28,7 +28,7 @@ struct Cache {
 impl Cache {
     fn new(layout: Layout, policy: &str, maxmemory: u64) -> Cache {
         let mut cache = Cache {
-            ks: layout.keyspace(2, Seed::new(1, 2)),
+            keyspace: layout.keyspace(2, Seed::new(1, 2)),
             standby: None,
             settings: Settings::default(),
             maxmemory,
@@ -41,31 +41,31 @@ impl Cache {
     }
 
     fn select(&mut self, policy: &str) {
-        select(&mut self.ks, &mut self.settings, policy);
-        maintain(&mut self.ks, &self.settings, self.maxmemory, true);
+        select(&mut self.keyspace, &mut self.settings, policy);
+        maintain(&mut self.keyspace, &self.settings, self.maxmemory, true);
     }
 
     fn apply(&mut self, mutation: Mutation<'_>) {
-        let standby = self.standby.iter_mut().map(|(ks, _)| ks);
-        for ks in standby.chain([&mut self.ks]) {
-            let mut fx = Effects {
+        let standby = self.standby.iter_mut().map(|(keyspace, _)| keyspace);
+        for keyspace in standby.chain([&mut self.keyspace]) {
+            let mut effects = Effects {
                 access: fresh(self.now_ms, &self.settings),
                 ..Effects::default()
             };
-            set_time(ks, self.now_ms);
-            ks.apply(&mutation, &mut fx).unwrap();
+            set_time(keyspace, self.now_ms);
+            keyspace.apply(&mutation, &mut effects).unwrap();
         }
     }
 
     fn word(&self, number: u32) -> Option<u32> {
-        Some(self.ks.key(1, &number.to_le_bytes())?.access())
+        Some(self.keyspace.key(1, &number.to_le_bytes())?.access())
     }
 
-    /// Takes a millisecond, and returns whether the key was a hit.
+    /// Advances the clock by a millisecond and requests a key. Returns whether it was a hit.
     fn request(&mut self, number: u32) -> bool {
         self.now_ms += 1;
         let now = self.now_ms;
-        for (db, key) in self.ks.due(now, usize::MAX) {
+        for (db, key) in self.keyspace.due(now, usize::MAX) {
             self.apply(Mutation::Del { db, key: &key });
         }
         if now.is_multiple_of(50) {
@@ -74,16 +74,26 @@ impl Cache {
 
         let key = &number.to_le_bytes();
         let found = self.word(number);
-        record_read(&mut self.ks, 1, key, found.is_some(), now);
+        record_read(&mut self.keyspace, 1, key, found.is_some(), now);
         if let Some(word) = found {
-            let id = (1, self.ks.seed.hash(key));
-            let word = record_use(&mut self.ks, id, word, now, &self.settings, &mut self.rng);
-            self.ks.update_access(1, key, |access| *access = word);
+            let id = (1, self.keyspace.seed.hash(key));
+            let word = record_use(
+                &mut self.keyspace,
+                id,
+                word,
+                now,
+                &self.settings,
+                &mut self.rng,
+            );
+            self.keyspace.update_access(1, key, |access| *access = word);
             return true;
         }
 
-        while MEMORY_BASE + self.ks.bytes() + ghost_bytes(&self.ks) > self.maxmemory {
-            let (db, key) = self.ks.victim(&self.settings, now, &mut self.rng).unwrap();
+        while MEMORY_BASE + self.keyspace.bytes() + ghost_bytes(&self.keyspace) > self.maxmemory {
+            let (db, key) = self
+                .keyspace
+                .victim(&self.settings, now, &mut self.rng)
+                .unwrap();
             self.apply(Mutation::Del { db, key: &key });
         }
         self.apply(Mutation::StrSet {
@@ -103,7 +113,7 @@ impl Cache {
         let key = &number.to_le_bytes();
         match self.word(number) {
             Some(_) => self.apply(Mutation::Del { db: 1, key }),
-            None => record_absent_delete(&mut self.ks, 1, key),
+            None => record_absent_delete(&mut self.keyspace, 1, key),
         }
     }
 
@@ -114,32 +124,32 @@ impl Cache {
 
     /// Starts a standby as after a restart: with the keys, but without their access words.
     fn start_standby(&mut self) {
-        let mut ks = self.ks.layout().keyspace(2, self.ks.seed);
-        for key in self.ks.keys(1) {
+        let mut keyspace = self.keyspace.layout().keyspace(2, self.keyspace.seed);
+        for key in self.keyspace.keys(1) {
             let set = Mutation::StrSet {
                 db: 1,
                 key: key.name(),
                 value: &vec![0; key.string().unwrap().len()],
                 expire_at: key.expire_at(),
             };
-            ks.apply(&set, &mut Effects::default()).unwrap();
+            keyspace.apply(&set, &mut Effects::default()).unwrap();
         }
-        inherit(&mut ks, &self.ks);
-        self.standby = Some((ks, Cursor::default()));
+        inherit(&mut keyspace, &self.keyspace);
+        self.standby = Some((keyspace, Cursor::default()));
     }
 
     fn send_hints(&mut self) -> usize {
         let Some((standby, cursor)) = &mut self.standby else {
             return 0;
         };
-        let batch = hints::collect(&mut self.ks, cursor);
+        let batch = hints::collect(&mut self.keyspace, cursor);
         hints::apply(standby, &batch);
         batch.hints.len()
     }
 
     fn fail_over(&mut self) {
-        self.ks = self.standby.take().unwrap().0;
-        maintain(&mut self.ks, &self.settings, self.maxmemory, true);
+        self.keyspace = self.standby.take().unwrap().0;
+        maintain(&mut self.keyspace, &self.settings, self.maxmemory, true);
     }
 }
 
@@ -164,7 +174,10 @@ fn hot_keys_survive_a_scan_after_a_switch_from_any_policy() {
         let mut cache = Cache::new(Layout::Compact, policy, MIB);
         cache.hit_ratio(0..3000);
         cache.select("ALLKEYS-S3FIFO");
-        assert_eq!(policy_name(&cache.ks, &cache.settings), "allkeys-s3fifo");
+        assert_eq!(
+            policy_name(&cache.keyspace, &cache.settings),
+            "allkeys-s3fifo"
+        );
 
         cache.hit_ratio((0..500).cycle().take(2000));
         cache.hit_ratio(10_000..20_000);
@@ -187,16 +200,16 @@ fn volatile_s3fifo_keeps_keys_without_a_ttl() {
 fn ghosts_keep_the_count_and_take_memory_only_in_a_full_cache() {
     let mut cache = Cache::new(Layout::Compact, "allkeys-s3fifo", MIB);
     cache.hit_ratio(0..1000);
-    assert_eq!(ghost_bytes(&cache.ks), 0);
+    assert_eq!(ghost_bytes(&cache.keyspace), 0);
 
     cache.hit_ratio(skewed(1, 10_000));
-    assert!((1..cache.ks.bytes() * 3 / 100).contains(&ghost_bytes(&cache.ks)));
+    assert!((1..cache.keyspace.bytes() * 3 / 100).contains(&ghost_bytes(&cache.keyspace)));
     cache.delete(1);
     cache.request(1);
     assert_eq!(cache.word(1).map(s3fifo::count), Some(15));
 
     cache.apply(Mutation::FlushDb { db: 1 });
-    assert_eq!(ghost_bytes(&cache.ks), 0);
+    assert_eq!(ghost_bytes(&cache.keyspace), 0);
 }
 
 #[test]
@@ -277,9 +290,9 @@ fn the_estimate_matches_real_caches_of_half_and_twice_the_size() {
                 cache.delete(deleted);
             }
 
-            let caches = &cache.ks.usage.estimator.as_ref().unwrap().caches;
+            let caches = &cache.keyspace.usage.estimator.as_ref().unwrap().caches;
             assert!(caches.iter().all(|cache| cache.len() <= SAMPLE_KEYS_MAX));
-            estimate(&cache.ks)
+            estimate(&cache.keyspace)
         });
 
         assert_eq!(current.lookups, 48_000);
@@ -294,15 +307,15 @@ fn the_estimate_matches_real_caches_of_half_and_twice_the_size() {
 fn the_estimate_starts_from_the_existing_keys_and_needs_eviction() {
     let mut cache = Cache::new(Layout::Compact, "noeviction", 64 * MIB);
     cache.hit_ratio(0..20_000);
-    assert_eq!(estimate(&cache.ks), Estimate::default());
+    assert_eq!(estimate(&cache.keyspace), Estimate::default());
 
     cache.select("allkeys-lru");
-    assert_eq!(estimate(&cache.ks).recent, None);
+    assert_eq!(estimate(&cache.keyspace).recent, None);
     cache.hit_ratio(0..20_000);
-    assert_eq!(estimate(&cache.ks).recent, Some([1.0, 1.0]));
+    assert_eq!(estimate(&cache.keyspace).recent, Some([1.0, 1.0]));
 
     cache.apply(Mutation::FlushDb { db: 1 });
-    reset_estimate(&mut cache.ks);
+    reset_estimate(&mut cache.keyspace);
     cache.hit_ratio(0..20_000);
-    assert_eq!(estimate(&cache.ks).recent, Some([0.0, 0.0]));
+    assert_eq!(estimate(&cache.keyspace).recent, Some([0.0, 0.0]));
 }

@@ -1,0 +1,68 @@
+//! Functions that exist only because a release exported them. Product code never uses this module.
+
+use std::io::Read;
+
+use pontoon_common::write_batch::WriteBatch;
+
+use crate::rdb::input::Input;
+use crate::rdb::{Dialect, Error, ValueRef, encode, stream};
+use crate::rows::{element_row, put_element};
+use crate::types::{Limits, Place, Stream};
+use crate::{Db, Entry, Keys, Keyspace};
+
+impl Keyspace {
+    /// Returns a database, which is empty if it is not allocated yet.
+    pub fn db(&self, db: u32) -> &Db {
+        self.classic(db)
+    }
+
+    /// The entry of a key whose hash is known.
+    pub fn entry_at(&self, db: u32, hash: u64, key: &[u8]) -> Option<&Entry> {
+        Some(self.unpack(db, self.position(db, hash, key)?))
+    }
+
+    /// The entry at a position in the classic layout. The caller may change only its access word.
+    pub fn entry_at_mut(&mut self, db: u32, place: Place) -> &mut Entry {
+        self.dbs[db as usize].table.at_mut(place)
+    }
+
+    /// A key's entry in the classic layout. The caller may change only its access word.
+    pub fn entry_mut(&mut self, db: u32, key: &[u8]) -> Option<&mut Entry> {
+        self.dbs
+            .get_mut(db as usize)?
+            .table
+            .find_mut(self.seed.hash(key), key)
+            .map(|e| &mut **e)
+    }
+}
+
+/// The row key of a list element. Flipping the sign bit makes positions sort correctly as bytes.
+pub fn list_row(generation: u64, position: i64) -> Box<[u8]> {
+    element_row(generation, &((position as u64) ^ (1 << 63)).to_be_bytes())
+}
+
+/// Sets the row of a list's element.
+pub fn put_item(generation: u64, position: i64, value: &[u8], rows: &mut WriteBatch) {
+    let position = ((position as u64) ^ (1 << 63)).to_be_bytes();
+    put_element(generation, &position, value, rows);
+}
+
+/// Appends the value in the form of its [`encode::kind`].
+pub fn encode_body(value: ValueRef<'_>, limits: &Limits, out: &mut Vec<u8>) {
+    encode::body_as(Dialect::needed_by(value), value, limits, out);
+}
+
+/// Reads a stream.
+pub fn decode_stream<R: Read>(
+    input: &mut Input<R>,
+    kind: u8,
+    limits: &Limits,
+) -> Result<Stream, Error> {
+    let (stream, _) = stream::read(input, kind, limits)?;
+    input.take_fault().map_or(Ok(stream), Err)
+}
+
+/// Appends a stream in Redis 7.2's form.
+pub fn encode_stream(stream: &Stream, limits: &Limits, out: &mut Vec<u8>) {
+    stream::encode_as(Dialect::Redis72, stream, limits, out);
+}

@@ -1,0 +1,35 @@
+//! The first byte of each encoded mutation. These numbers are stored in the log and never reused.
+
+pub(super) const STR_SET: u8 = 1;
+pub(super) const STR_RANGE: u8 = 2;
+pub(super) const DEL: u8 = 3;
+pub(super) const EXPIRE: u8 = 4;
+pub(super) const RENAME: u8 = 5;
+pub(super) const COPY: u8 = 6;
+pub(super) const FLUSH_DB: u8 = 7;
+pub(super) const SWAP_DB: u8 = 8;
+pub(super) const HASH_SET: u8 = 9;
+pub(super) const HASH_DEL: u8 = 10;
+pub(super) const SET_ADD: u8 = 11;
+pub(super) const SET_DEL: u8 = 12;
+pub(super) const ZSET_ADD: u8 = 13;
+pub(super) const ZSET_DEL: u8 = 14;
+pub(super) const LIST_PUSH: u8 = 15;
+pub(super) const LIST_POP: u8 = 16;
+pub(super) const LIST_SET: u8 = 17;
+pub(super) const LIST_INSERT: u8 = 18;
+pub(super) const LIST_REMOVE: u8 = 19;
+pub(super) const STREAM_ADD: u8 = 20;
+pub(super) const STREAM_DEL: u8 = 21;
+pub(super) const STREAM_TRIM: u8 = 22;
+pub(super) const STREAM_SET: u8 = 23;
+pub(super) const STREAM_GROUP: u8 = 24;
+pub(super) const STREAM_GROUP_DEL: u8 = 25;
+pub(super) const STREAM_CONSUMER: u8 = 26;
+pub(super) const STREAM_CONSUMER_DEL: u8 = 27;
+pub(super) const STREAM_PENDING: u8 = 28;
+pub(super) const STREAM_ACK: u8 = 29;
+pub(super) const HASH_EXPIRE: u8 = 30;
+pub(super) const STREAM_NACK: u8 = 31;
+pub(super) const SYSTEM_PUT: u8 = 100;
+pub(super) const SYSTEM_DEL: u8 = 101;

@@ -1,0 +1,179 @@
+//! Test fixtures: empty keyspaces, and an in-memory store from which they can be reloaded.
+
+use std::collections::BTreeMap;
+
+use pontoon_common::write_batch::{RowOp, WriteBatch};
+
+use crate::load::streaming::{Load, OnRow, RowSource};
+use crate::load::{Part, Recorded, build};
+use crate::row_digest::{Added, KeyDigest, RowDigest};
+use crate::types::{Limits, Seed};
+use crate::{KeyRef, Keys, Keyspace, Layout, deltas, rows};
+
+/// A store that keeps the rows in a map.
+#[derive(Default)]
+pub(crate) struct Rows(pub(crate) BTreeMap<Box<[u8]>, Box<[u8]>>);
+
+impl RowSource for Rows {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, on_row: &mut OnRow<'_>) -> anyhow::Result<()> {
+        let rows = self.0.range(Box::<[u8]>::from(from)..);
+        for (key, value) in rows.take_while(|(key, _)| to.is_none_or(|to| ***key < *to)) {
+            on_row(key, value)?;
+        }
+        Ok(())
+    }
+}
+
+impl deltas::RowCursor for std::collections::btree_map::Iter<'_, Box<[u8]>, Box<[u8]>> {
+    fn row(&self) -> Option<(&[u8], &[u8])> {
+        self.clone().next().map(|(key, value)| (&**key, &**value))
+    }
+
+    fn advance(&mut self) -> std::io::Result<()> {
+        self.next();
+        Ok(())
+    }
+}
+
+impl Rows {
+    pub(crate) fn write(&mut self, rows: WriteBatch) {
+        for row in rows.iter() {
+            match row {
+                RowOp::Put { key, value } => drop(self.0.insert(key.into(), value.into())),
+                RowOp::Delete { key } => drop(self.0.remove(key)),
+                RowOp::DeleteRange { from, to } => {
+                    self.0.retain(|k, _| **k < *from || **k >= *to);
+                }
+            }
+        }
+    }
+
+    /// Loads the rows in both layouts and checks their digest. Returns the result in the layout of
+    /// `original`.
+    pub(crate) fn load(&self, original: &Keyspace) -> Keyspace {
+        let verified = digest_rows(&self.0);
+        assert_eq!(verified, Some((original.digest(), original.len() as u64)));
+
+        // Split the rows at arbitrary points, even within a key's elements, as the store's files
+        // do.
+        let mut parts = Vec::new();
+        for (i, (key, value)) in self.0.iter().enumerate() {
+            if i % 3 == 0 {
+                parts.push(Part::new(original.seed));
+            }
+            let part: &mut Part = parts.last_mut().expect("a part was pushed");
+            part.row(key, value, 0).expect("a valid row");
+        }
+
+        let recorded = Recorded {
+            databases: original.databases(),
+            seed: original.seed,
+            next_gen: original.next_gen(),
+            digest: original.digest(),
+        };
+        let classic = build(parts, &recorded, original.limits).expect("the recorded digest");
+        let compact = self
+            .load_compact(recorded, original.limits)
+            .expect("the recorded digest");
+
+        match original.layout() {
+            Layout::Classic => classic,
+            Layout::Compact => compact,
+        }
+    }
+
+    pub(crate) fn load_compact(
+        &self,
+        recorded: Recorded,
+        limits: Limits,
+    ) -> anyhow::Result<Keyspace> {
+        let cuts: Vec<_> = self.0.keys().step_by(3).map(|key| key.to_vec()).collect();
+        let load = Load {
+            source: self,
+            cuts: &cuts,
+            threads: 2,
+            recorded,
+            limits,
+            access: 0,
+        };
+        load.run()
+    }
+
+    /// Whether every row belongs to this data. A load would ignore rows that have no key.
+    pub(crate) fn hold_only(&self, keyspace: &Keyspace) -> bool {
+        let mut batch = WriteBatch::default();
+        let mut expected = Rows::default();
+        for (number, db) in (0..).zip(&keyspace.dbs) {
+            for key in keyspace.keys(number) {
+                rows::put_all(db.slot, &key.to_entry(), &mut batch);
+            }
+        }
+        expected.write(batch);
+
+        let of_data = |row: &&[u8]| [rows::KEY, rows::ELEMENT].contains(&row[0]);
+        let mut found = self.0.keys().map(|row| &**row).filter(of_data);
+        // A piece of a long string follows the row of its chunk.
+        let is_piece = |row: &[u8]| {
+            matches!(row, [rows::ELEMENT, .., 0..128] if row.len() == 14)
+                && expected.0.contains_key(&row[..13])
+        };
+        let deltas = self.0.keys().filter(|row| row[0] == deltas::DELTA);
+
+        found.all(|row| expected.0.contains_key(row) || is_piece(row))
+            && deltas.eq(&keyspace.delta_rows())
+    }
+}
+
+/// Whether the index lists exactly the hashes with expiring fields, each under its earliest time.
+pub(crate) fn lists_expiring_hashes(keyspace: &Keyspace) -> bool {
+    let mut expected = Vec::new();
+    for db in 0..keyspace.databases() {
+        for entry in keyspace.keys(db).map(KeyRef::to_entry) {
+            let earliest = entry.value.earliest_field_expiry();
+            expected.extend(earliest.map(|at| (db, at, entry.key.to_vec())));
+        }
+    }
+    expected.sort();
+    (0..4).all(|now| {
+        let due = expected.iter().filter(|(_, at, _)| *at <= now);
+        let due = due.map(|(db, _, key)| (*db, key.clone()));
+        due.eq(keyspace.due_hashes(now, usize::MAX))
+    })
+}
+
+pub(crate) fn empty() -> Keyspace {
+    empty_in(Layout::Compact)
+}
+
+pub(crate) fn empty_in(layout: Layout) -> Keyspace {
+    let mut keyspace = layout.keyspace(2, Seed::new(1, 2));
+    keyspace.limits.stream_node_max_entries = 2;
+    keyspace
+}
+
+/// The digest and the number of keys of rows in memory.
+pub(crate) fn digest_rows(all: &BTreeMap<Box<[u8]>, Box<[u8]>>) -> Option<(u128, u64)> {
+    let elements = |generation| {
+        let [from, to] = [generation, generation + 1].map(|g| rows::element_row(g, &[]));
+        all.range(from..to).map(|(row, value)| (&row[9..], value))
+    };
+
+    let mut digest = RowDigest::default();
+    let mut overlay = deltas::Overlay::new(all.iter()).ok()?;
+    for (row, value) in all.iter().filter(|(row, _)| row[0] > rows::ELEMENT) {
+        let value = &overlay.resolve(row, value).ok()?;
+        if let Added::NeedsElements(generation) = digest.add_row(row, value)? {
+            let mut key = KeyDigest::new(row, value)?;
+            for (name, value) in elements(generation) {
+                key.add_element(name, value)?;
+            }
+            for (field, value) in elements(rows::expiry_generation(generation)) {
+                key.add_field_expiry(field, value)?;
+            }
+            digest.add_key(key);
+        }
+    }
+
+    overlay.finish().ok()?;
+    digest.finish()
+}
