@@ -28,26 +28,25 @@ pub type Client = AdminClient<Channel>;
 pub struct Error {
     /// The peer address that was tried.
     pub addr: String,
-    /// What failed.
     pub reason: String,
 }
 
-/// Connects to the node at `addr` (`host:port` of its peer listener), which must prove that it is node `id` of the
-/// cluster, or any node of it where `id` is `None`. All within `timeout`.
+/// Connects to the peer listener at `addr` (`host:port`) within `timeout`. The node's certificate
+/// must be that of node `id`, or of any node of the cluster if `id` is `None`.
 ///
 /// # Errors
-/// When it cannot be reached in time or is not the one meant.
+/// When the node cannot be reached in time or has the wrong certificate.
 pub async fn connect(
     credentials: &Arc<Credentials>,
     addr: &str,
     id: Option<u64>,
     timeout: Duration,
 ) -> Result<Client, Error> {
-    let stream = stream(credentials, addr, id, ALPN_GRPC, timeout).await?;
+    let stream = open_stream(credentials, addr, id, ALPN_GRPC, timeout).await?;
     client(stream, addr).await
 }
 
-/// The client over a connection that [`stream`] made for gRPC.
+/// Creates a gRPC client on a connection from [`open_stream`].
 pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<Client, Error> {
     // The connector hands out the one stream that exists; when it is gone, requests fail.
     let mut stream = Some(TokioIo::new(stream));
@@ -57,6 +56,7 @@ pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<C
             .ok_or_else(|| std::io::Error::other("the connection is closed"));
         async move { taken }
     });
+
     let channel = Endpoint::from_static("http://node.pontoon")
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))
@@ -70,8 +70,8 @@ pub(super) async fn client(stream: TlsStream<TcpStream>, addr: &str) -> Result<C
     Ok(AdminClient::new(channel).max_decoding_message_size(limits::ADMIN_MESSAGE_LEN_MAX))
 }
 
-/// A connection to the node's port of peers that carries what `alpn` names.
-pub(super) async fn stream(
+/// Opens a TLS connection to a node's peer port for the protocol `alpn`.
+pub(super) async fn open_stream(
     credentials: &Arc<Credentials>,
     addr: &str,
     id: Option<u64>,
@@ -82,6 +82,7 @@ pub(super) async fn stream(
         addr: addr.to_string(),
         reason,
     };
+
     tokio::time::timeout(timeout, async {
         let tcp = TcpStream::connect(addr).await?;
         tcp.set_nodelay(true)?;

@@ -1,6 +1,6 @@
 //! Clients of a cluster's admin port: gRPC calls, Redis commands and a watcher of the topology.
 //!
-//! Always: every connection uses mutual TLS with the cluster's CA.
+//! Invariant: every connection uses mutual TLS with the cluster's CA.
 
 pub mod grpc;
 pub mod limits;

@@ -8,53 +8,48 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use pontoon_common::limits::OPERATOR_REPLY_LEN_MAX;
 use pontoon_net::tls::peer::{ALPN_RELAY, Credentials};
-use pontoon_resp::{Value, parse_value, put_request};
+use pontoon_resp::Value;
+use pontoon_resp_client::{AsyncClient, Error as ClientError};
 
 use super::grpc::{self, Error};
 
-/// How long an answer may take.
+/// The timeout for one command or pipeline.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A session.
+/// A connection that runs Redis commands on one node with admin rights.
 pub struct AdminSession {
-    stream: TlsStream<TcpStream>,
-    read: Vec<u8>,
+    client: AsyncClient<TlsStream<TcpStream>>,
 }
 
 impl AdminSession {
     /// Connects to node `id`, whose peer listener is at `addr` (`host:port`), within `timeout`.
     ///
     /// # Errors
-    /// When it cannot be reached in time or is not the one meant.
+    /// When the node cannot be reached in time or has the wrong certificate.
     pub async fn open(
         credentials: &Arc<Credentials>,
         addr: &str,
         id: u64,
         timeout: Duration,
     ) -> Result<AdminSession, Error> {
-        let stream = grpc::stream(credentials, addr, Some(id), ALPN_RELAY, timeout).await?;
-        Ok(AdminSession {
-            stream,
-            read: Vec::new(),
-        })
+        let stream = grpc::open_stream(credentials, addr, Some(id), ALPN_RELAY, timeout).await?;
+        let client = AsyncClient::new(stream, OPERATOR_REPLY_LEN_MAX, None);
+        Ok(AdminSession { client })
     }
 
-    /// One command's reply, errors of the command included.
+    /// Sends a command and returns its reply, which may be an error reply.
     ///
     /// # Errors
-    /// When the session ends or takes too long: whether the command was carried out is not known then.
+    /// When the session is closed or times out. The command's outcome is then unknown.
     pub async fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> io::Result<Value> {
         within_timeout(async {
-            let mut out = Vec::new();
-            put_request(&mut out, words);
-            self.send(&out).await?;
-            self.receive().await
+            self.client.send(&[words]).await?;
+            self.client.read_reply().await
         })
         .await
     }
@@ -69,44 +64,10 @@ impl AdminSession {
         commands: &[Vec<W>],
     ) -> io::Result<Vec<Value>> {
         within_timeout(async {
-            let mut out = Vec::new();
-            for words in commands {
-                put_request(&mut out, words);
-            }
-            self.send(&out).await?;
-            let mut replies = Vec::with_capacity(commands.len());
-            while replies.len() < commands.len() {
-                replies.push(self.receive().await?);
-            }
-            Ok(replies)
+            self.client.send(commands).await?;
+            self.client.read_replies(commands.len()).await
         })
         .await
-    }
-
-    async fn send(&mut self, requests: &[u8]) -> io::Result<()> {
-        self.stream.write_all(requests).await?;
-        // TLS keeps the end of a large request in its buffer while the socket is full.
-        self.stream.flush().await
-    }
-
-    async fn receive(&mut self) -> io::Result<Value> {
-        loop {
-            let parsed = parse_value(&self.read).map_err(io::Error::other)?;
-            if let Some((value, taken)) = parsed {
-                self.read.drain(..taken);
-                return Ok(value);
-            }
-            if self.read.len() > OPERATOR_REPLY_LEN_MAX {
-                return Err(io::Error::other("the reply is too large"));
-            }
-            if self.stream.read_buf(&mut self.read).await? == 0 {
-                return Err(io::Error::new(
-                    io::ErrorKind::UnexpectedEof,
-                    "unexpected end of file: the node closed the session, so the command's outcome \
-                     is unknown; check that the cluster has a primary and a majority",
-                ));
-            }
-        }
     }
 }
 
@@ -116,12 +77,21 @@ pub async fn info(session: &mut AdminSession, section: &str) -> Option<String> {
     Some(String::from_utf8_lossy(reply.as_bytes()?).into_owned())
 }
 
-async fn within_timeout<T>(exchange: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let answered = tokio::time::timeout(REPLY_TIMEOUT, exchange);
-    answered.await.unwrap_or_else(|_| {
-        Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            format!("timed out after {} s", REPLY_TIMEOUT.as_secs()),
-        ))
+async fn within_timeout<T>(
+    exchange: impl Future<Output = Result<T, ClientError>>,
+) -> io::Result<T> {
+    let Ok(result) = tokio::time::timeout(REPLY_TIMEOUT, exchange).await else {
+        let message = format!("timed out after {} s", REPLY_TIMEOUT.as_secs());
+        return Err(io::Error::new(io::ErrorKind::TimedOut, message));
+    };
+
+    result.map_err(|error| match error {
+        ClientError::TooLarge { .. } => io::Error::other("the reply is too large"),
+        ClientError::Closed => io::Error::new(
+            io::ErrorKind::UnexpectedEof,
+            "unexpected end of file: the node closed the session, so the command's outcome \
+             is unknown; check that the cluster has a primary and a majority",
+        ),
+        error => error.into(),
     })
 }

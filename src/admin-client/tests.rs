@@ -28,41 +28,44 @@ use super::{Watcher, grpc};
 
 const CLUSTER: &str = "toy";
 
-/// A node that says what the test wants.
-struct Toy {
-    says: watch::Receiver<StatusReply>,
+/// An Admin service that reports the status set by the test, and refuses all other calls.
+struct MockAdmin {
+    statuses: watch::Receiver<StatusReply>,
 }
 
-type Parts<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-type Statuses = Parts<StatusReply>;
+type ReplyStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type Statuses = ReplyStream<StatusReply>;
 
 fn refuse<T>() -> Result<Response<T>, Status> {
-    Err(Status::failed_precondition("a toy does nothing"))
+    Err(Status::failed_precondition("refused by the mock"))
 }
 
 #[tonic::async_trait]
-impl Admin for Toy {
+impl Admin for MockAdmin {
     type WatchStream = Statuses;
 
     async fn status(&self, _: Request<Empty>) -> Result<Response<StatusReply>, Status> {
-        Ok(Response::new(self.says.borrow().clone()))
+        Ok(Response::new(self.statuses.borrow().clone()))
     }
+
     async fn watch(&self, _: Request<Empty>) -> Result<Response<Statuses>, Status> {
-        let mut says = self.says.clone();
-        says.mark_changed();
-        let statuses = futures_util::stream::unfold(says, async |mut says| {
-            says.changed().await.ok()?;
-            let status = says.borrow_and_update().clone();
-            Some((Ok(status), says))
+        let mut receiver = self.statuses.clone();
+        receiver.mark_changed();
+        let statuses = futures_util::stream::unfold(receiver, async |mut receiver| {
+            receiver.changed().await.ok()?;
+            let status = receiver.borrow_and_update().clone();
+            Some((Ok(status), receiver))
         });
         Ok(Response::new(Box::pin(statuses)))
     }
-    type BaseStream = Parts<SnapshotChunk>;
+
+    type BaseStream = ReplyStream<SnapshotChunk>;
 
     async fn base(&self, _: Request<Empty>) -> Result<Response<Self::BaseStream>, Status> {
         refuse()
     }
-    type EntriesStream = Parts<LogEntries>;
+
+    type EntriesStream = ReplyStream<LogEntries>;
 
     async fn entries(
         &self,
@@ -70,18 +73,23 @@ impl Admin for Toy {
     ) -> Result<Response<Self::EntriesStream>, Status> {
         refuse()
     }
+
     async fn archived(&self, _: Request<ArchivedTo>) -> Result<Response<Noted>, Status> {
         refuse()
     }
+
     async fn add_learner(&self, _: Request<AddRequest>) -> Result<Response<ChangeReply>, Status> {
         refuse()
     }
+
     async fn promote(&self, _: Request<PromoteRequest>) -> Result<Response<ChangeReply>, Status> {
         refuse()
     }
+
     async fn remove(&self, _: Request<NodeRequest>) -> Result<Response<ChangeReply>, Status> {
         refuse()
     }
+
     async fn transfer(&self, _: Request<NodeRequest>) -> Result<Response<ChangeReply>, Status> {
         refuse()
     }
@@ -89,18 +97,21 @@ impl Admin for Toy {
     async fn replace(&self, _: Request<ReplaceRequest>) -> Result<Response<ChangeReply>, Status> {
         refuse()
     }
+
     async fn digest(&self, _: Request<DigestRequest>) -> Result<Response<DigestReply>, Status> {
         refuse()
     }
+
     async fn snapshot(&self, _: Request<Empty>) -> Result<Response<SnapshotReply>, Status> {
         refuse()
     }
+
     async fn log_status(&self, _: Request<Empty>) -> Result<Response<LogStatusReply>, Status> {
         refuse()
     }
 }
 
-/// A connection as tonic takes it.
+/// Adapts a TLS stream to tonic's server.
 struct Io(TlsStream<TcpStream>);
 
 impl tonic::transport::server::Connected for Io {
@@ -126,24 +137,26 @@ impl AsyncWrite for Io {
     ) -> Poll<std::io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, buf)
     }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.0).poll_flush(cx)
     }
+
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
         Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }
 
-/// A cluster of toys.
+/// The CA and certificates of a cluster of mock nodes.
 struct Cluster {
     dir: tempfile::TempDir,
     authority: Authority,
 }
 
-/// A toy that runs; it ends when dropped.
+/// A running mock node, which stops when dropped.
 struct Node {
     peer: String,
-    says: watch::Sender<StatusReply>,
+    statuses: watch::Sender<StatusReply>,
     task: tokio::task::JoinHandle<()>,
 }
 
@@ -190,9 +203,10 @@ impl Cluster {
             .write(self.dir.path(), &name)
             .unwrap();
         let credentials = self.credentials(&name);
+
         let listener = TcpListener::bind(addr).await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let (says, heard) = watch::channel(first);
+        let (statuses, receiver) = watch::channel(first);
         let incoming = futures_util::stream::unfold(listener, move |listener| {
             let credentials = credentials.clone();
             async move {
@@ -204,14 +218,19 @@ impl Cluster {
                 }
             }
         });
-        let admin = AdminServer::new(Toy { says: heard });
+
+        let admin = AdminServer::new(MockAdmin { statuses: receiver });
         let server = tonic::transport::Server::builder().serve_with_incoming(admin, incoming);
         let task = tokio::spawn(async move { drop(server.await) });
-        Node { peer, says, task }
+        Node {
+            peer,
+            statuses,
+            task,
+        }
     }
 }
 
-fn says(id: u64, role: &str, term: u64) -> StatusReply {
+fn status(id: u64, role: &str, term: u64) -> StatusReply {
     StatusReply {
         id,
         role: role.into(),
@@ -228,13 +247,13 @@ fn address(node: &Node) -> Address {
     }
 }
 
-/// Waits until the view is as wanted. A view that never is fails the test.
-async fn until(
+/// Waits until the topology satisfies the condition, and fails the test on a timeout.
+async fn wait_until(
     view: &mut watch::Receiver<Topology>,
     what: &str,
-    wanted: impl FnMut(&Topology) -> bool,
+    condition: impl FnMut(&Topology) -> bool,
 ) {
-    let seen = tokio::time::timeout(Duration::from_secs(20), view.wait_for(wanted)).await;
+    let seen = tokio::time::timeout(Duration::from_secs(20), view.wait_for(condition)).await;
     assert!(seen.is_ok(), "never seen: {what}");
 }
 
@@ -243,66 +262,89 @@ fn primary(view: &Topology) -> Option<u64> {
 }
 
 #[tokio::test]
-async fn what_nodes_say_is_known_at_once() {
+async fn status_changes_and_restarts_are_observed() {
     let cluster = Cluster::new();
-    let one = cluster.node(1, "127.0.0.1:0", says(1, "primary", 1)).await;
-    // An address of its own: no other test takes the port meanwhile.
-    let two = cluster.node(2, "127.0.0.5:0", says(2, "standby", 1)).await;
+    let one = cluster
+        .node(1, "127.0.0.1:0", status(1, "primary", 1))
+        .await;
+    // Use a separate IP address, so that no other test takes the port during the restart.
+    let two = cluster
+        .node(2, "127.0.0.5:0", status(2, "standby", 1))
+        .await;
     let nodes = BTreeMap::from([(1, address(&one)), (2, address(&two))]);
     let watch = Watcher::start(cluster.credentials("admin"), nodes, true);
     let mut view = watch.view();
-    until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
+    wait_until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
 
-    two.says.send(says(2, "primary", 2)).unwrap();
-    until(&mut view, "node 2 serves", |v| primary(v) == Some(2)).await;
-    // Its end is known although it says nothing, and it is found again where it was.
+    two.statuses.send(status(2, "primary", 2)).unwrap();
+    wait_until(&mut view, "node 2 serves", |v| primary(v) == Some(2)).await;
+
+    // The watcher notices the closed stream, and reconnects when the node restarts.
     let peer = two.peer.clone();
-    let was = address(&two);
+    let old_address = address(&two);
     drop(two);
-    until(&mut view, "node 2 is gone", |v| !v.nodes[&2].connected).await;
-    let _two = cluster.node(2, &peer, says(2, "primary", 3)).await;
-    until(&mut view, "node 2 is back", |v| {
+    wait_until(&mut view, "node 2 is gone", |v| !v.nodes[&2].connected).await;
+
+    let _two = cluster.node(2, &peer, status(2, "primary", 3)).await;
+    wait_until(&mut view, "node 2 is back", |v| {
         primary(v) == Some(2) && v.nodes[&2].connected
     })
     .await;
-    assert_eq!(view.borrow().target(), Some((2, was.client.as_str())));
+    assert_eq!(
+        view.borrow().target(),
+        Some((2, old_address.client.as_str()))
+    );
 }
 
 #[tokio::test]
-async fn a_node_that_refuses_gateways_is_asked_with_the_operators_certificate() {
+async fn a_refused_gateway_falls_back_to_the_admin_certificate() {
     let cluster = Cluster::new();
-    let one = cluster.node(1, "127.0.0.1:0", says(1, "primary", 1)).await;
+    let one = cluster
+        .node(1, "127.0.0.1:0", status(1, "primary", 1))
+        .await;
     let nodes = BTreeMap::from([(1, address(&one))]);
-    let own = |authority: &Authority| {
+    let gateway_credentials = |authority: &Authority| {
         let issued = authority.issue_gateway(CLUSTER).unwrap();
         issued.write(cluster.dir.path(), "gateway").unwrap();
         cluster.credentials("gateway")
     };
-    // Another CA's is refused within the handshake, as a node that knows no gateways refuses them all.
+
+    // A certificate from another CA fails the handshake, as any gateway certificate does at a node
+    // of an earlier release.
     let other = Authority::create(&cluster.dir.path().join("other"), "other").unwrap();
     let operator = Some(cluster.files("admin"));
-    let watch = Watcher::for_gateway(own(&other), operator, nodes.clone());
+    let watch = Watcher::for_gateway(gateway_credentials(&other), operator, nodes.clone());
     let mut view = watch.view();
-    until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
+    wait_until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
     drop(watch);
-    // Where its own is enough the other is not even looked for.
-    let nowhere = Some(cluster.files("nowhere"));
-    let watch = Watcher::for_gateway(own(&cluster.authority), nowhere, nodes);
+
+    // If the gateway's certificate is accepted, the admin certificate is never read.
+    let missing_files = Some(cluster.files("nowhere"));
+    let watch = Watcher::for_gateway(
+        gateway_credentials(&cluster.authority),
+        missing_files,
+        nodes,
+    );
     let mut view = watch.view();
-    until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
+    wait_until(&mut view, "node 1 serves", |v| primary(v) == Some(1)).await;
 }
 
 #[tokio::test]
 async fn members_that_the_primary_names_are_followed_and_others_are_not() {
     let cluster = Cluster::new();
-    let one = cluster.node(1, "127.0.0.1:0", says(1, "standby", 1)).await;
-    let four = cluster.node(4, "127.0.0.1:0", says(4, "standby", 1)).await;
+    let one = cluster
+        .node(1, "127.0.0.1:0", status(1, "standby", 1))
+        .await;
+    let four = cluster
+        .node(4, "127.0.0.1:0", status(4, "standby", 1))
+        .await;
     let watch = Watcher::start(
         cluster.credentials("admin"),
         BTreeMap::from([(1, address(&one)), (9, address(&four))]),
         false,
     );
     let mut view = watch.view();
+
     let member = |id, node: &Node| Member {
         id,
         peer_addr: node.peer.clone(),
@@ -310,25 +352,32 @@ async fn members_that_the_primary_names_are_followed_and_others_are_not() {
         ..Member::default()
     };
     let members = vec![member(1, &one), member(4, &four)];
-    one.says
+    one.statuses
         .send(StatusReply {
             members,
-            ..says(1, "primary", 2)
+            ..status(1, "primary", 2)
         })
         .unwrap();
-    until(&mut view, "node 4 is heard", |v| {
+
+    wait_until(&mut view, "node 4 is connected", |v| {
         v.nodes.get(&4).is_some_and(|o| o.connected)
     })
     .await;
-    assert!(!view.borrow().nodes.contains_key(&9), "node 9 is no member");
+    assert!(
+        !view.borrow().nodes.contains_key(&9),
+        "node 9 is not a member"
+    );
 }
 
 #[tokio::test]
-async fn a_node_with_the_certificate_of_another_is_not_believed() {
+async fn a_node_with_the_wrong_certificate_is_rejected() {
     let cluster = Cluster::new();
-    let two = cluster.node(2, "127.0.0.1:0", says(1, "primary", 9)).await;
+    let two = cluster
+        .node(2, "127.0.0.1:0", status(1, "primary", 9))
+        .await;
     let admin = cluster.credentials("admin");
     let timeout = Duration::from_secs(10);
+
     assert!(
         grpc::connect(&admin, &two.peer, Some(1), timeout)
             .await
@@ -344,6 +393,7 @@ async fn a_node_with_the_certificate_of_another_is_not_believed() {
             .await
             .is_ok()
     );
+
     let other = Cluster::new();
     assert!(
         grpc::connect(&other.credentials("admin"), &two.peer, None, timeout)
@@ -353,13 +403,15 @@ async fn a_node_with_the_certificate_of_another_is_not_believed() {
 }
 
 #[tokio::test]
-async fn a_refusal_keeps_its_words() {
+async fn a_refusal_keeps_its_message() {
     let cluster = Cluster::new();
-    let one = cluster.node(1, "127.0.0.1:0", says(1, "primary", 1)).await;
+    let one = cluster
+        .node(1, "127.0.0.1:0", status(1, "primary", 1))
+        .await;
     let admin = cluster.credentials("admin");
     let mut client = grpc::connect(&admin, &one.peer, None, Duration::from_secs(10))
         .await
         .unwrap();
     let status = client.remove(NodeRequest { id: 7 }).await.unwrap_err();
-    assert_eq!(status.message(), "a toy does nothing");
+    assert_eq!(status.message(), "refused by the mock");
 }

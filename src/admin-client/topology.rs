@@ -9,30 +9,29 @@ use std::time::{Duration, Instant};
 
 use pontoon_proto::StatusReply;
 
-/// A node that never says anything for this long, although it sends its status each second, does not answer.
+/// A node counts as unreachable after this long without a status. Nodes send one every second.
 pub const SILENCE: Duration = Duration::from_millis(2500);
-/// How long a deposed primary has to say that it knows, before it counts as not answering.
+/// How long a deposed primary has to report that it stepped down before its connections are closed.
 pub const GRACE: Duration = Duration::from_millis(300);
 
-/// Where a node is.
+/// A node's listening addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Address {
-    /// `host:port` of its listener for clients.
+    /// The `host:port` of the client listener.
     pub client: String,
-    /// `host:port` of its listener for peers and operators.
+    /// The `host:port` of the listener for peers and operators.
     pub peer: String,
 }
 
-/// What is known of one node.
+/// The last known state of one node.
 #[derive(Debug, Clone)]
 pub struct ObservedNode {
-    /// Where it is.
     pub address: Address,
-    /// Whether a stream of its status is open.
+    /// Whether the node's status stream is open.
     pub connected: bool,
-    /// When it was last heard.
+    /// When the last status arrived.
     pub heard: Option<Instant>,
-    /// What it last said.
+    /// The last status that the node reported.
     pub status: Option<StatusReply>,
 }
 
@@ -48,7 +47,7 @@ impl ObservedNode {
         }
     }
 
-    /// Whether it was heard recently on a stream that is open.
+    /// Whether the node is reachable: its stream is open and has delivered a status recently.
     #[must_use]
     pub fn answers(&self, now: Instant) -> bool {
         self.connected
@@ -57,7 +56,7 @@ impl ObservedNode {
                 .is_some_and(|h| now.saturating_duration_since(h) < SILENCE)
     }
 
-    /// Its role as it last said, or `unknown` where it does not answer.
+    /// The node's last reported role, or `unknown` if it is unreachable.
     #[must_use]
     pub fn role(&self, now: Instant) -> &str {
         match &self.status {
@@ -66,8 +65,8 @@ impl ObservedNode {
         }
     }
 
-    /// The term in which it says that it is the primary and serves.
-    fn serves(&self) -> Option<u64> {
+    /// The node's term, if it last reported that it is serving as the primary.
+    fn serving_term(&self) -> Option<u64> {
         self.status
             .as_ref()
             .filter(|s| s.role == "primary" && s.serving)
@@ -75,31 +74,33 @@ impl ObservedNode {
     }
 }
 
-/// All nodes, and since when which one is the primary.
+/// The observed state of all nodes, and the current primary.
 #[derive(Debug, Clone, Default)]
 pub struct Topology {
-    /// By id.
+    /// The nodes by id.
     pub nodes: BTreeMap<u64, ObservedNode>,
-    /// The primary, and when it was first seen to be.
+    /// The primary's id, and when it was first observed in that role.
     pub primary: Option<(u64, Instant)>,
 }
 
 impl Topology {
-    /// Works out the primary again: of the nodes that answer and say that they serve, the one with the highest term.
-    /// A paused primary of an older term loses to it. True when it changed.
+    /// Recomputes the primary, and returns whether it changed. Among the reachable nodes that
+    /// report serving as the primary, the highest term wins, which excludes a paused former
+    /// primary.
     pub fn settle(&mut self, now: Instant) -> bool {
         let best = self
             .nodes
             .iter()
-            .filter(|(_, o)| o.answers(now))
-            .filter_map(|(id, o)| Some((o.serves()?, *id)))
+            .filter(|(_, node)| node.answers(now))
+            .filter_map(|(id, node)| Some((node.serving_term()?, *id)))
             .max()
             .map(|(_, id)| id);
-        let was = self.primary.map(|(id, _)| id);
-        if was != best {
+
+        let previous = self.primary.map(|(id, _)| id);
+        if previous != best {
             self.primary = best.map(|id| (id, now));
         }
-        was != best
+        previous != best
     }
 
     /// Where new connections go: the primary's id and client address.
@@ -109,39 +110,47 @@ impl Topology {
         Some((id, self.nodes.get(&id)?.address.client.as_str()))
     }
 
-    /// What a node's wall clock says now, Unix milliseconds, by what it last said of it. Nodes of earlier releases say nothing.
+    /// Estimates a node's wall clock in Unix milliseconds from its last status. Nodes of earlier
+    /// releases do not report their clock.
     #[must_use]
     pub fn wall_ms(&self, id: u64, now: Instant) -> Option<u64> {
         let node = self.nodes.get(&id)?;
-        let said_ms = node.status.as_ref()?.wall_ms;
+        let reported_ms = node.status.as_ref()?.wall_ms;
         let since = now.saturating_duration_since(node.heard?);
-        (said_ms > 0).then(|| said_ms + since.as_millis() as u64)
+        (reported_ms > 0).then(|| reported_ms + since.as_millis() as u64)
     }
 
-    /// The nodes whose connections must end now: they do not answer, or still believe in an older term, while another
-    /// node serves. A node that is no longer known counts as one that does not answer.
+    /// The nodes whose connections must be closed because another node is the primary: those that
+    /// are unreachable, are no longer members, or still claim to be the primary of an older term.
     #[must_use]
     pub fn lost(&self, connected: impl Iterator<Item = u64>, now: Instant) -> Vec<u64> {
         let Some((primary, since)) = self.primary else {
             return Vec::new();
         };
-        let term = self.nodes.get(&primary).and_then(ObservedNode::serves);
-        let waited = now.saturating_duration_since(since) >= GRACE;
-        let silent = |o: &ObservedNode| {
-            o.heard
+
+        let term = self
+            .nodes
+            .get(&primary)
+            .and_then(ObservedNode::serving_term);
+        let grace_elapsed = now.saturating_duration_since(since) >= GRACE;
+        let silent = |node: &ObservedNode| {
+            node.heard
                 .is_none_or(|h| now.saturating_duration_since(h) >= GRACE)
         };
+
         connected
             .filter(|id| *id != primary)
             .filter(|id| match self.nodes.get(id) {
                 None => true,
-                Some(o) if !o.answers(now) => waited && silent(o),
-                Some(o) => waited && o.serves().is_some() && o.serves() < term,
+                Some(node) if !node.answers(now) => grace_elapsed && silent(node),
+                Some(node) => {
+                    grace_elapsed && node.serving_term().is_some() && node.serving_term() < term
+                }
             })
             .collect()
     }
 
-    /// The members as the primary knows them, for nodes that joined or left since the gateway began.
+    /// The members that the primary reports, which reflect changes since the watcher started.
     #[must_use]
     pub fn members(&self) -> Option<BTreeMap<u64, Address>> {
         let (id, _) = self.primary?;
@@ -149,13 +158,15 @@ impl Topology {
         let members: BTreeMap<u64, Address> = status
             .members
             .iter()
-            .filter(|m| m.id != 0 && !m.peer_addr.is_empty() && !m.client_addr.is_empty())
-            .map(|m| {
+            .filter(|member| {
+                member.id != 0 && !member.peer_addr.is_empty() && !member.client_addr.is_empty()
+            })
+            .map(|member| {
                 (
-                    m.id,
+                    member.id,
                     Address {
-                        client: m.client_addr.clone(),
-                        peer: m.peer_addr.clone(),
+                        client: member.client_addr.clone(),
+                        peer: member.peer_addr.clone(),
                     },
                 )
             })

@@ -26,74 +26,79 @@ use crate::limits;
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
-/// The pause between two attempts at a node that does not answer.
+/// The pause between two attempts to connect to a node.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long a node that was never heard may take before it is mentioned.
+/// How long a node that has never responded may take to start before a warning is logged.
 const SLOW_START: Duration = Duration::from_secs(5);
 /// How long there may be no primary, after the last one stepped down, before a warning is logged. A
 /// switchover takes much less.
 const SWITCHOVER_GRACE: Duration = Duration::from_secs(1);
-/// How often silence is looked for.
+/// How often the nodes are checked for an overdue status.
 const TIMEOUT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What a node's task reports.
+/// An event from a node's task.
 enum Report {
-    Said(u64, Address, Box<StatusReply>),
-    Ended(u64, Address),
+    Status(u64, Address, Box<StatusReply>),
+    Disconnected(u64, Address),
 }
 
-/// What nodes are asked with.
+/// The certificates with which the watcher connects to nodes.
 #[derive(Clone)]
-struct Keys {
+struct Identities {
     own: Arc<Credentials>,
-    /// An operator's certificate, for nodes that refuse `own`. It is read where one does, and not before.
+    /// The admin certificate, which is read only when a node refuses `own`.
     operator: Option<Files>,
 }
 
-/// The watch over all nodes. Dropping it ends its tasks.
+/// Watches the status of all nodes. Dropping it stops its tasks.
 pub struct Watcher {
     view: watch::Receiver<Topology>,
     task: JoinHandle<()>,
 }
 
 impl Watcher {
-    /// Begins to follow `nodes`. With `fixed`, members that the primary names beyond those are not followed.
+    /// Starts watching `nodes`. With `fixed`, membership changes that the primary reports are
+    /// ignored.
     #[must_use]
     pub fn start(
         credentials: Arc<Credentials>,
         nodes: BTreeMap<u64, Address>,
         fixed: bool,
     ) -> Watcher {
-        let keys = Keys {
+        let identities = Identities {
             own: credentials,
             operator: None,
         };
-        Watcher::with(keys, nodes, fixed)
+        Watcher::spawn(identities, nodes, fixed)
     }
 
-    /// The same for a gateway. Nodes that refuse its certificate are asked with the one in `operator`, where it is given.
+    /// Starts watching for a gateway. If a node refuses the gateway's certificate, the watcher
+    /// falls back to the admin certificate in `operator`.
     #[must_use]
     pub fn for_gateway(
         own: Arc<Credentials>,
         operator: Option<Files>,
         nodes: BTreeMap<u64, Address>,
     ) -> Watcher {
-        Watcher::with(Keys { own, operator }, nodes, false)
+        Watcher::spawn(Identities { own, operator }, nodes, false)
     }
 
-    fn with(keys: Keys, nodes: BTreeMap<u64, Address>, fixed: bool) -> Watcher {
-        // It is in use for as long as the cluster is: what it knows itself by is renewed meanwhile.
-        files::watch(&keys.own, files::POLL_EVERY);
-        let mut first = Topology::default();
+    fn spawn(identities: Identities, nodes: BTreeMap<u64, Address>, fixed: bool) -> Watcher {
+        // The watcher can outlive its certificate, so reload the files when they are renewed.
+        files::watch(&identities.own, files::POLL_EVERY);
+
+        let mut initial = Topology::default();
         for (id, address) in &nodes {
-            first.nodes.insert(*id, ObservedNode::new(address.clone()));
+            initial
+                .nodes
+                .insert(*id, ObservedNode::new(address.clone()));
         }
-        let (sender, view) = watch::channel(first);
-        let task = tokio::spawn(follow(keys, nodes, fixed, sender));
+        let (sender, view) = watch::channel(initial);
+        let task = tokio::spawn(track_topology(identities, nodes, fixed, sender));
         Watcher { view, task }
     }
 
-    /// The latest view, and its changes.
+    /// Subscribes to the observed topology.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Topology> {
         self.view.clone()
@@ -123,6 +128,7 @@ impl Tasks {
             }
             stays
         });
+
         for (id, address) in nodes.iter().take(limits::MEMBERS_MAX) {
             self.0
                 .entry(*id)
@@ -139,16 +145,18 @@ impl Drop for Tasks {
     }
 }
 
-async fn follow(
-    keys: Keys,
+async fn track_topology(
+    identities: Identities,
     seeds: BTreeMap<u64, Address>,
     fixed: bool,
     sender: watch::Sender<Topology>,
 ) {
     let (reports, mut inbox) = mpsc::channel(limits::MEMBERS_MAX);
-    let spawn = |id, address| tokio::spawn(node(keys.clone(), id, address, reports.clone()));
+    let spawn =
+        |id, address| tokio::spawn(watch_node(identities.clone(), id, address, reports.clone()));
     let mut tasks = Tasks::default();
     tasks.set(&seeds, spawn);
+
     let mut tick = tokio::time::interval(TIMEOUT_POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // When to warn that there is no primary.
@@ -158,26 +166,42 @@ async fn follow(
             report = inbox.recv() => report,
             _ = tick.tick() => None,
         };
+
         let now = Instant::now();
         let mut members = None;
         sender.send_if_modified(|view| {
             let mut changed = false;
             match report {
-                Some(Report::Said(id, address, status)) => {
-                    if let Some(o) = view.nodes.get_mut(&id).filter(|o| o.address == address) {
-                        (o.connected, o.heard, o.status) = (true, Some(now), Some(*status));
+                Some(Report::Status(id, address, status)) => {
+                    if let Some(node) = view
+                        .nodes
+                        .get_mut(&id)
+                        .filter(|node| node.address == address)
+                    {
+                        (node.connected, node.heard, node.status) =
+                            (true, Some(now), Some(*status));
                         changed = true;
                     }
                 }
-                Some(Report::Ended(id, address)) => {
-                    if let Some(o) = view.nodes.get_mut(&id).filter(|o| o.address == address) {
-                        changed = o.connected;
-                        o.connected = false;
+                Some(Report::Disconnected(id, address)) => {
+                    if let Some(node) = view
+                        .nodes
+                        .get_mut(&id)
+                        .filter(|node| node.address == address)
+                    {
+                        changed = node.connected;
+                        node.connected = false;
                     }
                 }
-                // Silence changes what follows from a view without anyone saying anything.
-                None => changed = view.nodes.values().any(|o| o.connected && !o.answers(now)),
+                // A node that times out changes the topology without sending an event.
+                None => {
+                    changed = view
+                        .nodes
+                        .values()
+                        .any(|node| node.connected && !node.answers(now))
+                }
             }
+
             let previous = view.primary;
             if view.settle(now) {
                 changed = true;
@@ -197,14 +221,16 @@ async fn follow(
             if warn_at.take_if(|at| *at <= now).is_some() {
                 tracing::warn!("no primary available");
             }
+
             if !fixed && let Some(known) = view.members() {
                 let differs = known.len() != view.nodes.len()
                     || view
                         .nodes
                         .iter()
-                        .any(|(id, o)| known.get(id) != Some(&o.address));
+                        .any(|(id, node)| known.get(id) != Some(&node.address));
                 if differs {
-                    view.nodes.retain(|id, o| known.get(id) == Some(&o.address));
+                    view.nodes
+                        .retain(|id, node| known.get(id) == Some(&node.address));
                     for (id, address) in &known {
                         view.nodes
                             .entry(*id)
@@ -216,6 +242,7 @@ async fn follow(
             }
             changed
         });
+
         if let Some(members) = members {
             tracing::info!(nodes = ?members.keys().collect::<Vec<_>>(), "membership changed");
             tasks.set(&members, spawn);
@@ -226,25 +253,39 @@ async fn follow(
     }
 }
 
-/// Follows one node for ever.
-async fn node(keys: Keys, id: u64, address: Address, reports: mpsc::Sender<Report>) {
+/// Watches one node, reconnecting until the watcher stops.
+async fn watch_node(
+    identities: Identities,
+    id: u64,
+    address: Address,
+    reports: mpsc::Sender<Report>,
+) {
     let mut silent_since = Some(Instant::now());
     loop {
-        let mut heard = false;
+        let mut got_status = false;
         let was_unreachable = silent_since.is_none();
-        let reason = stream(&keys, id, &address, &reports, was_unreachable, &mut heard).await;
+        let reason = read_statuses(
+            &identities,
+            id,
+            &address,
+            &reports,
+            was_unreachable,
+            &mut got_status,
+        )
+        .await;
         if reports
-            .send(Report::Ended(id, address.clone()))
+            .send(Report::Disconnected(id, address.clone()))
             .await
             .is_err()
         {
             return;
         }
-        if heard {
+
+        if got_status {
             silent_since = Some(Instant::now());
         }
-        // One line for each time that it goes away, not for each attempt, and none for one that is being started.
-        if heard || silent_since.is_some_and(|s| s.elapsed() >= SLOW_START) {
+        // Warn once per outage rather than per attempt, and give a starting node time to come up.
+        if got_status || silent_since.is_some_and(|s| s.elapsed() >= SLOW_START) {
             tracing::warn!(node = id, addr = address.peer, reason, "node unreachable");
             silent_since = None;
         }
@@ -252,19 +293,19 @@ async fn node(keys: Keys, id: u64, address: Address, reports: mpsc::Sender<Repor
     }
 }
 
-/// Follows one stream until it ends, and says why it did.
-async fn stream(
-    keys: &Keys,
+/// Reads one status stream until it ends, and returns the reason.
+async fn read_statuses(
+    identities: &Identities,
     id: u64,
     address: &Address,
     reports: &mpsc::Sender<Report>,
     was_unreachable: bool,
-    heard: &mut bool,
+    got_status: &mut bool,
 ) -> String {
-    let mut begun = begin(&keys.own, id, address).await;
-    let is_refused = begun.as_ref().is_err_and(|failed| failed.refused);
-    if is_refused && let Some(files) = &keys.operator {
-        let operator = match Credentials::open(keys.own.cluster(), files.clone()) {
+    let mut subscription = subscribe(&identities.own, id, address).await;
+    let is_refused = subscription.as_ref().is_err_and(|failed| failed.refused);
+    if is_refused && let Some(files) = &identities.operator {
+        let operator = match Credentials::open(identities.own.cluster(), files.clone()) {
             Ok(operator) => operator,
             Err(e) => {
                 return format!(
@@ -273,8 +314,9 @@ async fn stream(
                 );
             }
         };
-        begun = begin(&operator, id, address).await;
-        if begun.is_ok() {
+
+        subscription = subscribe(&operator, id, address).await;
+        if subscription.is_ok() {
             tracing::warn!(
                 node = id,
                 "node rejected the gateway certificate, as earlier releases do; using the admin \
@@ -282,20 +324,21 @@ async fn stream(
             );
         }
     }
-    // The client lives as long as its stream.
-    let (_client, mut replies) = match begun {
-        Ok(begun) => begun,
+
+    // The client must live as long as its stream.
+    let (_client, mut replies) = match subscription {
+        Ok(subscription) => subscription,
         Err(failed) => return failed.reason,
     };
     loop {
-        // Twice the silence after which it counts as not answering: a paused node keeps its stream.
+        // Wait twice the reachability timeout, so that a briefly paused node keeps its stream.
         match tokio::time::timeout(SILENCE * 2, replies.message()).await {
             Ok(Ok(Some(status))) => {
-                if !std::mem::replace(heard, true) && was_unreachable {
+                if !std::mem::replace(got_status, true) && was_unreachable {
                     tracing::info!(node = id, addr = address.peer, "node reachable again");
                 }
                 if reports
-                    .send(Report::Said(id, address.clone(), Box::new(status)))
+                    .send(Report::Status(id, address.clone(), Box::new(status)))
                     .await
                     .is_err()
                 {
@@ -313,25 +356,27 @@ async fn stream(
     }
 }
 
-/// Why a node sends no status.
-struct Failed {
+/// Why a status stream could not be opened.
+struct SubscribeError {
     reason: String,
-    /// It proved who it is, and ended the connection then: so it refuses a certificate that it does not know.
+    /// The node closed the connection after its side of the handshake, which is how it rejects a
+    /// client certificate.
     refused: bool,
 }
 
-/// Begins the stream of a node's status.
-async fn begin(
+/// Opens a node's status stream.
+async fn subscribe(
     credentials: &Arc<Credentials>,
     id: u64,
     address: &Address,
-) -> Result<(grpc::Client, Streaming<StatusReply>), Failed> {
-    let failed = |reason: String, refused: bool| Failed { reason, refused };
+) -> Result<(grpc::Client, Streaming<StatusReply>), SubscribeError> {
+    let failed = |reason: String, refused: bool| SubscribeError { reason, refused };
     let addr = &address.peer;
-    let stream = grpc::stream(credentials, addr, Some(id), ALPN_GRPC, CONNECT_TIMEOUT).await;
+    let stream = grpc::open_stream(credentials, addr, Some(id), ALPN_GRPC, CONNECT_TIMEOUT).await;
     let stream = stream.map_err(|e| failed(e.reason, false))?;
     let client = grpc::client(stream, addr).await;
     let mut client = client.map_err(|e| failed(e.reason, true))?;
+
     match tokio::time::timeout(CONNECT_TIMEOUT, client.watch(Empty {})).await {
         Ok(Ok(reply)) => Ok((client, reply.into_inner())),
         Ok(Err(status)) => Err(failed(status.message().to_string(), true)),

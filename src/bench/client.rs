@@ -1,43 +1,43 @@
 //! A RESP2 client for the servers under test.
 //!
-//! Both sides get the same client, and so the same cipher suite: TLS 1.3 with
-//! TLS_AES_128_GCM_SHA256.
+//! Pontoon and the server that it is compared with get the same client, and so the same cipher
+//! suite: TLS 1.3 with TLS_AES_128_GCM_SHA256.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use pontoon_net::tls;
-use pontoon_resp::{Value, parse_value, put_request};
+use pontoon_resp::{Value, put_request};
+use pontoon_resp_client::{AsyncClient, info_field};
 
 use super::replies::Counter;
 
-/// What is printed as the cipher of both sides.
+/// The cipher suite as it is shown in reports.
 pub const CIPHER: &str = "TLS 1.3, TLS_AES_128_GCM_SHA256";
-/// How long connecting, or one answer to a question, may take.
+/// The timeout for connecting and for each read.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where a server is and how it is entered.
+/// A server's address and credentials.
 #[derive(Clone)]
 pub struct Target {
-    /// On this machine.
+    /// An address on this machine.
     pub addr: SocketAddr,
     /// Trusts the server's CA.
     pub tls: Arc<ClientConfig>,
-    /// The password of the default user; empty where none is asked for.
+    /// The password of the default user; empty if none is required.
     pub password: String,
 }
 
-/// The client's side of TLS, with the CA of `ca`.
+/// Builds a TLS client configuration that trusts the CA in the file `ca`.
 ///
 /// # Errors
 /// When the file cannot be read.
@@ -53,17 +53,16 @@ pub fn tls_config(ca: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     Ok(Arc::new(config))
 }
 
-/// A request's bytes.
+/// Encodes a request.
 pub fn request(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     put_request(&mut bytes, words);
     bytes
 }
 
-/// A connection that asks and waits.
+/// A connection that sends requests and waits for their replies.
 pub struct Client {
-    stream: TlsStream<TcpStream>,
-    buffer: Vec<u8>,
+    inner: AsyncClient<TlsStream<TcpStream>>,
 }
 
 impl Client {
@@ -79,8 +78,9 @@ impl Client {
             let stream = TlsConnector::from(target.tls.clone())
                 .connect(name, tcp)
                 .await?;
-            let buffer = Vec::new();
-            let mut client = Client { stream, buffer };
+
+            let inner = AsyncClient::new(stream, usize::MAX, Some(REQUEST_TIMEOUT));
+            let mut client = Client { inner };
             if !target.password.is_empty() {
                 client
                     .ask(&[b"AUTH", b"default", target.password.as_bytes()])
@@ -89,8 +89,9 @@ impl Client {
             }
             anyhow::Ok(client)
         };
+
         match tokio::time::timeout(REQUEST_TIMEOUT, connect).await {
-            Ok(done) => done.with_context(|| format!("cannot connect to {}", target.addr)),
+            Ok(result) => result.with_context(|| format!("cannot connect to {}", target.addr)),
             Err(_) => bail!(
                 "connecting to {} timed out after {REQUEST_TIMEOUT:?}",
                 target.addr
@@ -98,15 +99,15 @@ impl Client {
         }
     }
 
-    /// The parts, for a connection driven by hand.
+    /// Returns the socket and the TLS session, for a caller that does its own I/O.
     pub fn into_parts(self) -> (TcpStream, rustls::ClientConnection) {
-        self.stream.into_inner()
+        self.inner.into_stream().into_inner()
     }
 
-    /// Asks and waits for the answer.
+    /// Sends a command and waits for its reply.
     ///
     /// # Errors
-    /// When it is an error, or does not come.
+    /// When the server replies with an error, or does not reply.
     pub async fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         match self.answers(&request(words), 1).await?.remove(0) {
             Value::Error(text) => bail!(text),
@@ -114,54 +115,30 @@ impl Client {
         }
     }
 
-    /// Sends `requests` at once and waits for their `count` answers, errors among them.
+    /// Sends encoded `requests` at once and returns their `count` replies, including error replies.
     ///
     /// # Errors
-    /// When one does not come.
+    /// When a reply does not arrive.
     pub async fn answers(&mut self, requests: &[u8], count: usize) -> anyhow::Result<Vec<Value>> {
-        self.stream.write_all(requests).await?;
-        self.stream.flush().await?;
-
-        let mut values = Vec::with_capacity(count);
-        loop {
-            let mut parsed = 0;
-            while values.len() < count
-                && let Some((value, len)) = parse_value(&self.buffer[parsed..])?
-            {
-                values.push(value);
-                parsed += len;
-            }
-            self.buffer.drain(..parsed);
-            if values.len() == count {
-                return Ok(values);
-            }
-
-            let read =
-                tokio::time::timeout(REQUEST_TIMEOUT, self.stream.read_buf(&mut self.buffer));
-            let len = read
-                .await
-                .with_context(|| format!("no reply within {REQUEST_TIMEOUT:?}"))??;
-            ensure!(len > 0, "the server closed the connection");
-        }
+        self.inner.send_bytes(requests).await?;
+        Ok(self.inner.read_replies(count).await?)
     }
 
-    /// Sends `requests` at once and waits until `count` answers came, none of them an error.
+    /// Sends encoded `requests` at once and counts their `count` replies without decoding them.
     ///
     /// # Errors
-    /// When that is not so.
+    /// When a reply is an error or does not arrive.
     pub async fn ask_many(&mut self, requests: &[u8], count: u64) -> anyhow::Result<()> {
-        self.stream.write_all(requests).await?;
-        self.stream.flush().await?;
+        self.inner.send_bytes(requests).await?;
+
         let mut counter = Counter::default();
-        let mut came = 0;
-        let mut piece = vec![0; 16 * 1024];
-        while came < count {
-            let n = tokio::time::timeout(REQUEST_TIMEOUT, self.stream.read(&mut piece))
-                .await
-                .with_context(|| format!("no reply within {REQUEST_TIMEOUT:?}"))??;
-            ensure!(n > 0, "the server closed the connection");
-            came += counter.feed(&piece[..n])?;
+        let mut received = 0;
+        let mut chunk = vec![0; 16 * 1024];
+        while received < count {
+            let len = self.inner.read_bytes(&mut chunk).await?;
+            received += counter.feed(&chunk[..len])?;
         }
+
         if let Some(error) = counter.first_error() {
             bail!("{} of {count} requests failed: {error}", counter.errors());
         }
@@ -180,16 +157,12 @@ impl Client {
         number.with_context(|| format!("INFO does not report {field}"))
     }
 
-    /// A number of INFO; `None` where the server does not give it.
+    /// Reads a field of INFO; `None` if the server does not report it.
     ///
     /// # Errors
-    /// When INFO is not answered.
+    /// When INFO fails.
     pub async fn info(&mut self, field: &str) -> anyhow::Result<Option<String>> {
-        let answer = self.ask(&[b"INFO", b"everything"]).await?;
-        let text = String::from_utf8_lossy(answer.as_bytes().unwrap_or_default()).into_owned();
-        let line = text
-            .lines()
-            .find_map(|l| l.strip_prefix(field)?.strip_prefix(':'));
-        Ok(line.map(|v| v.trim().to_string()))
+        let reply = self.ask(&[b"INFO", b"everything"]).await?;
+        Ok(info_field(&reply, field))
     }
 }

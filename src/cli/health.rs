@@ -4,14 +4,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use pontoon_common::input;
 use pontoon_net::tls;
+use pontoon_resp_client::{AsyncClient, Error};
 use pontoon_term::{ExitStatus, Output, print};
+
+/// The longest reply to AUTH or PING, in bytes.
+const REPLY_LEN_MAX: usize = 512;
 
 /// Check that a node or gateway responds to clients
 ///
@@ -43,14 +47,14 @@ pub struct Args {
     timeout_ms: u64,
 }
 
-/// Carries it out.
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let timeout = Duration::from_millis(args.timeout_ms);
     let line = pontoon_term::runtime(1)?
-        .block_on(async { tokio::time::timeout(timeout, ask(args)).await })
+        .block_on(async { tokio::time::timeout(timeout, ping(args)).await })
         .map_err(|_| anyhow!("timed out after {} ms", args.timeout_ms))
-        .and_then(|answer| answer)
+        .and_then(|result| result)
         .with_context(|| format!("{} is not healthy", args.addr))?;
+
     print(
         Output::Text,
         || format!("{} is healthy: {line}", args.addr),
@@ -59,8 +63,8 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(ExitStatus::Yes)
 }
 
-/// The first line of the answer to PING.
-async fn ask(args: &Args) -> anyhow::Result<String> {
+/// Connects, sends PING and returns the first line of the reply.
+async fn ping(args: &Args) -> anyhow::Result<String> {
     let host = args
         .addr
         .rsplit_once(':')
@@ -68,13 +72,14 @@ async fn ask(args: &Args) -> anyhow::Result<String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string())?;
     let config = tls::trusting(tls::files::roots(&args.ca)?)?;
     let tcp = TcpStream::connect(&args.addr).await?;
-    let mut stream = tokio_rustls::TlsConnector::from(Arc::new(config))
+    let stream = tokio_rustls::TlsConnector::from(Arc::new(config))
         .connect(name, tcp)
         .await?;
+    let mut client = AsyncClient::new(stream, REPLY_LEN_MAX, None);
+
     if let Some(path) = &args.password_file {
         let password = input::read_password(path).with_context(|| path.display().to_string())?;
-        let auth = format!("*2\r\n$4\r\nAUTH\r\n${}\r\n{password}\r\n", password.len());
-        let line = exchange(&mut stream, auth.as_bytes()).await?;
+        let line = exchange(&mut client, &["AUTH", &password]).await?;
         let hint = match input::trim(&password) {
             "" => " (the first line of the password file is blank)",
             trimmed if trimmed != password => " (the password file has spaces around the password)",
@@ -82,28 +87,23 @@ async fn ask(args: &Args) -> anyhow::Result<String> {
         };
         ensure!(line.starts_with('+'), "AUTH failed: {line}{hint}");
     }
-    let line = exchange(&mut stream, b"*1\r\n$4\r\nPING\r\n").await?;
-    let fits = line.starts_with('+') || args.password_file.is_none() && line.starts_with('-');
-    ensure!(fits, "unexpected reply to PING: {line:?}");
+
+    let line = exchange(&mut client, &["PING"]).await?;
+    let is_healthy = line.starts_with('+') || args.password_file.is_none() && line.starts_with('-');
+    ensure!(is_healthy, "unexpected reply to PING: {line:?}");
     Ok(line)
 }
 
 /// Sends a request and reads one line.
 async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: &mut S,
-    request: &[u8],
+    client: &mut AsyncClient<S>,
+    words: &[&str],
 ) -> anyhow::Result<String> {
-    stream.write_all(request).await?;
-    stream.flush().await?;
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n") {
-        ensure!(answer.len() < 512, "the reply is not valid RESP");
-        answer.push(
-            stream
-                .read_u8()
-                .await
-                .context("the connection was closed without a reply")?,
-        );
-    }
-    Ok(String::from_utf8_lossy(&answer).trim().to_string())
+    client.send(&[words]).await?;
+    let cause = match client.read_line().await {
+        Ok(line) => return Ok(line),
+        Err(Error::TooLarge { .. }) => bail!("the reply is not valid RESP"),
+        Err(error) => std::io::Error::from(error),
+    };
+    Err(cause).context("the connection was closed without a reply")
 }

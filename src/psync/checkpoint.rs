@@ -1,4 +1,4 @@
-//! What `pontoon import` saves in the service so that an interrupted import can resume.
+//! The position that `pontoon import` saves in the service, so that it can resume if interrupted.
 //!
 //! **Invariant**: the service holds every change up to the saved position, and possibly later ones.
 //! Importers that expect an exact position cannot parse this format, so they never resume from it.
@@ -34,7 +34,7 @@ impl Checkpoint {
 pub struct ImportCheckpoint {
     /// A checksum of how a cluster's slots are divided; `None` for a single server.
     pub layout: Option<u64>,
-    /// In the order of their slots.
+    /// One checkpoint per shard, ordered by slots.
     pub shards: Vec<Checkpoint>,
 }
 
@@ -46,6 +46,7 @@ impl ImportCheckpoint {
             let shards = vec![Checkpoint::parse(text)?];
             return Some(ImportCheckpoint { layout, shards });
         };
+
         let (layout, shards) = std::str::from_utf8(cluster).ok()?.split_once(';')?;
         let shards = shards
             .split(';')
@@ -81,7 +82,7 @@ mod tests {
                 (text, shards)
             );
         }
-        // An importer that knows only single servers must not resume from it.
+        // An importer that knows only single servers must not resume from a cluster's checkpoint.
         assert_eq!(Checkpoint::parse(b"cluster 9;abc 77 0/0"), None);
         assert_eq!(ImportCheckpoint::parse(b"cluster 9;"), None);
     }

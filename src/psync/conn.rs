@@ -1,7 +1,9 @@
 //! A blocking, pipelined connection to a Redis server or a Pontoon service, over TCP or TLS.
 //!
-//! Invariants: no error contains the password. Waiting for a reply stops at a timeout, or as soon as
-//! the connection is halted.
+//! This adds connecting, TLS and authentication to [`BlockingClient`].
+//!
+//! Invariants: no error contains the password. Waiting for a reply stops at a timeout, or as soon
+//! as the connection is halted.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -15,48 +17,38 @@ use anyhow::{Context, anyhow, bail, ensure};
 use pontoon_common::limits::LINE_LEN_MAX;
 use pontoon_common::secret::without_arguments;
 use pontoon_net::socket::is_clouds_own;
-use pontoon_resp::{Value, parse_value, put_request};
+use pontoon_resp::Value;
+use pontoon_resp_client::{BlockingClient, info_field, is_read_timeout};
 
 use crate::limits::SOURCE_REPLY_LEN_MAX;
 use crate::{TlsOptions, Uri};
 
 /// The timeout for connecting and for each reply.
 pub const IO_TIMEOUT: Duration = Duration::from_secs(60);
-/// Bytes read at once.
-const CHUNK: usize = 64 * 1024;
 
-/// Bytes both ways.
+/// A TCP or TLS stream.
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
-/// A connection that was authenticated.
+/// An authenticated connection.
 pub struct Conn {
-    stream: Box<dyn Stream>,
-    /// Came and was not taken yet; of no use before `at`.
-    input: Vec<u8>,
-    at: usize,
-    /// Requests that were not sent yet.
-    output: Vec<u8>,
-    /// Raised by whoever wants no more of it.
-    halt: Arc<AtomicBool>,
-    /// The longest reply that is taken, bytes: a line, until the other end is known to be a Redis.
-    reply_max: usize,
+    client: BlockingClient<Box<dyn Stream>>,
 }
 
 impl Conn {
-    /// Connects and authenticates. `ca`: what a server's certificate is verified with, PEM. Reads return after
-    /// `tick` at the latest, so that the caller of [`Conn::read`] can do something else.
+    /// Connects and authenticates. `ca` is the PEM file that verifies the server's certificate.
+    /// [`Conn::read_more`] waits at most `tick`, so that its caller can do other work.
     ///
     /// # Errors
-    /// When either fails.
+    /// When connecting or authenticating fails.
     pub fn open(uri: &Uri, ca: Option<&Path>, tick: Duration) -> anyhow::Result<Conn> {
         Self::open_until(uri, ca, tick, Arc::default())
     }
 
-    /// Likewise; once `halt` is raised, every read fails within a tick.
+    /// Like [`Conn::open`], but once `halt` is set, every read fails within a tick.
     ///
     /// # Errors
-    /// The same.
+    /// When connecting or authenticating fails.
     pub fn open_until(
         uri: &Uri,
         ca: Option<&Path>,
@@ -80,11 +72,11 @@ impl Conn {
         tick: Duration,
         halt: Arc<AtomicBool>,
     ) -> anyhow::Result<Conn> {
-        Self::enter(uri, tls, tick, halt)
+        Self::establish(uri, tls, tick, halt)
             .with_context(|| format!("cannot connect to {}", uri.shown()))
     }
 
-    fn enter(
+    fn establish(
         uri: &Uri,
         tls: &TlsOptions,
         tick: Duration,
@@ -94,18 +86,20 @@ impl Conn {
         tcp.set_nodelay(true)?;
         tcp.set_read_timeout(Some(tick))?;
         tcp.set_write_timeout(Some(IO_TIMEOUT))?;
+
         let stream: Box<dyn Stream> = if uri.tls {
             let mut session = tls.session(&uri.host)?;
-            // Not left to the first request, which would fail where an answer takes longer than a tick.
-            let since = Instant::now();
+            // Complete the handshake now. Within the first write, it would fail if the server took
+            // longer than a tick.
+            let started = Instant::now();
             while session.is_handshaking() {
                 match session.complete_io(&mut &tcp) {
                     Ok((0, 0)) => bail!("the server closed the connection"),
-                    Err(e) if !is_tick(&e) => return Err(e.into()),
+                    Err(e) if !is_read_timeout(&e) => return Err(e.into()),
                     _ => ensure!(!halt.load(Relaxed), "halted"),
                 }
                 ensure!(
-                    since.elapsed() < IO_TIMEOUT,
+                    started.elapsed() < IO_TIMEOUT,
                     "no reply within {IO_TIMEOUT:?}"
                 );
             }
@@ -113,21 +107,17 @@ impl Conn {
         } else {
             Box::new(tcp)
         };
-        let mut conn = Conn {
-            stream,
-            input: Vec::new(),
-            at: 0,
-            output: Vec::new(),
-            halt,
-            reply_max: LINE_LEN_MAX,
-        };
+
+        // Accept only short replies until the peer has proved to be a Redis server.
+        let client = BlockingClient::new(stream, LINE_LEN_MAX, IO_TIMEOUT, halt);
+        let mut conn = Conn { client };
         if !uri.password.is_empty() {
             // A server that does not know AUTH quotes its arguments.
             let refused = |error| anyhow!("AUTH: {}", without_arguments(&format!("{error:#}")));
             conn.authenticate(uri).map_err(refused)?;
         }
         conn.ask(&[b"PING"]).context("PING")?;
-        conn.reply_max = SOURCE_REPLY_LEN_MAX;
+        conn.client.set_reply_len_max(SOURCE_REPLY_LEN_MAX);
         Ok(conn)
     }
 
@@ -144,68 +134,44 @@ impl Conn {
         self.ask(&[b"AUTH", password])
     }
 
-    /// Appends a request to what the next [`Conn::send`] sends.
+    /// Queues a request for the next [`Conn::send`].
     pub fn queue(&mut self, words: &[&[u8]]) {
-        put_request(&mut self.output, words);
+        self.client.queue(words);
     }
 
-    /// Bytes queued.
+    /// The size of the queued requests, in bytes.
     pub fn queued(&self) -> usize {
-        self.output.len()
+        self.client.queued_len()
     }
 
-    /// Sends what is queued.
+    /// Sends the queued requests.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// When the connection is lost.
     pub fn send(&mut self) -> anyhow::Result<()> {
-        let output = std::mem::take(&mut self.output);
-        self.send_bytes(&output)?;
-        self.output = output;
-        self.output.clear();
-        Ok(())
+        Ok(self.client.send_queued()?)
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes, bypassing the queue.
     ///
     /// # Errors
-    /// When the connection is gone.
+    /// When the connection is lost.
     pub fn send_bytes(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        self.stream.write_all(bytes)?;
-        self.stream.flush()?;
-        Ok(())
+        Ok(self.client.send_bytes(bytes)?)
     }
 
-    /// The next reply, an error too.
+    /// Reads the next reply, which may be an error reply.
     ///
     /// # Errors
-    /// When none comes.
+    /// When the connection is lost, halted or times out, or the reply is invalid or too large.
     pub fn reply(&mut self) -> anyhow::Result<Value> {
-        let mut since = Instant::now();
-        loop {
-            if let Some((value, taken)) = parse_value(self.buffered())? {
-                self.take(taken);
-                return Ok(value);
-            }
-            ensure!(
-                self.buffered().len() <= self.reply_max,
-                "a reply has more than {} bytes",
-                self.reply_max
-            );
-            if self.read_more()? {
-                since = Instant::now();
-            }
-            ensure!(
-                since.elapsed() < IO_TIMEOUT,
-                "no reply within {IO_TIMEOUT:?}"
-            );
-        }
+        Ok(self.client.read_reply()?)
     }
 
-    /// Asks, and waits for the answer.
+    /// Sends a command and waits for its reply.
     ///
     /// # Errors
-    /// When it is an error, or does not come.
+    /// As for [`Conn::reply`], and when the server replies with an error.
     pub fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<Value> {
         self.queue(words);
         self.send()?;
@@ -215,88 +181,60 @@ impl Conn {
         }
     }
 
-    /// What INFO says under a name.
+    /// Reads one field of INFO.
     ///
     /// # Errors
-    /// When INFO is not answered.
+    /// When INFO fails.
     pub fn info(&mut self, section: &str, name: &str) -> anyhow::Result<Option<String>> {
-        let answer = self.ask(&[b"INFO", section.as_bytes()])?;
-        let text = String::from_utf8_lossy(answer.as_bytes().unwrap_or_default()).into_owned();
-        let line = text
-            .lines()
-            .find_map(|l| l.strip_prefix(name)?.strip_prefix(':'));
-        Ok(line.map(|value| value.trim().to_string()))
+        let reply = self.ask(&[b"INFO", section.as_bytes()])?;
+        Ok(info_field(&reply, name))
     }
 
-    /// The databases that hold keys: number, how many keys, how many of them expire.
+    /// Returns the number, key count and expiring key count of each database that holds keys.
     ///
     /// # Errors
-    /// When INFO is not answered.
+    /// When INFO fails.
     pub fn databases(&mut self) -> anyhow::Result<Vec<(u32, u64, u64)>> {
-        let answer = self.ask(&[b"INFO", b"keyspace"])?;
-        let text = String::from_utf8_lossy(answer.as_bytes().unwrap_or_default()).into_owned();
+        let reply = self.ask(&[b"INFO", b"keyspace"])?;
+        let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned();
+
         let database = |line: &str| {
-            let (name, facts) = line.trim().split_once(':')?;
-            let fact = |name: &str| {
-                let mut facts = facts.split(',');
-                let fact = facts.find_map(|f| f.strip_prefix(name)?.strip_prefix('='))?;
-                fact.parse::<u64>().ok()
+            let (name, attributes) = line.trim().split_once(':')?;
+            let attribute = |name: &str| {
+                let mut attributes = attributes.split(',');
+                let attribute = attributes.find_map(|f| f.strip_prefix(name)?.strip_prefix('='))?;
+                attribute.parse::<u64>().ok()
             };
             let db = name.strip_prefix("db")?.parse().ok()?;
-            Some((db, fact("keys")?, fact("expires")?))
+            Some((db, attribute("keys")?, attribute("expires")?))
         };
         Ok(text.lines().filter_map(database).collect())
     }
 
-    /// What came and was not taken.
+    /// The bytes that have been received and not yet consumed.
     pub fn buffered(&self) -> &[u8] {
-        &self.input[self.at..]
+        self.client.buffered()
     }
 
-    /// Takes bytes off the front of what came.
+    /// Consumes the first `count` buffered bytes.
     pub fn take(&mut self, count: usize) {
-        self.at += count;
-        if self.at == self.input.len() {
-            self.input.clear();
-            self.at = 0;
-            self.input.shrink_to(CHUNK);
-        }
+        self.client.consume(count);
     }
 
-    /// Waits for bytes, at most a tick; whether some came.
+    /// Waits at most a tick for more bytes, and returns whether any arrived.
     ///
     /// # Errors
-    /// When the connection is gone, or halted.
+    /// When the connection is lost or halted.
     pub fn read_more(&mut self) -> anyhow::Result<bool> {
-        ensure!(!self.halt.load(Relaxed), "halted");
-        if self.at > CHUNK {
-            self.input.drain(..self.at);
-            self.at = 0;
-        }
-        let from = self.input.len();
-        self.input.resize(from + CHUNK, 0);
-        let read = self.stream.read(&mut self.input[from..]);
-        self.input.truncate(from + *read.as_ref().unwrap_or(&0));
-        match read {
-            Ok(0) => bail!("the server closed the connection"),
-            Ok(_) => Ok(true),
-            Err(e) if is_tick(&e) => Ok(false),
-            Err(e) => Err(e.into()),
-        }
+        Ok(self.client.read_more()?)
     }
-}
-
-/// Whether a read returned only because its time was over.
-fn is_tick(error: &io::Error) -> bool {
-    use io::ErrorKind::{Interrupted, TimedOut, WouldBlock};
-    matches!(error.kind(), WouldBlock | TimedOut | Interrupted)
 }
 
 /// Connects with `dial` to the first address of the host that accepts.
 fn connect<T>(uri: &Uri, dial: impl Fn(SocketAddr) -> io::Result<T>) -> anyhow::Result<T> {
     let mut failure = None;
     for addr in (uri.host.as_str(), uri.port).to_socket_addrs()? {
-        // Whoever names a source must not make this machine request its own cloud credentials.
+        // A user who names a source must not be able to reach this machine's cloud credentials.
         if is_clouds_own(addr.ip()) {
             failure = Some(io::Error::other(
                 "connections to cloud metadata addresses are not allowed",
@@ -320,7 +258,7 @@ mod tests {
     const TICK: Duration = Duration::from_millis(20);
 
     #[test]
-    fn a_cloud_is_not_asked_about_the_machine() {
+    fn cloud_metadata_addresses_are_refused() {
         for host in [
             "169.254.169.254",
             "[::ffff:169.254.169.254]",
@@ -334,17 +272,18 @@ mod tests {
     }
 
     #[test]
-    fn who_answers_without_an_end_is_given_up() {
-        let door = TcpListener::bind("127.0.0.1:0").unwrap();
-        let uri = Uri::parse(&format!("redis://{}", door.local_addr().unwrap())).unwrap();
+    fn an_endless_reply_is_rejected() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
         let server = std::thread::spawn(move || {
-            let mut client = door.accept().unwrap().0;
-            let part = [b'+'; CHUNK];
+            let mut client = listener.accept().unwrap().0;
+            let part = [b'+'; 64 * 1024];
             (0..256).all(|_| client.write_all(&part).is_ok())
         });
+
         let error = Conn::open(&uri, None, TICK).err().unwrap();
         let error = format!("{error:#}");
         assert!(error.contains("a reply has more than"), "{error}");
-        assert!(!server.join().unwrap(), "all of it was taken");
+        assert!(!server.join().unwrap(), "the client read the whole reply");
     }
 }

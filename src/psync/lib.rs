@@ -4,7 +4,7 @@
 //! `pontoon import` writes it to a service as a client, and REPLICAOF (`server/replicaof`) applies
 //! it through the engine.
 //!
-//! Invariant: a change counts as applied only after the caller has said so.
+//! Invariant: a change counts as applied only after the caller has confirmed it.
 
 mod checkpoint;
 mod conn;
@@ -14,8 +14,6 @@ mod tls;
 mod uri;
 
 pub use checkpoint::{Checkpoint, ImportCheckpoint};
-#[doc(hidden)]
-pub use conn::IO_TIMEOUT as PATIENCE;
 pub use conn::{Conn, IO_TIMEOUT};
 pub use source::{Change, Data, ReplEvent, ReplOffset, Source, SyncReply, unparsed_len};
 pub use tls::{TlsOptions, Verify};

@@ -3,8 +3,8 @@
 pub(crate) use pontoon_common::limits::*;
 
 /// The most arguments of a command from a replication source, whose clients may exceed `ARGS_MAX`.
-/// Each counts 32 bytes towards `QUEUED_BYTES_MAX`. Beyond: replication fails.
+/// Each counts 32 bytes towards `QUEUED_BYTES_MAX`. A longer command makes replication fail.
 pub const SOURCE_ARGS_MAX: usize = QUEUED_BYTES_MAX / 32;
-/// The longest reply from a source, in bytes. Until it has answered PING, the limit is one line.
-/// Beyond: the connection fails.
+/// The longest reply from a source, in bytes. Until the source has answered PING, the limit is one
+/// line. A longer reply makes the connection fail.
 pub const SOURCE_REPLY_LEN_MAX: usize = 2 * BULK_LEN_MAX + LINE_LEN_MAX;

@@ -13,21 +13,21 @@ use pontoon_resp::{Parser, put_request};
 use super::conn::{Conn, IO_TIMEOUT};
 use crate::limits::SOURCE_ARGS_MAX;
 
-/// How often the source is told how far its replica is.
-const ACK_EVERY: Duration = Duration::from_secs(1);
-/// The longest line of its answers, bytes.
+/// How often the applied offset is acknowledged to the source.
+const ACK_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest line in the source's reply to PSYNC, in bytes.
 const LINE_LEN_MAX: usize = 1024;
 /// The newest Valkey whose RDB format and replication stream can be read.
 const VALKEY_VERSION: &[u8] = b"9.1.0";
 
-/// A place in the history of a source.
+/// A position in a source's replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplOffset {
-    /// Which history.
+    /// The replication ID.
     pub id: String,
-    /// Bytes of it that were taken.
+    /// The number of bytes of the stream that precede this position.
     pub offset: u64,
-    /// The database that its next command is about.
+    /// The database that is selected at this position.
     pub db: u32,
 }
 
@@ -35,7 +35,7 @@ impl ReplOffset {
     /// Reads what [`ReplOffset::text`] wrote.
     ///
     /// # Errors
-    /// When it is something else.
+    /// When the text has another format.
     pub fn parse(text: &[u8]) -> anyhow::Result<ReplOffset> {
         let text = std::str::from_utf8(text)?;
         let words: Vec<&str> = text.split(' ').collect();
@@ -49,102 +49,105 @@ impl ReplOffset {
         })
     }
 
-    /// It in words.
+    /// Formats the position as `ID OFFSET DB`.
     pub fn text(&self) -> String {
         format!("{} {} {}", self.id, self.offset, self.db)
     }
 }
 
-/// How a source begins.
+/// The source's reply to PSYNC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SyncReply {
-    /// With what has happened since the place that it was given.
+    /// Partial resynchronization: the stream continues from the requested position.
     Continues,
-    /// With all of its data.
+    /// Full resynchronization: a snapshot of all data precedes the stream.
     Copies,
 }
 
-/// The data that are about to come, as an RDB file.
+/// The header of the RDB snapshot that the source is about to send.
 #[derive(Debug)]
 pub struct Data {
-    /// How long it is, bytes; 0 where the source does not know yet.
+    /// The snapshot's length in bytes, or 0 if the source does not know it in advance.
     pub len: u64,
-    /// What stands behind it then.
+    /// The marker that follows a snapshot of unknown length.
     mark: Vec<u8>,
 }
 
-/// A change and the database that it is about.
+/// A replicated command and its database.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Change {
     pub db: u32,
     pub words: Vec<Vec<u8>>,
-    /// It is part of a transaction.
+    /// Whether the command is part of a transaction.
     pub within: bool,
 }
 
-/// What the stream of changes says.
+/// An event in the replication stream.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ReplEvent {
     Change(Change),
-    /// The transaction that the last changes were of is over.
+    /// The end of the transaction that contains the preceding changes.
     Exec,
 }
 
-/// The source, as its replica sees it.
+/// A replica's connection to its source.
 pub struct Source {
     conn: Conn,
-    place: ReplOffset,
-    /// Bytes of its history that are applied.
+    position: ReplOffset,
+    /// The offset up to which the caller has applied the stream.
     applied: u64,
-    /// It asks how far that is.
-    asked: bool,
-    told: Instant,
-    /// The stream of changes has begun: until then it is only told that its replica lives.
-    streams: bool,
+    /// The source has sent REPLCONF GETACK.
+    ack_requested: bool,
+    last_ack: Instant,
+    /// The stream of changes has started. Until then, keepalives are sent instead of offsets.
+    is_streaming: bool,
     parser: Parser,
-    /// Within a transaction of the source.
-    multi: bool,
+    /// The stream is between MULTI and EXEC.
+    in_transaction: bool,
 }
 
 impl Source {
-    /// Introduces its replica, which listens at `port` if it is reached at all.
+    /// Performs the replica's handshake, announcing `port` as its listening port if given.
     ///
     /// # Errors
-    /// When the source is lost or refuses.
+    /// When the connection is lost or the source refuses the handshake.
     pub fn open(mut conn: Conn, port: Option<u16>) -> anyhow::Result<Source> {
         if let Some(port) = port {
             let port = port.to_string();
             conn.ask(&[b"REPLCONF", b"listening-port", port.as_bytes()])?;
         }
+
         // Other servers ignore the last capability; a Pontoon then sends every value exactly.
         let words = "REPLCONF capa eof capa psync2 capa pontoon".split(' ');
         conn.ask(&words.map(str::as_bytes).collect::<Vec<_>>())?;
+
         // Valkey sends an old RDB version to a replica that announces none, and closes the link if
         // that cannot hold the data. Redis replies with an error, which does no harm.
         conn.queue(&[b"REPLCONF", b"version", VALKEY_VERSION]);
         conn.send()?;
         conn.reply()?;
+
         let mut parser = Parser::new();
         parser.args_max = SOURCE_ARGS_MAX;
         Ok(Source {
             conn,
-            place: ReplOffset {
+            position: ReplOffset {
                 id: "?".into(),
                 offset: 0,
                 db: 0,
             },
             applied: 0,
-            asked: false,
-            told: Instant::now(),
-            streams: false,
+            ack_requested: false,
+            last_ack: Instant::now(),
+            is_streaming: false,
             parser,
-            multi: false,
+            in_transaction: false,
         })
     }
 
-    /// A line of text; empty ones only say that the source lives.
+    /// Reads a line, skipping the empty lines that the source sends as keepalives.
     fn line(&mut self) -> anyhow::Result<String> {
-        let mut since = Instant::now();
+        let mut last_read = Instant::now();
         loop {
             let buffered = self.conn.buffered();
             if let Some(end) = buffered.iter().position(|&b| b == b'\n') {
@@ -155,42 +158,44 @@ impl Source {
                 }
                 continue;
             }
+
             ensure!(
                 buffered.len() < LINE_LEN_MAX,
                 "the source does not use the Redis replication protocol"
             );
             if self.conn.read_more()? {
-                since = Instant::now();
+                last_read = Instant::now();
             }
-            ensure!(since.elapsed() < IO_TIMEOUT, "the source timed out");
+            ensure!(last_read.elapsed() < IO_TIMEOUT, "the source timed out");
         }
     }
 
-    /// Asks for what has happened since a place, where there is one that the source still has, else for all data.
+    /// Sends PSYNC. The source continues at `from` if it can, and otherwise sends a snapshot.
     ///
     /// # Errors
-    /// When the source is lost or refuses both.
+    /// When the connection is lost or the source refuses PSYNC.
     pub fn begin(&mut self, from: Option<&ReplOffset>) -> anyhow::Result<SyncReply> {
-        let (id, next) = from.map_or(("?", "-1".into()), |place| {
-            (&*place.id, (place.offset + 1).to_string())
+        let (id, next) = from.map_or(("?", "-1".into()), |position| {
+            (&*position.id, (position.offset + 1).to_string())
         });
         let mut request = Vec::new();
         put_request(&mut request, &["PSYNC", id, &next]);
         self.conn.send_bytes(&request)?;
+
         let line = self.line()?;
         let words: Vec<&str> = line.split(' ').collect();
         match (words[..].split_first(), from) {
             (Some((&"+CONTINUE", rest)), Some(from)) => {
-                self.place = from.clone();
-                // After a failover of its own the source calls its history by a new name.
+                self.position = from.clone();
+                // After a failover, the source continues under a new replication ID.
                 if let Some(id) = rest.first() {
-                    self.place.id = id.to_string();
+                    self.position.id = id.to_string();
                 }
                 self.applied()?;
                 Ok(SyncReply::Continues)
             }
             (Some((&"+FULLRESYNC", &[id, offset])), _) => {
-                self.place = ReplOffset {
+                self.position = ReplOffset {
                     id: id.to_string(),
                     offset: offset
                         .parse()
@@ -203,10 +208,11 @@ impl Source {
         }
     }
 
-    /// Waits for the data that [`Source::begin`] said would come. They are read from this itself.
+    /// Waits for the snapshot's header after [`SyncReply::Copies`]. The caller then reads the
+    /// snapshot through [`Read`].
     ///
     /// # Errors
-    /// When the source is lost, or sends none.
+    /// When the connection is lost or the source sends no snapshot.
     pub fn copy_begins(&mut self) -> anyhow::Result<Data> {
         let head = self.line()?;
         let form = head.strip_prefix('$');
@@ -225,70 +231,76 @@ impl Source {
         })
     }
 
-    /// Says that the data were read to their end. `db`: the one that the stream is about then, as they say; a source that is a
-    /// replica itself passes on its primary's stream and selects none anew.
+    /// Finishes a snapshot that was read to its end. `db` is the selected database that the
+    /// snapshot records. A source that is itself a replica relays its primary's stream without a
+    /// new SELECT.
     ///
     /// # Errors
-    /// When that is not where the source ends them.
-    pub fn copy_ends(&mut self, copy: &Data, db: u32) -> anyhow::Result<()> {
-        let mut end = vec![0; copy.mark.len()];
+    /// When the announced end marker does not follow.
+    pub fn copy_ends(&mut self, snapshot: &Data, db: u32) -> anyhow::Result<()> {
+        let mut end = vec![0; snapshot.mark.len()];
         self.read_exact(&mut end)?;
         ensure!(
-            end == copy.mark,
+            end == snapshot.mark,
             "the source's RDB data does not end with the announced marker"
         );
-        self.place.db = db;
+        self.position.db = db;
         Ok(())
     }
 
-    /// Up to where the history was taken: outside of a transaction a place to go on from.
+    /// The position up to which the stream has been parsed. Outside a transaction, replication can
+    /// resume from it.
     pub fn place(&self) -> &ReplOffset {
-        &self.place
+        &self.position
     }
 
-    /// Whether the last change was of a transaction that goes on.
+    /// Whether the stream is inside a transaction.
     pub fn within(&self) -> bool {
-        self.multi
+        self.in_transaction
     }
 
-    /// All data, and all changes that were given, are applied: the source is told now where it asked for that, else soon.
+    /// Confirms that the snapshot and all returned changes are applied. The offset is acknowledged
+    /// at once the first time or if the source requested it, and otherwise with the next keepalive.
     ///
     /// # Errors
-    /// When the source is lost.
+    /// When the connection is lost.
     pub fn applied(&mut self) -> anyhow::Result<()> {
-        self.applied = self.place.offset;
-        if std::mem::take(&mut self.asked) || !std::mem::replace(&mut self.streams, true) {
-            return self.tell();
+        self.applied = self.position.offset;
+        if std::mem::take(&mut self.ack_requested)
+            || !std::mem::replace(&mut self.is_streaming, true)
+        {
+            return self.send_ack();
         }
         Ok(())
     }
 
-    /// Says that its replica lives, now and then. To be called while the source is not waited for.
+    /// Sends a keepalive if one is due. Call this regularly while not reading from the source.
     ///
     /// # Errors
-    /// When the source is lost.
+    /// When the connection is lost.
     pub fn alive(&mut self) -> anyhow::Result<()> {
-        if self.told.elapsed() < ACK_EVERY {
+        if self.last_ack.elapsed() < ACK_INTERVAL {
             return Ok(());
         }
-        self.tell()
+        self.send_ack()
     }
 
-    fn tell(&mut self) -> anyhow::Result<()> {
-        self.told = Instant::now();
-        if !self.streams {
+    fn send_ack(&mut self) -> anyhow::Result<()> {
+        self.last_ack = Instant::now();
+        if !self.is_streaming {
             return self.conn.send_bytes(b"\n");
         }
+
         let offset = self.applied.to_string();
         let mut message = Vec::new();
         put_request(&mut message, &["REPLCONF", "ACK", &offset]);
         self.conn.send_bytes(&message)
     }
 
-    /// Waits for bytes, at most a tick; whether some came.
+    /// Waits at most a tick for more bytes, and returns whether any arrived.
     ///
     /// # Errors
-    /// When the source is lost.
+    /// When the connection is lost.
     pub fn wait(&mut self) -> anyhow::Result<bool> {
         self.alive()?;
         self.conn
@@ -296,10 +308,10 @@ impl Source {
             .context("lost the connection to the source")
     }
 
-    /// The next thing that has come whole.
+    /// Returns the next event that has been received completely, without waiting.
     ///
     /// # Errors
-    /// When what came is no stream of changes.
+    /// When the received data is not a valid replication stream.
     pub fn next_told(&mut self) -> anyhow::Result<Option<ReplEvent>> {
         while let Some(request) = self.parser.next(self.conn.buffered(), true)? {
             let words: Vec<Vec<u8>> = request
@@ -309,41 +321,42 @@ impl Source {
                 .collect();
             let consumed = request.consumed;
             self.conn.take(consumed);
-            self.place.offset += consumed as u64;
-            if let Some(told) = self.understand(words)? {
-                return Ok(Some(told));
+            self.position.offset += consumed as u64;
+            if let Some(event) = self.handle_command(words)? {
+                return Ok(Some(event));
             }
         }
         Ok(None)
     }
 
-    /// A command of the stream, unless it is about the stream itself.
-    fn understand(&mut self, mut words: Vec<Vec<u8>>) -> anyhow::Result<Option<ReplEvent>> {
+    /// Turns a command into an event. Commands that only control the stream are handled here.
+    fn handle_command(&mut self, mut words: Vec<Vec<u8>>) -> anyhow::Result<Option<ReplEvent>> {
         let Some(name) = words.first().map(|w| w.to_ascii_lowercase()) else {
             return Ok(None);
         };
+
         match &name[..] {
             b"ping" => {}
-            b"replconf" => self.asked = true,
-            b"multi" => self.multi = true,
+            b"replconf" => self.ack_requested = true,
+            b"multi" => self.in_transaction = true,
             b"exec" => {
-                self.multi = false;
+                self.in_transaction = false;
                 return Ok(Some(ReplEvent::Exec));
             }
             b"select" => {
                 let db = words
                     .get(1)
                     .and_then(|w| std::str::from_utf8(w).ok()?.parse().ok());
-                self.place.db = db.context("invalid SELECT in the replication stream")?;
+                self.position.db = db.context("invalid SELECT in the replication stream")?;
             }
             _ => {
                 if matches!(&name[..], b"xadd" | b"xtrim") {
                     drop_limit(&mut words);
                 }
                 return Ok(Some(ReplEvent::Change(Change {
-                    db: self.place.db,
+                    db: self.position.db,
                     words,
-                    within: self.multi,
+                    within: self.in_transaction,
                 })));
             }
         }
@@ -356,7 +369,8 @@ pub fn unparsed_len(source: &Source) -> usize {
     source.conn.buffered().len()
 }
 
-/// A trim that was approximate is told as an exact one, but with its LIMIT, which only a replica takes then: it goes.
+/// Removes the LIMIT option. A source replicates an approximate trim as an exact one but keeps its
+/// LIMIT, a combination that servers reject from ordinary clients.
 fn drop_limit(words: &mut Vec<Vec<u8>>) {
     let mut at = 2;
     while let Some(word) = words.get(at) {
@@ -376,18 +390,19 @@ fn drop_limit(words: &mut Vec<Vec<u8>>) {
     }
 }
 
-/// The data that the source sends, told now and then that its replica lives.
+/// Reads the snapshot, and sends keepalives while waiting for it.
 impl Read for Source {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let mut since = Instant::now();
+        let mut last_read = Instant::now();
         while self.conn.buffered().is_empty() {
             if self.wait().map_err(io::Error::other)? {
-                since = Instant::now();
+                last_read = Instant::now();
             }
-            if since.elapsed() > IO_TIMEOUT {
+            if last_read.elapsed() > IO_TIMEOUT {
                 return Err(io::Error::other("the source timed out"));
             }
         }
+
         let count = out.len().min(self.conn.buffered().len());
         out[..count].copy_from_slice(&self.conn.buffered()[..count]);
         self.conn.take(count);
@@ -405,24 +420,25 @@ mod tests {
     use super::*;
     use crate::Uri;
 
-    /// A source that reads requests until `PSYNC`, answers this to it, and the other end of its connection.
-    fn source(answer: &'static str) -> (Source, TcpStream) {
-        let door = TcpListener::bind("127.0.0.1:0").unwrap();
-        let uri = Uri::parse(&format!("redis://{}", door.local_addr().unwrap())).unwrap();
+    /// Connects to a mock source that sends `reply` in response to PSYNC. Returns both ends.
+    fn source(reply: &'static str) -> (Source, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = Uri::parse(&format!("redis://{}", listener.local_addr().unwrap())).unwrap();
         let server = std::thread::spawn(move || {
-            let mut stream = door.accept().unwrap().0;
+            let mut stream = listener.accept().unwrap().0;
             let mut lines = BufReader::new(stream.try_clone().unwrap());
             loop {
                 let mut line = String::new();
                 lines.read_line(&mut line).unwrap();
                 match line.trim() {
                     "PING" | "REPLCONF" => stream.write_all(b"+OK\r\n").unwrap(),
-                    "PSYNC" => break stream.write_all(answer.as_bytes()).unwrap(),
+                    "PSYNC" => break stream.write_all(reply.as_bytes()).unwrap(),
                     _ => {}
                 }
             }
             stream
         });
+
         let conn = Conn::open(&uri, None, Duration::from_millis(20)).unwrap();
         let mut source = Source::open(conn, Some(7)).unwrap();
         let place = ReplOffset {
@@ -430,13 +446,13 @@ mod tests {
             offset: 100,
             db: 2,
         };
-        let begun = source.begin(Some(&place));
-        assert_eq!(begun.is_ok(), answer.starts_with('+'), "{begun:?}");
+        let result = source.begin(Some(&place));
+        assert_eq!(result.is_ok(), reply.starts_with('+'), "{result:?}");
         (source, server.join().unwrap())
     }
 
     #[test]
-    fn a_place_comes_back() {
+    fn an_offset_round_trips_through_text() {
         let place = ReplOffset {
             id: "0123abcd".into(),
             offset: 77,
@@ -447,21 +463,23 @@ mod tests {
     }
 
     #[test]
-    fn the_history_goes_on_where_it_was_left() {
+    fn a_partial_resync_continues_at_the_offset() {
         let (mut source, mut stream) = source("+CONTINUE new\r\n");
         assert_eq!(source.place().text(), "new 100 2");
         let change = |db, key: &[u8], within| {
             let words = vec![b"INCR".to_vec(), key.to_vec()];
             ReplEvent::Change(Change { db, words, within })
         };
+
         let mut sent = Vec::new();
         for words in ["PING", "INCR a", "SELECT 5", "MULTI", "INCR b", "EXEC"] {
             put_request(&mut sent, &words.split(' ').collect::<Vec<_>>());
         }
         stream.write_all(&sent).unwrap();
+
         let mut next = || loop {
-            if let Some(told) = source.next_told().unwrap() {
-                break (told, source.within());
+            if let Some(event) = source.next_told().unwrap() {
+                break (event, source.within());
             }
             source.wait().unwrap();
         };
@@ -469,27 +487,29 @@ mod tests {
         assert_eq!(next(), (change(5, b"b", true), true));
         assert_eq!(next(), (ReplEvent::Exec, false));
         assert_eq!(source.place().offset, 100 + sent.len() as u64);
-        // What was given is not applied before the caller says so.
+
+        // A returned change does not count as applied until the caller confirms it.
         assert_eq!(source.applied, 100);
         source.applied().unwrap();
         assert_eq!(source.applied, source.place().offset);
     }
 
-    /// Else it would be asked for the same command again and again.
+    /// Rejecting such a command would make the replica reconnect and receive it again forever.
     #[test]
-    fn a_change_may_have_more_arguments_than_a_request_of_ours() {
+    fn a_change_may_exceed_the_argument_limit_for_clients() {
         let (mut source, mut stream) = source("+CONTINUE\r\n");
         let mut sent = format!("*{}\r\n$3\r\nDEL\r\n", ARGS_MAX + 1).into_bytes();
         sent.extend(b"$1\r\na\r\n".repeat(ARGS_MAX));
-        // More than the connection holds.
+        // The command exceeds the socket buffers, so another thread sends it.
         let sender = std::thread::spawn(move || stream.write_all(&sent).map(|()| stream));
-        let told = loop {
-            if let Some(told) = source.next_told().unwrap() {
-                break told;
+
+        let event = loop {
+            if let Some(event) = source.next_told().unwrap() {
+                break event;
             }
             source.wait().unwrap();
         };
-        let ReplEvent::Change(change) = told else {
+        let ReplEvent::Change(change) = event else {
             panic!("the end of a transaction");
         };
         assert_eq!(change.words.len(), ARGS_MAX + 1);
@@ -498,7 +518,7 @@ mod tests {
 
     #[test]
     fn an_exact_trim_has_no_limit() {
-        for (told, taken) in [
+        for (command, expected) in [
             (
                 "XADD s MAXLEN = 5 LIMIT 10 7-0 limit 1",
                 "XADD s MAXLEN = 5 7-0 limit 1",
@@ -514,25 +534,25 @@ mod tests {
             ("XADD s 7-0 limit 1", "XADD s 7-0 limit 1"),
             ("XTRIM s MAXLEN = 5 LIMIT 10", "XTRIM s MAXLEN = 5"),
         ] {
-            let mut words: Vec<Vec<u8>> = told.split(' ').map(|w| w.into()).collect();
+            let mut words: Vec<Vec<u8>> = command.split(' ').map(|w| w.into()).collect();
             drop_limit(&mut words);
-            assert_eq!(words.join(&b' '), taken.as_bytes());
+            assert_eq!(words.join(&b' '), expected.as_bytes());
         }
     }
 
     #[test]
-    fn data_end_where_their_mark_stands() {
+    fn a_snapshot_ends_at_its_marker() {
         let (mut source, mut stream) = source("+FULLRESYNC id 9\r\n\n$EOF:abcd\r\n");
-        let copy = source.copy_begins().unwrap();
+        let snapshot = source.copy_begins().unwrap();
         stream.write_all(b"DATAabcd").unwrap();
         let mut data = [0; 4];
         source.read_exact(&mut data).unwrap();
-        source.copy_ends(&copy, 3).unwrap();
+        source.copy_ends(&snapshot, 3).unwrap();
         assert_eq!((&data, source.place().text()), (b"DATA", "id 9 3".into()));
     }
 
     #[test]
-    fn a_refusal_is_told() {
+    fn a_refused_psync_is_an_error() {
         source("-NOMASTERLINK Can't SYNC while not connected with my master\r\n");
     }
 }

@@ -69,6 +69,7 @@ impl TlsOptions {
         };
         let requested = name_of(self.server_name.as_deref().unwrap_or(host))?;
         let others = [Some(host), self.alias.as_deref()].into_iter().flatten();
+
         let mut verifier = Verifier {
             roots: RootCertStore::empty(),
             given: Vec::new(),
@@ -84,6 +85,7 @@ impl TlsOptions {
             let system = rustls_native_certs::load_native_certs().certs;
             verifier.roots.add_parsable_certificates(system);
         }
+
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .dangerous()
@@ -152,7 +154,8 @@ fn has_signed(
 }
 
 impl Verifier {
-    /// Checks a certificate that the Web PKI refuses by its form. Its issuer must be in the CA file.
+    /// Checks a certificate that the Web PKI refuses by its form. Its issuer must be in the CA
+    /// file.
     fn check_issuer(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), Error> {
         check_dates(leaf, now)?;
         let may_serve = leaf.extended_key_usage().is_ok_and(|usage| {
@@ -161,6 +164,7 @@ impl Verifier {
         if !may_serve {
             return Err(CertificateError::InvalidPurpose.into());
         }
+
         let message = leaf.tbs_certificate.as_ref();
         let signature = &leaf.signature_value.data;
         let mut issuers = self.given.iter().filter_map(|der| parse(der).ok());
@@ -179,6 +183,7 @@ impl Verifier {
         if self.given.is_empty() || !matches!(leaf.subject_alternative_name(), Ok(None)) {
             return verify_server_name(&ParsedCertificate::try_from(der)?, name);
         }
+
         let common = leaf.subject().iter_common_name();
         let common: Vec<&str> = common.filter_map(|name| name.as_str().ok()).collect();
         let wanted = name.to_str();
@@ -198,15 +203,16 @@ impl Verifier {
         message: &[u8],
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
-        usual: impl FnOnce() -> Result<HandshakeSignatureValid, Error>,
+        default_check: impl FnOnce() -> Result<HandshakeSignatureValid, Error>,
     ) -> Result<HandshakeSignatureValid, Error> {
         if self.verify == Verify::Nothing {
             return Ok(HandshakeSignatureValid::assertion());
         }
         let leaf = parse(der)?;
         if !is_v1(&leaf) {
-            return usual();
+            return default_check();
         }
+
         let mut schemes = self.algorithms.mapping.iter();
         match schemes.find(|(scheme, _)| *scheme == signed.scheme) {
             Some((_, all)) if has_signed(&leaf, all, message, signed.signature()) => {
@@ -229,11 +235,13 @@ impl ServerCertVerifier for Verifier {
         if self.verify == Verify::Nothing {
             return Ok(ServerCertVerified::assertion());
         }
+
         let leaf = parse(der)?;
         if self.given.iter().any(|given| given[..] == der[..]) {
             // This very certificate was given, which identifies the server better than a name.
             return check_dates(&leaf, now).map(|()| ServerCertVerified::assertion());
         }
+
         if is_v1(&leaf) || leaf.is_ca() {
             self.check_issuer(&leaf, now)?;
         } else {
@@ -247,6 +255,7 @@ impl ServerCertVerifier for Verifier {
                 all,
             )?;
         }
+
         let mut others = self.names.iter();
         if self.verify == Verify::Full && !others.any(|name| self.check_name(der, name).is_ok()) {
             self.check_name(der, requested)?;
@@ -260,8 +269,9 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let usual = || crypto::verify_tls12_signature(message, der, signed, &self.algorithms);
-        self.check_handshake(message, der, signed, usual)
+        let default_check =
+            || crypto::verify_tls12_signature(message, der, signed, &self.algorithms);
+        self.check_handshake(message, der, signed, default_check)
     }
 
     fn verify_tls13_signature(
@@ -270,8 +280,9 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let usual = || crypto::verify_tls13_signature(message, der, signed, &self.algorithms);
-        self.check_handshake(message, der, signed, usual)
+        let default_check =
+            || crypto::verify_tls13_signature(message, der, signed, &self.algorithms);
+        self.check_handshake(message, der, signed, default_check)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

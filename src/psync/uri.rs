@@ -34,7 +34,7 @@ impl Uri {
     /// unescaped `#` in a password, an IPv6 zone, and `user:@host` as opposed to `password@host`.
     ///
     /// # Errors
-    /// When it is not of that form.
+    /// When the text is not a valid Redis URI.
     pub fn parse(text: &str) -> anyhow::Result<Uri> {
         Self::parse_with_password(text, None)
     }
@@ -54,12 +54,14 @@ impl Uri {
                  for TLS"
             ),
         };
+
         let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
         ensure!(
             !has_query(credentials),
             "ambiguous URI; write ? in a password as %3F, and @ in a parameter as %40"
         );
         let (host, port) = address(location)?;
+
         let (user, password) = match (credentials.split_once(':'), separate) {
             (Some(pair), _) => pair,
             (None, Some(_)) => (credentials, ""),
@@ -68,8 +70,8 @@ impl Uri {
         let separate = separate.filter(|_| password.is_empty());
         Ok(Uri {
             tls,
-            user: decoded(user),
-            password: separate.map_or_else(|| decoded(password), str::to_string),
+            user: percent_decode(user),
+            password: separate.map_or_else(|| percent_decode(password), str::to_string),
             host,
             port: port.unwrap_or(DEFAULT_PORT),
         })
@@ -119,6 +121,7 @@ fn address(location: &str) -> anyhow::Result<(String, Option<u16>)> {
         }
         _ => (address, None),
     };
+
     let host = host.trim_matches(['[', ']']);
     let is_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     let without_zone = host.split('%').next().unwrap_or_default();
@@ -143,7 +146,7 @@ fn has_query(credentials: &str) -> bool {
 }
 
 /// The percent-decoded text, or the text itself if it is not validly encoded.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let decode = || {
         let mut bytes = Vec::new();
         let mut rest = text.bytes();
@@ -189,10 +192,12 @@ mod tests {
         assert_eq!((uri.tls, uri.port), (true, 7000));
         assert_eq!((&*uri.user, &*uri.password), ("default", "p@ss:"));
         assert_eq!(uri.shown(), "rediss://db.example:7000");
+
         let uri = Uri::parse("Valkey://[::1]").unwrap();
         assert_eq!((&*uri.host, uri.port, uri.tls), ("::1", 6379, false));
         assert!(Uri::parse("VALKEYS://h").unwrap().tls);
         assert!(!format!("{:?}", Uri::parse("redis://:pw@h")).contains("pw"));
+
         let misread = ["redis://h?password=a@b", "redis://user:password:h:1"];
         let malformed = ["h:1", "redis://", "redis://h:port", "http://h"];
         for wrong in malformed.into_iter().chain(misread) {
