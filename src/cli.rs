@@ -25,10 +25,10 @@ mod node;
 mod operator;
 mod pod;
 mod redact;
-mod redis;
 #[cfg(test)]
 mod reference;
 mod service;
+mod service_args;
 
 use std::process::ExitCode;
 
@@ -89,11 +89,12 @@ enum Command {
 /// Parses the command line, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
     let format = failure::format(std::env::args_os());
-    let line = match lenient::parse::<Cli>() {
-        Ok(line) => line,
+    let cli = match lenient::parse::<Cli>() {
+        Ok(cli) => cli,
         Err(error) => return failure::report_usage(format, &error),
     };
-    let done = match line.command {
+
+    let result = match cli.command {
         Command::Node(args) => node::run(args),
         Command::Cluster(args) => cluster::run(args),
         Command::Dev(args) => dev::run(args),
@@ -122,7 +123,8 @@ pub fn main() -> ExitCode {
             Ok(ExitStatus::Yes)
         }
     };
-    match done {
+
+    match result {
         Ok(ExitStatus::Yes) => ExitCode::SUCCESS,
         Ok(ExitStatus::No) => ExitCode::from(3),
         Err(error) => failure::report(format, &error),
@@ -142,29 +144,30 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// The commands of a help's examples, as one pastes them: each that begins with this program, whole.
+    /// Extracts the `pontoon` commands from a help text's examples, joining continued lines.
     fn examples(help: &str) -> Vec<String> {
         let mut all = Vec::new();
-        let mut begun = String::new();
+        let mut continued = String::new();
         for line in help.lines() {
-            let is_command = !begun.is_empty() || line.starts_with("  pontoon ");
-            // What follows some spaces says what it is for.
+            let is_command = !continued.is_empty() || line.starts_with("  pontoon ");
+            // Three or more spaces separate a command from its description.
             let command = line.trim().split("   ").next().unwrap_or_default();
             if !is_command {
                 continue;
             }
-            // A longer one would be broken where the terminal ends, and its second half pasted as another command.
+
+            // A longer line could be wrapped, and its second half pasted as another command.
             let width = line.len() - line.trim_start().len() + command.len();
             assert!(width <= 80, "{width} columns: {line}");
             match command.strip_suffix('\\') {
-                Some(part) => begun += part,
-                None => all.push(std::mem::take(&mut begun) + command),
+                Some(part) => continued += part,
+                None => all.push(std::mem::take(&mut continued) + command),
             }
         }
         all
     }
 
-    /// The words of a line, as a shell has them.
+    /// Splits a line into words as a shell does.
     fn words(line: &str) -> Vec<String> {
         let mut words = vec![String::new()];
         let mut quoted = false;
@@ -172,7 +175,7 @@ mod tests {
             match c {
                 '\'' => quoted = !quoted,
                 ' ' if !quoted => words.push(String::new()),
-                c => words.last_mut().expect("one is begun").push(c),
+                c => words.last_mut().expect("the list is never empty").push(c),
             }
         }
         words.retain(|w| !w.is_empty());
@@ -192,16 +195,18 @@ mod tests {
             }
             command.get_subcommands().for_each(|sub| check(sub, seen));
         }
+
         let mut seen = 0;
         check(&Cli::command(), &mut seen);
         assert!(seen > 80, "{seen}");
     }
 
     #[test]
-    fn documents_name_commands_and_flags_that_there_are() {
+    fn documented_commands_and_flags_exist() {
         let mut root = Cli::command();
         root.build();
-        // Not a part of the program: they change more often than it is to be built.
+
+        // The documents are read at run time, so that editing them causes no rebuild.
         let top = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
         let mut paths = vec![top.join("docs"), top.join("README.md")];
         let mut seen = 0;
@@ -213,28 +218,32 @@ mod tests {
             if path.extension().is_none_or(|extension| extension != "md") {
                 continue;
             }
+
             let text = std::fs::read_to_string(&path).unwrap();
-            // Every second part stands between backticks.
+            // Every second part is enclosed in backticks.
             let quoted = text.split('`').skip(1).step_by(2);
             let lines = text.lines().filter_map(|l| l.strip_prefix("    "));
             for line in quoted.chain(lines.map(str::trim_start)) {
-                let Some(said) = line.strip_prefix("pontoon ") else {
+                let Some(arguments) = line.strip_prefix("pontoon ") else {
                     continue;
                 };
+
                 let mut command = &root;
-                let mut words = said.split_whitespace().peekable();
+                let mut words = arguments.split_whitespace().peekable();
                 while command.has_subcommands()
                     && let Some(word) = words.next_if(|w| !w.starts_with('-'))
                 {
                     let found = command.find_subcommand(word);
                     command = found.unwrap_or_else(|| panic!("{line}: there is no {word}"));
                 }
-                // What else is there may stand for something: ID, FILE.
+
+                // Only flags are checked, because other words may be placeholders such as ID or
+                // FILE.
                 let own = words.take_while(|word| *word != "--");
                 for flag in own.filter_map(|w| w.strip_prefix("--")) {
                     let name = flag.split('=').next();
-                    let is_there = command.get_arguments().any(|a| a.get_long() == name);
-                    assert!(is_there, "{line}: there is no --{flag}");
+                    let exists = command.get_arguments().any(|a| a.get_long() == name);
+                    assert!(exists, "{line}: there is no --{flag}");
                 }
                 seen += 1;
             }
@@ -258,6 +267,7 @@ mod tests {
                 check(sub);
             }
         }
+
         check(&Cli::command());
     }
 }

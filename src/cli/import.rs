@@ -1,50 +1,16 @@
-//! `pontoon import`: imports files or a running Redis or Valkey into a service.
+//! `pontoon import`: the flags, signals and exit code. `pontoon_migrate::import` does the work.
 //!
-//! `file` reads files and `live` starts following a server; `loader` writes their keys into the
-//! service. A live import holds a `lease`, applies the stream in `follower`, repairs the time of an
-//! interruption in `resync`, and ends in `cutover`. `verify` and `compare` check the result.
-//! `dry_run` only reads the source.
-//!
-//! **Invariants.** The exit code is 0 only if the result is complete; otherwise the `report` says
-//! what is missing. A service that holds data is changed only with --flush or --merge, or to resume
-//! an import.
+//! **Invariant**: the exit code is 0 only if the result is complete.
 
-mod aof;
-mod compare;
-mod control;
-mod cutover;
-mod dry_run;
-mod file;
-mod follower;
-mod heartbeat;
-mod input;
-pub(super) mod large;
-mod lease;
-mod libraries;
-mod live;
-mod loader;
-mod manifest;
-mod pieces;
-mod replay;
-mod report;
-mod requests;
-mod resync;
-mod scratch;
 mod signals;
-mod source_options;
-mod verify;
-
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
-
-use anyhow::{Context, bail, ensure};
+mod source_args;
 
 use pontoon_common::input::{BYTE, size};
-use pontoon_term::{ExitStatus, Output};
+use pontoon_migrate::import::{ExistingData, Import, Options, Signals, dry_run};
+use pontoon_term::{ExitStatus, Output, print};
 
-use self::source_options::SourceOptions;
-use super::redis::{Conn, Service, Uri};
+use self::source_args::{ConnectionArgs, LiveArgs};
+use super::service_args::ServiceArgs;
 
 /// Import RDB or append-only files, or a running Redis or Valkey, into a service
 ///
@@ -86,7 +52,7 @@ pub struct Args {
     #[arg(value_name = "MORE", value_parser = crate::cli::lenient::trimmed)]
     more: Vec<String>,
     #[command(flatten)]
-    service: Service,
+    service: ServiceArgs,
     /// Delete the service's existing data, after the whole source has been read
     #[arg(long, conflicts_with = "merge")]
     flush: bool,
@@ -110,9 +76,9 @@ pub struct Args {
     #[arg(long, value_name = "SECONDS", value_parser = parse_pause, default_value_t = 60)]
     pause: u32,
     #[command(flatten)]
-    connection: SourceOptions,
+    connection: ConnectionArgs,
     #[command(flatten)]
-    live: live::Options,
+    live: LiveArgs,
     /// Minimum number of values to compare at the end
     #[arg(long, value_name = "COUNT", default_value_t = 1000)]
     samples: usize,
@@ -122,36 +88,26 @@ pub struct Args {
 }
 
 impl Args {
-    /// The sources as they were given.
-    fn names(&self) -> Vec<&str> {
-        let all = std::iter::once(&self.source).chain(&self.more);
-        all.map(String::as_str).collect()
-    }
+    fn to_options(&self) -> Options {
+        let existing_data = if self.flush {
+            ExistingData::Flush
+        } else if self.merge {
+            ExistingData::Merge
+        } else {
+            ExistingData::Refuse
+        };
 
-    /// The source, if it is a running server.
-    fn uri(&self) -> anyhow::Result<Option<Uri>> {
-        if !self.names().iter().any(|name| name.contains("://")) {
-            ensure!(
-                !self.follow,
-                "--follow requires a running Redis as the source: redis://host:port"
-            );
-            return Ok(None);
+        Options {
+            source: self.source.clone(),
+            more_sources: self.more.clone(),
+            service: self.service.to_service(),
+            existing_data,
+            follow: self.follow,
+            pause_seconds: self.pause,
+            connection: self.connection.to_options(),
+            live: self.live.to_options(),
+            samples: self.samples,
         }
-        ensure!(
-            self.more.is_empty(),
-            "a running server must be the only source; pass the service's URI with --service"
-        );
-        self.connection.uri(&self.source).map(Some)
-    }
-
-    /// Connects to a server of the source. Reads return after `tick`, and fail once `halt` is set.
-    fn connect_source(
-        &self,
-        uri: &Uri,
-        tick: Duration,
-        halt: Arc<AtomicBool>,
-    ) -> anyhow::Result<Conn> {
-        self.connection.connect(&self.source, uri, tick, halt)
     }
 }
 
@@ -160,44 +116,32 @@ fn parse_pause(text: &str) -> Result<u32, String> {
     u32::try_from(seconds).map_err(|_| format!("use at most {} seconds", u32::MAX))
 }
 
-/// Runs the command.
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
+    let options = args.to_options();
     if args.dry_run {
-        return dry_run::run(args);
+        let preview = dry_run(&options, args.maxmemory)?;
+        print(args.output, || preview.text(), || preview.json());
+        return Ok(exit_status(preview.is_clean()));
     }
-    let report = match args.uri()? {
-        Some(uri) => live::run(args, &uri, args.service.open()?)?,
-        None => file::run(args, args.service.open()?)?,
-    };
-    report.print(args.output);
-    Ok(if report.is_clean() {
+
+    let import = Import::connect(&options)?;
+    let signals = Signals::default();
+    if import.is_live() {
+        if args.attached {
+            signals::exit_with_parent();
+        }
+        signals::listen(&signals, args.follow)?;
+    }
+
+    let report = import.run(&signals)?;
+    print(args.output, || report.text(), || report.json());
+    Ok(exit_status(report.is_clean()))
+}
+
+fn exit_status(is_complete: bool) -> ExitStatus {
+    if is_complete {
         ExitStatus::Yes
     } else {
         ExitStatus::No
-    })
-}
-
-/// Selects a database that the source uses.
-fn select(service: &mut Conn, db: u32) -> anyhow::Result<()> {
-    let selected = service.ask(&[b"SELECT", db.to_string().as_bytes()]);
-    selected.with_context(|| format!("the service has no database {db}; raise `databases`"))?;
-    Ok(())
-}
-
-/// Makes sure that the service holds nothing, unless the options say otherwise.
-fn make_room(args: &Args, service: &mut Conn) -> anyhow::Result<()> {
-    if args.flush {
-        service.ask(&[b"FLUSHALL"])?;
-        return Ok(());
     }
-    if args.merge {
-        return Ok(());
-    }
-    if let Some((db, keys, _)) = service.databases()?.first() {
-        bail!(
-            "the service already holds data (database {db}: {keys} keys); pass --flush to delete \
-             it or --merge to keep it"
-        );
-    }
-    Ok(())
 }

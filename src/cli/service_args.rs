@@ -1,0 +1,33 @@
+//! The flags that select the service for `pontoon import` and `pontoon export`.
+
+use std::path::PathBuf;
+
+use pontoon_migrate::Service;
+
+/// The service to import into or export from.
+#[derive(Debug, clap::Args)]
+pub struct ServiceArgs {
+    /// Service URI; alternatively, use --dir
+    #[arg(long, value_name = "URI", env = "PONTOON_URI", hide_env_values = true)]
+    #[arg(value_parser = crate::cli::lenient::trimmed)]
+    service: Option<String>,
+    /// CA certificate that verifies the service (PEM)
+    #[arg(long, value_name = "FILE", env = "PONTOON_CA")]
+    ca: Option<PathBuf>,
+    /// Cluster directory from which to read the service URI and CA
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["service", "ca"])]
+    dir: Option<PathBuf>,
+}
+
+impl ServiceArgs {
+    pub fn to_service(&self) -> Service {
+        match (&self.service, &self.dir) {
+            (Some(uri), _) => Service::Uri {
+                uri: uri.clone(),
+                ca: self.ca.clone(),
+            },
+            (None, Some(dir)) => Service::Directory(dir.clone()),
+            (None, None) => Service::Unspecified,
+        }
+    }
+}

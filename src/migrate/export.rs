@@ -1,0 +1,417 @@
+//! Writes a service's data to an RDB file.
+//!
+//! **Invariants.** The file appears under its final name only when it is complete and has been read
+//! back. A key's value and expiry time are read atomically, but different keys are read at
+//! different times. Whatever the file's format cannot hold is reported.
+
+mod large;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufReader, BufWriter};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use indicatif::HumanBytes;
+
+use pontoon_keyspace::rdb::{Dialect, Reader, Record, Writer, payload};
+use pontoon_keyspace::types::Limits;
+use pontoon_psync::Conn;
+use pontoon_resp::Value;
+use pontoon_term::progress::Progress;
+
+use self::large::{Connect, Names};
+use crate::read::large::oversized;
+use crate::read::reply::is_size_refusal;
+use crate::service::Service;
+
+/// The COUNT argument of SCAN.
+const KEYS_PER_SCAN: &[u8] = b"256";
+/// How often a key is dumped while its expiry time keeps changing. After that, it is exported like
+/// a large key.
+const DUMP_ATTEMPTS_MAX: usize = 3;
+/// The size of the file buffer, in bytes.
+const BUFFER_LEN: usize = 1024 * 1024;
+/// The most keys that a warning names. The others are only counted.
+const KEYS_NAMED_MAX: usize = 10;
+
+/// The source, destination and format of an export.
+pub struct Options {
+    pub file: PathBuf,
+    pub service: Service,
+    /// Replace the file if it exists.
+    pub overwrite: bool,
+    /// `None` chooses the oldest format of Redis that holds all the data.
+    pub dialect: Option<Dialect>,
+}
+
+/// An export that has connected to the service, and has not created a file yet.
+pub struct Export<'a> {
+    options: &'a Options,
+    service: Conn,
+    stop: Arc<AtomicBool>,
+}
+
+impl<'a> Export<'a> {
+    /// Connects to the service. Setting `stop` aborts the export.
+    ///
+    /// # Errors
+    /// When the file exists and may not be overwritten, or the service cannot be reached.
+    pub fn connect(options: &'a Options, stop: Arc<AtomicBool>) -> anyhow::Result<Self> {
+        if options.file.exists() && !options.overwrite {
+            bail!(
+                "{} already exists; pass --force to overwrite it",
+                options.file.display()
+            );
+        }
+
+        let service = options.service.open_until(stop.clone())?;
+        Ok(Export {
+            options,
+            service,
+            stop,
+        })
+    }
+
+    /// Writes and verifies the file.
+    ///
+    /// # Errors
+    /// When the export fails or is stopped. No partial file remains.
+    pub fn run(self) -> anyhow::Result<Report> {
+        let options = self.options;
+        let connect = || options.service.open_until(self.stop.clone());
+        export(
+            &options.file,
+            self.service,
+            &connect,
+            options.dialect,
+            &self.stop,
+        )
+    }
+}
+
+/// Writes the file. If this fails or `stop` is set, the partial file is removed.
+fn export(
+    file: &Path,
+    service: Conn,
+    connect: Connect<'_>,
+    dialect: Option<Dialect>,
+    stop: &AtomicBool,
+) -> anyhow::Result<Report> {
+    let mut name = file
+        .file_name()
+        .context("the path has no file name")?
+        .to_owned();
+    name.push(".part");
+    let part = file.with_file_name(name);
+
+    let written = write_in_dialect(&part, service, connect, dialect).and_then(|report| {
+        verify_file(&part, &report, stop).context("verification of the exported file failed")?;
+        std::fs::rename(&part, file)?;
+        Ok(report)
+    });
+    written.map_err(|error| {
+        let _ = std::fs::remove_file(&part);
+        if stop.load(Relaxed) {
+            anyhow!("interrupted; nothing was exported")
+        } else {
+            error
+        }
+    })
+}
+
+/// The contents of an exported file.
+#[derive(Default)]
+pub struct Report {
+    /// The number of keys in each database.
+    pub databases: BTreeMap<u32, u64>,
+    /// The number of function libraries.
+    pub functions: u64,
+    pub dialect: Dialect,
+    /// The keys that the dialect could not hold exactly, by the feature that it lacks.
+    pub losses: BTreeMap<&'static str, Loss>,
+}
+
+impl Report {
+    /// Counts a key that was written, and any feature that it lost.
+    fn add(&mut self, db: u32, key: &[u8], lost: Option<&'static str>) {
+        *self.databases.entry(db).or_default() += 1;
+        if let Some(what) = lost {
+            let loss = self.losses.entry(what).or_default();
+            loss.keys += 1;
+            if loss.examples.len() < KEYS_NAMED_MAX {
+                loss.examples.push(describe(db, key));
+            }
+        }
+    }
+}
+
+fn describe(db: u32, key: &[u8]) -> String {
+    format!("\"{}\" in database {db}", key.escape_ascii())
+}
+
+/// The keys that were converted for lack of one feature.
+#[derive(Default)]
+pub struct Loss {
+    pub keys: u64,
+    /// Descriptions of the first few keys.
+    pub examples: Vec<String>,
+}
+
+/// Writes the file in the chosen dialect, or else in the oldest one of Redis that loses nothing.
+/// The version is in the file's first bytes, so a key that needs a newer one restarts the export.
+fn write_in_dialect(
+    path: &Path,
+    mut service: Conn,
+    connect: Connect<'_>,
+    chosen: Option<Dialect>,
+) -> anyhow::Result<Report> {
+    if chosen.is_none() {
+        for dialect in [Dialect::Redis72, Dialect::Redis74] {
+            let report = write(path, &mut service, connect, dialect, true)?;
+            if report.losses.is_empty() {
+                return Ok(report);
+            }
+            // The service may have closed the idle connection while large keys were read.
+            service = connect()?;
+        }
+    }
+
+    write(
+        path,
+        &mut service,
+        connect,
+        chosen.unwrap_or(Dialect::Redis88),
+        false,
+    )
+}
+
+/// With `stops_at_loss`, the file is incomplete if a loss is returned.
+fn write(
+    path: &Path,
+    service: &mut Conn,
+    connect: Connect<'_>,
+    dialect: Dialect,
+    stops_at_loss: bool,
+) -> anyhow::Result<Report> {
+    let file = File::create(path).with_context(|| path.display().to_string())?;
+    let version = service.info("server", "redis_version")?.unwrap_or_default();
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?;
+    let aux_fields = [
+        ("redis-ver", version.as_str()),
+        ("redis-bits", "64"),
+        ("ctime", &now.as_secs().to_string()),
+        ("aof-base", "0"),
+    ];
+    let mut writer = Writer::with_dialect(
+        BufWriter::with_capacity(BUFFER_LEN, file),
+        dialect,
+        &aux_fields,
+    )?;
+
+    let mut report = Report {
+        dialect,
+        ..Report::default()
+    };
+    match service.ask(&[b"FUNCTION", b"DUMP"]) {
+        Ok(dump) => {
+            let dump = dump.as_bytes().unwrap_or_default();
+            writer.functions(payload::open(dump).context("FUNCTION DUMP")?)?;
+        }
+        // The service does not support functions, or the user lacks the permission.
+        Err(reason) => eprintln!("warning: functions were not exported: {reason:#}"),
+    }
+
+    let mut large_keys = Names::new();
+    let progress = Progress::new("keys");
+    for (db, keys, expires) in service.databases()? {
+        service.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        writer.database(db, keys, expires)?;
+        report.databases.insert(db, 0);
+        let mut cursor = b"0".to_vec();
+        loop {
+            let reply = service.ask(&[b"SCAN", &cursor, b"COUNT", KEYS_PER_SCAN])?;
+            let [next, keys] = reply.as_slice().unwrap_or_default() else {
+                bail!("unexpected reply to SCAN: {reply:?}");
+            };
+            let keys = keys.as_slice().unwrap_or_default().iter();
+            let keys: Vec<&[u8]> = keys.filter_map(Value::as_bytes).collect();
+
+            let left = write_page(&mut writer, service, db, &keys, &mut report)?;
+            large_keys.extend(left.into_iter().map(|key| (db, key.to_vec())));
+            progress.advance(keys.len() as u64, || {
+                HumanBytes(writer.written()).to_string()
+            });
+
+            if stops_at_loss && !report.losses.is_empty() {
+                return Ok(report);
+            }
+            cursor = next.as_bytes().unwrap_or(b"0").to_vec();
+            if cursor == b"0" {
+                break;
+            }
+        }
+    }
+
+    large::read(connect, large_keys, |key| {
+        let value = key.value.view();
+        writer.key(key.db, &key.key, value, key.expire_at, &Limits::default())?;
+        report.add(key.db, &key.key, dialect.loss(value));
+        Ok(())
+    })?;
+
+    let file = writer.finish()?.into_inner()?;
+    file.sync_all()?;
+    drop(progress);
+    report.functions = count_functions(path)?;
+    Ok(report)
+}
+
+/// Writes the keys that DUMP can read, and returns those that are too large or keep changing.
+fn write_page<'k>(
+    writer: &mut Writer<BufWriter<File>>,
+    service: &mut Conn,
+    db: u32,
+    keys: &[&'k [u8]],
+    report: &mut Report,
+) -> anyhow::Result<Vec<&'k [u8]>> {
+    let mut requested = Vec::new();
+    let mut too_large = Vec::new();
+    for (&key, is_large) in keys.iter().zip(oversized(service, keys)?) {
+        if is_large {
+            too_large.push(key);
+        } else {
+            requested.push(key);
+        }
+    }
+
+    for _ in 0..DUMP_ATTEMPTS_MAX {
+        // A full service refuses transactions, so the expiry time is read before and after.
+        for key in &requested {
+            service.queue(&[b"PEXPIRETIME", key]);
+            service.queue(&[b"DUMP", key]);
+            service.queue(&[b"PEXPIRETIME", key]);
+        }
+        service.send()?;
+
+        for key in std::mem::take(&mut requested) {
+            match read_dump(service)? {
+                (Value::Error(error), _) if is_size_refusal(&error) => too_large.push(key),
+                (Value::Error(error), _) => bail!("DUMP of {} failed: {error}", key.escape_ascii()),
+                (_, None) => requested.push(key),
+                (Value::Bulk(dump), Some(expire_at)) => {
+                    let lost = writer.key_payload(db, key, &dump, expire_at, &Limits::default());
+                    let context = || format!("cannot write the key {}", describe(db, key));
+                    report.add(db, key, lost.with_context(context)?);
+                }
+                // The key has been deleted since the scan.
+                _ => {}
+            }
+        }
+    }
+
+    too_large.append(&mut requested);
+    Ok(too_large)
+}
+
+/// Reads the three replies for a key. Returns the result of DUMP, and the expiry time (0 for none)
+/// unless that changed meanwhile.
+fn read_dump(service: &mut Conn) -> anyhow::Result<(Value, Option<u64>)> {
+    let before = service.reply()?;
+    let dump = service.reply()?;
+    match (before, service.reply()?) {
+        (Value::Int(before), Value::Int(after)) => {
+            // A key that existed only between the two reads has an unknown expiry time.
+            let is_known = before == after && (after >= -1 || !matches!(dump, Value::Bulk(_)));
+            Ok((dump, is_known.then_some(after.max(0) as u64)))
+        }
+        (Value::Error(text), _) | (_, Value::Error(text)) => {
+            bail!("the service refused to dump a key: {text}")
+        }
+        other => bail!("unexpected replies to PEXPIRETIME: {other:?}"),
+    }
+}
+
+fn open_reader(path: &Path) -> anyhow::Result<Reader<BufReader<File>>> {
+    let file = BufReader::with_capacity(BUFFER_LEN, File::open(path)?);
+    Ok(Reader::new(file, Limits::default())?)
+}
+
+fn count_functions(path: &Path) -> anyhow::Result<u64> {
+    let mut reader = open_reader(path)?;
+    let mut count = 0;
+    // Functions precede the keys.
+    while let Some(record) = reader.next_record()? {
+        match record {
+            Record::Function(_) => count += 1,
+            Record::About { .. } => {}
+            _ => break,
+        }
+    }
+    Ok(count)
+}
+
+/// Reads the file back and compares the counts.
+fn verify_file(path: &Path, report: &Report, stop: &AtomicBool) -> anyhow::Result<()> {
+    let mut reader = open_reader(path)?;
+    let mut found = BTreeMap::<u32, u64>::new();
+    while let Some(record) = reader.next_record()? {
+        ensure!(!stop.load(Relaxed), "interrupted");
+        match record {
+            Record::Key(key) => *found.entry(key.db).or_default() += 1,
+            Record::Skipped { why: reason, .. } => bail!(reason),
+            _ => {}
+        }
+    }
+
+    let expected = report.databases.iter().filter(|(_, keys)| **keys > 0);
+    ensure!(
+        found.iter().eq(expected),
+        "the number of keys in the file differs from the number written"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use pontoon_psync::Uri;
+
+    use super::*;
+
+    #[test]
+    fn an_interrupted_export_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let uri = format!("redis://{}", listener.local_addr().unwrap());
+
+        let stop = Arc::<AtomicBool>::default();
+        let server_stop = stop.clone();
+        // The mock replies to PING, and sets the stop flag instead of answering the next request.
+        let server = std::thread::spawn(move || {
+            let (mut client, _) = listener.accept().unwrap();
+            let mut request = [0; 512];
+            assert!(client.read(&mut request).unwrap() > 0);
+            client.write_all(b"+PONG\r\n").unwrap();
+            assert!(client.read(&mut request).unwrap() > 0);
+            server_stop.store(true, Relaxed);
+            client
+        });
+
+        let uri = Uri::parse(&uri).unwrap();
+        let tick = Duration::from_millis(10);
+        let connect = || Conn::open_until(&uri, None, tick, stop.clone());
+        let file = dir.path().join("dump.rdb");
+        let result = export(&file, connect().unwrap(), &connect, None, &stop);
+
+        let error = result.err().unwrap().to_string();
+        assert!(error.contains("nothing was exported"), "{error}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        drop(server.join());
+    }
+}

@@ -1,0 +1,64 @@
+//! Imports files, or a running Redis or Valkey, into a service.
+//!
+//! `file` reads files and `live` follows a server. `loader` writes their keys into the service, and
+//! `verify` checks the result. [`dry_run()`] only reads the source.
+//!
+//! **Invariants.** The [`Report`] is clean only if the result is complete, and otherwise lists the
+//! missing data. A service that holds data is changed only as [`ExistingData`] allows.
+
+mod dry_run;
+mod file;
+mod live;
+mod loader;
+mod options;
+mod pieces;
+mod report;
+mod snapshot;
+mod source_options;
+mod spool;
+mod verify;
+
+use pontoon_psync::{Conn, Uri};
+
+pub use self::dry_run::{Preview, dry_run};
+pub use self::options::{AddressMapping, ExistingData, LiveOptions, Method, Options, Signals};
+pub use self::report::Report;
+pub use self::source_options::SourceOptions;
+
+/// An import that has connected to the service, and has not changed it yet.
+pub struct Import<'a> {
+    options: &'a Options,
+    /// `None` if the source is a set of files.
+    source_uri: Option<Uri>,
+    service: Conn,
+}
+
+impl<'a> Import<'a> {
+    /// Checks the options and connects to the service.
+    ///
+    /// # Errors
+    /// When the source is invalid, or the service cannot be reached.
+    pub fn connect(options: &'a Options) -> anyhow::Result<Self> {
+        Ok(Import {
+            options,
+            source_uri: options.uri()?,
+            service: options.service.open()?,
+        })
+    }
+
+    /// Whether the source is a running server. Only such an import observes [`Signals`].
+    pub fn is_live(&self) -> bool {
+        self.source_uri.is_some()
+    }
+
+    /// Copies the data and compares the result with the source.
+    ///
+    /// # Errors
+    /// When the import fails or is stopped. Keys that were already written remain.
+    pub fn run(self, signals: &Signals) -> anyhow::Result<Report> {
+        match &self.source_uri {
+            Some(uri) => live::run(self.options, uri, self.service, signals),
+            None => file::run(self.options, self.service),
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Previews an import: reports what a source holds, what would be skipped, and whether it fits.
+//!
+//! **Invariant**: the service, if one is given, is only queried; nothing is written to it.
+
+use std::collections::BTreeMap;
+
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use pontoon_common::limits::{DATABASES_MAX, MEMORY_BASE};
+use pontoon_config::MAXMEMORY_PERCENT;
+use pontoon_keyspace::rdb::file::Key;
+use pontoon_keyspace::rdb::{Item, Value};
+use pontoon_keyspace::types::Small;
+use pontoon_keyspace::value::STR_ROW_MAX;
+use pontoon_keyspace::{Coll, Entry};
+use pontoon_psync::Conn;
+use pontoon_term::progress::{Progress, grouped};
+
+use super::file::Files;
+use super::live;
+use super::options::Options;
+use super::report::Report;
+use crate::clock::now_ms;
+use crate::service::select_database;
+
+/// The capacity of the service that would receive the keys.
+#[derive(Default)]
+struct Target {
+    /// 0 = unlimited; `None` if neither a service nor --maxmemory was given.
+    maxmemory: Option<u64>,
+    /// Bytes of the keys that --merge would keep.
+    kept: u64,
+    missing_databases: Vec<u32>,
+}
+
+/// The result of a dry run.
+pub struct Preview {
+    report: Report,
+    /// The size of the source's files; 0 for a pipe or a server.
+    source_bytes: u64,
+    /// Estimated bytes in Pontoon, by type.
+    memory: BTreeMap<&'static str, u64>,
+    /// The database, name and bytes of the largest key.
+    largest: Option<(u32, String, u64)>,
+    target: Target,
+    /// Reasons why the service would reject part of the data.
+    service_problems: Vec<String>,
+}
+
+/// Reads the source and reports whether it would fit. `maxmemory` overrides the service's limit.
+///
+/// # Errors
+/// When the source cannot be read, or the service cannot be reached.
+pub fn dry_run(options: &Options, maxmemory: Option<u64>) -> anyhow::Result<Preview> {
+    // Check the connection before the slow read of the source, and reconnect afterwards.
+    let connect = || options.service.is_given().then(|| options.service.open());
+    connect().transpose()?;
+
+    let mut preview = Preview {
+        report: Report::new(options.names().join(", ")),
+        source_bytes: 0,
+        memory: BTreeMap::new(),
+        largest: None,
+        target: Target::default(),
+        service_problems: Vec::new(),
+    };
+    preview.read(options)?;
+
+    if let Some(mut service) = connect().transpose()? {
+        preview.inspect(options, &mut service)?;
+    }
+    preview.target.maxmemory = maxmemory.or(preview.target.maxmemory);
+    Ok(preview)
+}
+
+/// The bytes that a key would count towards maxmemory.
+fn memory_of(key: Key) -> u64 {
+    use pontoon_keyspace::Value as Stored;
+    fn boxed<T>(data: T) -> Box<Coll<T>> {
+        Box::new(Coll::new(0, data))
+    }
+
+    let value = match key.value {
+        Value::Str(v) if v.len() <= STR_ROW_MAX => Stored::Str(v),
+        Value::Str(v) => Stored::Long(boxed(v)),
+        Value::List(v) => Stored::List(boxed(v)),
+        Value::Set(v) => Stored::Set(boxed(v)),
+        Value::Hash(v) => Stored::Hash(boxed(v)),
+        Value::ZSet(v) => Stored::ZSet(boxed(v)),
+        Value::Stream(v) => Stored::Stream(boxed(v)),
+    };
+
+    let entry = Entry {
+        key: Small::new(&key.key),
+        value,
+        expire_at: key.expire_at,
+        access: 0,
+    };
+    entry.bytes()
+}
+
+impl Preview {
+    fn read(&mut self, options: &Options) -> anyhow::Result<()> {
+        let now = now_ms();
+        let progress = Progress::new("keys");
+
+        if let Some(uri) = options.uri()? {
+            self.report.source = uri.shown();
+            let notes = live::survey(options, &uri, &mut |item| {
+                self.add(item, now, &progress);
+                Ok(())
+            })?;
+            notes.into_iter().for_each(|note| self.report.note(note));
+        } else {
+            let mut files = Files::open(options)?;
+            files.survey(false)?;
+            self.source_bytes = files.size();
+            let found = files.read(now, &mut |item| {
+                self.add(item, now, &progress);
+                Ok(())
+            })?;
+            self.report.merge(found);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, item: Item, now: u64, progress: &Progress) {
+        let Some(Item::Key(key)) = self.report.filter_item(item, now) else {
+            return;
+        };
+        if key.db >= DATABASES_MAX {
+            let reason = format!("a service has at most {DATABASES_MAX} databases");
+            return self.report.skip(key.db, &key.key, &reason);
+        }
+
+        self.report.count(&key);
+        let db = key.db;
+        let name = key.key.clone();
+        let kind = key.value.view().type_name();
+        let bytes = memory_of(key);
+
+        *self.memory.entry(kind).or_default() += bytes;
+        if self.largest.as_ref().is_none_or(|old| bytes > old.2) {
+            self.largest = Some((db, name.escape_ascii().to_string(), bytes));
+        }
+        progress.advance(1, String::new);
+    }
+
+    fn inspect(&mut self, options: &Options, service: &mut Conn) -> anyhow::Result<()> {
+        let mut number = |name: &str| -> anyhow::Result<Option<u64>> {
+            Ok(service.info("memory", name)?.and_then(|n| n.parse().ok()))
+        };
+        self.target.maxmemory = number("maxmemory")?;
+        if options.merges() {
+            self.target.kept = number("used_memory_dataset")?.unwrap_or(0);
+        }
+
+        if !options.merges() && !options.flushes() && !service.databases()?.is_empty() {
+            let note = "the service already holds data, so the import needs --flush or --merge";
+            self.report.note(note);
+        }
+
+        for db in self.report.keys.keys() {
+            if let Err(error) = select_database(service, *db) {
+                self.target.missing_databases.push(*db);
+                self.service_problems.push(error.to_string());
+            }
+        }
+
+        if self.report.functions > 0
+            && let Err(error) = service.ask(&[b"FUNCTION", b"LIST"])
+        {
+            let problem = format!("the service refuses function libraries: {error}");
+            self.service_problems.push(problem);
+        }
+        Ok(())
+    }
+
+    /// The estimated `used_memory` after the import.
+    fn needed_memory(&self) -> u64 {
+        MEMORY_BASE + self.target.kept + self.memory.values().sum::<u64>()
+    }
+
+    /// The memory of the smallest plan whose default maxmemory is enough.
+    fn plan_mib(&self) -> u64 {
+        (self.needed_memory() * 100).div_ceil(MAXMEMORY_PERCENT << 20)
+    }
+
+    fn fits_memory(&self) -> Option<bool> {
+        let fits = |limit| limit == 0 || self.needed_memory() <= limit;
+        self.target.maxmemory.map(fits)
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let mut problems = self.report.omissions("would be");
+        if self.fits_memory() == Some(false) {
+            problems.push(format!(
+                "the data needs about {}, but maxmemory is {}",
+                HumanBytes(self.needed_memory()),
+                HumanBytes(self.target.maxmemory.unwrap_or(0))
+            ));
+        }
+        problems.extend(self.service_problems.iter().cloned());
+        problems
+    }
+
+    /// Whether the import would be complete.
+    pub fn is_clean(&self) -> bool {
+        self.problems().is_empty()
+    }
+
+    /// Formats the result for a terminal.
+    pub fn text(&self) -> String {
+        let problems = self.problems();
+        let report = &self.report;
+        let total = grouped(report.keys.values().sum());
+        let mut text = format!("dry run: {total} keys in {}", report.source);
+        if self.source_bytes > 0 {
+            text += &format!(" ({})", HumanBytes(self.source_bytes));
+        }
+        text += "\n";
+
+        for (db, count) in &report.keys {
+            text += &format!("  database {db}: {} keys\n", grouped(*count));
+        }
+        for (name, count) in &report.types {
+            let bytes = HumanBytes(self.memory[name]);
+            text += &format!("  {name}: {} ({bytes})\n", grouped(*count));
+        }
+        text += &format!(
+            "  expiring: {} keys, {} hash fields\n",
+            grouped(report.expiring.values().sum()),
+            grouped(report.expiring_fields)
+        );
+        if let Some((db, key, bytes)) = &self.largest {
+            text += &format!("  largest key: {db} {key:.100} ({})\n", HumanBytes(*bytes));
+        }
+        text += &report.details("would be skipped");
+
+        text += &format!("estimated memory: {}", HumanBytes(self.needed_memory()));
+        text += &match self.target.maxmemory {
+            None => format!(", which needs a plan of at least {} MiB", self.plan_mib()),
+            Some(0) => ", and maxmemory is unlimited".to_string(),
+            Some(limit) => format!(" of maxmemory {}", HumanBytes(limit)),
+        };
+        text += &match problems[..] {
+            [] => "\nresult: the import would be complete".to_string(),
+            _ => format!(
+                "\nresult: the import would be INCOMPLETE\n  {}",
+                problems.join("\n  ")
+            ),
+        };
+        text + "\nnothing was written"
+    }
+
+    /// Formats the result for `--output json`.
+    pub fn json(&self) -> serde_json::Value {
+        let problems = self.problems();
+        let has_databases = self.target.missing_databases.is_empty();
+        let largest = self.largest.as_ref();
+        let largest = largest.map(|(db, key, bytes)| json!({"db": db, "key": key, "bytes": bytes}));
+
+        let mut json = self.report.json();
+        for (name, value) in [
+            ("dry_run", json!(true)),
+            (
+                "source_bytes",
+                json!(Some(self.source_bytes).filter(|n| *n > 0)),
+            ),
+            ("estimated_memory_bytes", json!(self.needed_memory())),
+            ("memory_bytes_by_type", json!(self.memory)),
+            ("largest_key", json!(largest)),
+            ("plan_memory_mib", json!(self.plan_mib())),
+            ("maxmemory_bytes", json!(self.target.maxmemory)),
+            ("missing_databases", json!(self.target.missing_databases)),
+            (
+                "fits",
+                json!(self.fits_memory().map(|m| m && has_databases)),
+            ),
+            ("problems", json!(problems)),
+            ("clean", json!(problems.is_empty())),
+        ] {
+            json[name] = value;
+        }
+        json
+    }
+}

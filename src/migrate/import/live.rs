@@ -1,0 +1,128 @@
+//! Imports a running server, and chooses the method for reading it.
+//!
+//! `topology` finds the servers behind an address. `replicate` imports them with PSYNC: `follower`
+//! applies the stream, and `resync` repairs the effects of an interruption. `scanner` imports them
+//! with SCAN and follows `notifications`. Both methods run one thread per shard in a `session`,
+//! which holds the `lease`, and end in the same `cutover`.
+//!
+//! **Invariant**: no data in the service changes until every shard has been reached and inspected.
+
+mod compare;
+mod control;
+mod cutover;
+mod follower;
+mod heartbeat;
+mod lease;
+mod notifications;
+mod pause;
+mod replicate;
+mod requests;
+mod resync;
+mod scanner;
+mod session;
+mod slots;
+mod topology;
+
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+
+use pontoon_keyspace::IMPORT;
+use pontoon_keyspace::rdb::Item;
+use pontoon_psync::{Conn, ImportCheckpoint, Uri};
+
+use self::session::COPYING;
+use self::topology::Topology;
+use super::options::{Method, Options, Signals};
+use super::report::Report;
+
+/// Imports a running server, all shards of its cluster, or the primary that a Sentinel names.
+pub(crate) fn run(
+    options: &Options,
+    uri: &Uri,
+    mut service: Conn,
+    signals: &Signals,
+) -> anyhow::Result<Report> {
+    let topology = Topology::discover(options, uri, signals.stop.clone())?;
+    let mut report = Report::new(uri.shown());
+    if topology.is_cluster() {
+        report.shards = topology.nodes.iter().map(|n| n.uri.shown()).collect();
+    }
+    report.notes.extend(topology.description());
+    report.method = Some("psync");
+
+    if let Some(checkpoint) = checkpoint(options, &mut service)? {
+        ensure!(
+            options.live.method != Method::Scan,
+            "the service holds an interrupted import that used PSYNC; resume it without --method \
+             scan, or start over with --flush"
+        );
+        return replicate::resume(&topology, signals, checkpoint, report);
+    }
+
+    if !options.flushes() {
+        options.prepare_service(&mut service)?;
+    }
+    // --flush deletes data only after the whole source has been read once.
+    let read_first = options.flushes() && !service.databases()?.is_empty();
+    drop(service);
+
+    match replicate::request(&topology)? {
+        Ok(sources) => replicate::copy(&topology, signals, sources, read_first, report),
+        Err(reason) => {
+            let note = scanner::announcement(&reason);
+            eprintln!("{note}");
+            report.method = Some("scan");
+            report.note(note);
+            scanner::run(&topology, signals, read_first, report)
+        }
+    }
+}
+
+/// Reads everything that an import would copy, and returns notes on how the import would go.
+pub(crate) fn survey(
+    options: &Options,
+    uri: &Uri,
+    visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<String>> {
+    let topology = Topology::discover(options, uri, Arc::default())?;
+    let mut notes: Vec<String> = topology.description().into_iter().collect();
+
+    for (index, node) in topology.nodes.iter().enumerate() {
+        // Every shard has its own copy of the function libraries.
+        let mut visit = |item: Item| match item {
+            Item::Function(_) if index > 0 => Ok(()),
+            item => visit(item),
+        };
+
+        let found = match replicate::request_one(&topology, node)? {
+            Ok(source) => replicate::survey(source, &mut visit),
+            Err(reason) => scanner::survey(&topology, node, &reason, &mut visit),
+        };
+        for note in found.map_err(|error| topology.add_shard_context(node, error))? {
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+        }
+    }
+    Ok(notes)
+}
+
+/// The checkpoint that an interrupted import left in the service, unless --flush discards it.
+fn checkpoint(options: &Options, service: &mut Conn) -> anyhow::Result<Option<ImportCheckpoint>> {
+    if options.flushes() {
+        return Ok(None);
+    }
+
+    let occupied = "the service's key pontoon:import is not an import's checkpoint; rename it";
+    service.ask(&[b"SELECT", b"0"])?;
+    match service
+        .ask(&[b"GET", IMPORT])
+        .context("GET pontoon:import")?
+        .as_bytes()
+    {
+        None => Ok(None),
+        Some(COPYING) => service.ask(&[b"DEL", IMPORT]).map(|_| None),
+        Some(text) => ImportCheckpoint::parse(text).context(occupied).map(Some),
+    }
+}

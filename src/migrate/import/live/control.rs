@@ -1,0 +1,291 @@
+//! Ordinary client connections to a live source, which query its kind, its keys and its replication
+//! offset.
+//!
+//! **Invariants.** An offset is returned only if it belongs to the stream that is being followed.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, bail, ensure};
+
+use pontoon_common::secret::without_arguments;
+use pontoon_psync::Conn;
+use pontoon_resp::Value;
+
+use crate::read::fetch::{Fetcher, Sink};
+use crate::read::large::DUMP_LEN_MAX;
+use crate::read::reply::{ask_optional, error_code, field, text};
+
+/// Databases that are tried one by one at a server whose INFO does not list them.
+const PROBED_DATABASES_MAX: u32 = 16 * 1024;
+
+/// A reply to INFO.
+pub(crate) struct Info(String);
+
+impl Info {
+    pub(crate) fn new(reply: &Value) -> Info {
+        Info(text(reply))
+    }
+
+    /// One section; empty if the server refuses INFO.
+    fn read(conn: &mut Conn, section: &str) -> anyhow::Result<Info> {
+        let reply = ask_optional(conn, &[b"INFO", section.as_bytes()])?;
+        Ok(Info::new(&reply.unwrap_or(Value::Null)))
+    }
+
+    fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once(':'))
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.fields()
+            .find(|field| field.0 == name)
+            .map(|field| field.1)
+    }
+
+    /// A number in a field of the form `name:a=1,b=2`.
+    pub(crate) fn attribute(&self, name: &str, attribute: &str) -> Option<u64> {
+        number_in(self.get(name)?, attribute)
+    }
+
+    /// The end of the replication stream with this id.
+    pub(crate) fn offset(&self, replication_id: &str) -> anyhow::Result<u64> {
+        ensure!(
+            self.get("master_replid") == Some(replication_id),
+            "the source's replication id has changed: it has failed over, or its address \
+             resolves to more than one server"
+        );
+        let offset = self.get("master_repl_offset").and_then(|n| n.parse().ok());
+        offset.context("the source's INFO has no master_repl_offset")
+    }
+
+    /// The address of the primary that the source replicates, if it is a replica.
+    pub(crate) fn primary(&self) -> Option<String> {
+        let (host, port) = self.get("master_host").zip(self.get("master_port"))?;
+        Some(format!("{host}:{port}"))
+    }
+}
+
+fn number_in(attributes: &str, name: &str) -> Option<u64> {
+    let mut attributes = attributes
+        .split(',')
+        .filter_map(|attribute| attribute.split_once('='));
+    attributes
+        .find(|attribute| attribute.0 == name)?
+        .1
+        .parse()
+        .ok()
+}
+
+/// The size of a database.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Counts {
+    pub keys: u64,
+    /// Keys with an expiry time.
+    pub expiring: u64,
+    /// An upper bound on the other keys that may expire, such as hashes with expiring fields.
+    pub uncertain: u64,
+}
+
+/// The databases of a server that hold keys.
+pub(crate) fn databases(server: &mut Conn) -> anyhow::Result<BTreeMap<u32, Counts>> {
+    let info = Info::read(server, "keyspace")?;
+    let database = |(name, attributes): (&str, &str)| {
+        let names = ["subexpiry", "keys_with_volatile_items"];
+        let hashes = names.iter().find_map(|name| number_in(attributes, name));
+        let counts = Counts {
+            keys: number_in(attributes, "keys")?,
+            expiring: number_in(attributes, "expires")?,
+            uncertain: hashes.unwrap_or(0),
+        };
+        Some((name.strip_prefix("db")?.parse::<u32>().ok()?, counts))
+    };
+
+    let mut databases: BTreeMap<u32, Counts> = info.fields().filter_map(database).collect();
+    if info.0.contains("# Keyspace") {
+        return Ok(databases);
+    }
+
+    // INFO does not list the databases, so probe them one by one.
+    for db in 0..PROBED_DATABASES_MAX {
+        if let Err(error) = ask_optional(server, &[b"SELECT", db.to_string().as_bytes()])? {
+            ensure!(
+                db > 0 && error_code(&error) != "NOPERM",
+                "cannot list the source's databases; allow INFO or SELECT ({error})"
+            );
+            return Ok(databases);
+        }
+
+        let size = server.ask(&[b"DBSIZE"]);
+        let size = size.context("cannot count the source's keys; allow INFO or DBSIZE")?;
+        if let Some(keys @ 1..) = size.as_int().and_then(|keys| u64::try_from(keys).ok()) {
+            let counts = Counts {
+                keys,
+                expiring: 0,
+                uncertain: keys,
+            };
+            databases.insert(db, counts);
+        }
+    }
+    bail!("the source has more than {PROBED_DATABASES_MAX} databases; allow INFO to list them")
+}
+
+/// An iteration over the keys of one database.
+pub(crate) struct Scan {
+    db: String,
+    count: String,
+    cursor: Option<Vec<u8>>,
+}
+
+impl Scan {
+    /// `count` is the approximate number of keys in a page.
+    pub(crate) fn new(db: u32, count: usize) -> Scan {
+        Scan {
+            db: db.to_string(),
+            count: count.to_string(),
+            cursor: Some(b"0".to_vec()),
+        }
+    }
+
+    /// The next keys, or `None` after the last. Leaves the database selected.
+    pub(crate) fn page(&mut self, server: &mut Conn) -> anyhow::Result<Option<Vec<Vec<u8>>>> {
+        let Some(cursor) = self.cursor.take() else {
+            return Ok(None);
+        };
+
+        server
+            .ask(&[b"SELECT", self.db.as_bytes()])
+            .context("SELECT")?;
+        let page = server.ask(&[b"SCAN", &cursor, b"COUNT", self.count.as_bytes()]);
+        let page = page.context("SCAN")?;
+        let Some([Value::Bulk(next), Value::Array(keys)]) = page.as_slice() else {
+            bail!("unexpected reply to SCAN");
+        };
+
+        self.cursor = (next != b"0").then(|| next.clone());
+        let keys = keys.iter().filter_map(Value::as_bytes);
+        Ok(Some(keys.map(<[u8]>::to_vec).collect()))
+    }
+}
+
+/// A connection to the source.
+pub(crate) struct Control {
+    pub conn: Conn,
+    pub fetcher: Fetcher,
+    is_pontoon: bool,
+    pub is_sentinel: bool,
+    /// The source is a node of a cluster and holds one shard.
+    pub is_shard: bool,
+    /// INFO's offsets count bytes of the stream. Early releases of Pontoon report a log index.
+    pub has_byte_offsets: bool,
+}
+
+impl Control {
+    pub(crate) fn new(mut conn: Conn) -> anyhow::Result<Control> {
+        let info = Info::new(&ask_optional(&mut conn, &[b"INFO"])?.unwrap_or(Value::Null));
+        // A Pontoon in redirect mode calls itself a cluster, but has all keys.
+        let is_pontoon = info.get("pontoon_version").is_some();
+        let is_sentinel = match info.get("redis_mode").or(info.get("server_mode")) {
+            Some(mode) => mode == "sentinel",
+            None => ask_optional(&mut conn, &[b"SENTINEL", b"MASTERS"])?.is_ok(),
+        };
+
+        let is_shard = match info.get("cluster_enabled") {
+            _ if is_pontoon || is_sentinel => false,
+            Some(enabled) => enabled == "1",
+            None => match ask_optional(&mut conn, &[b"CLUSTER", b"NODES"])? {
+                Ok(_) => true,
+                Err(error) if error_code(&error) == "NOPERM" => bail!(
+                    "cannot tell whether the source is a cluster; allow INFO or CLUSTER NODES \
+                     ({error})"
+                ),
+                Err(_) => false,
+            },
+        };
+
+        let used = info.get("used_memory").and_then(|n| n.parse::<i64>().ok());
+        let mut fetcher = Fetcher::default();
+        fetcher.checks_sizes = used.is_some_and(|used| used > DUMP_LEN_MAX);
+        Ok(Control {
+            conn,
+            fetcher,
+            is_pontoon,
+            is_sentinel,
+            is_shard,
+            has_byte_offsets: !is_pontoon || info.get("repl_offset_unit").is_some(),
+        })
+    }
+
+    /// One section of INFO; empty if the source refuses that.
+    pub(crate) fn info(&mut self, section: &str) -> anyhow::Result<Info> {
+        Info::read(&mut self.conn, section)
+    }
+
+    pub(crate) fn replication(&mut self) -> anyhow::Result<Info> {
+        self.info("replication")
+    }
+
+    pub(crate) fn databases(&mut self) -> anyhow::Result<BTreeMap<u32, Counts>> {
+        databases(&mut self.conn)
+    }
+
+    /// Returns a token that changes with every write, if the source counts writes. Saving a
+    /// snapshot resets that count, so the token includes the last save.
+    pub(crate) fn write_counter(&mut self) -> anyhow::Result<Option<String>> {
+        let info = self.info("persistence")?;
+        // Pontoon reports the current time as its last save.
+        let saved_at = info.get("rdb_last_save_time").filter(|_| !self.is_pontoon);
+        let saves = [saved_at, info.get("rdb_saves")];
+        let changes = info.get("rdb_changes_since_last_save");
+        Ok(changes.map(|changes| format!("{changes} {saves:?}")))
+    }
+
+    /// Reads keys of one database, and passes them to `sink` in any order.
+    pub(crate) fn fetch(
+        &mut self,
+        db: u32,
+        keys: &[Vec<u8>],
+        sink: Sink<'_>,
+    ) -> anyhow::Result<()> {
+        self.fetcher.fetch(&mut self.conn, db, keys, sink)
+    }
+}
+
+/// A function library.
+pub(crate) struct Library {
+    pub name: String,
+    pub code: Vec<u8>,
+}
+
+/// The source's function libraries. The inner error says why they could not be read.
+pub(crate) fn libraries(control: &mut Control) -> anyhow::Result<Result<Vec<Library>, String>> {
+    let reply = match ask_optional(&mut control.conn, &[b"FUNCTION", b"LIST", b"WITHCODE"])? {
+        Ok(reply) => reply,
+        Err(error) => {
+            let has_none = match control.info("memory")?.get("number_of_libraries") {
+                Some(count) => count == "0",
+                None => error.contains("unknown command"),
+            };
+            let error = without_arguments(&error);
+            let reason = format!("function libraries, because FUNCTION LIST is refused ({error})");
+            return Ok(if has_none {
+                Ok(Vec::new())
+            } else {
+                Err(reason)
+            });
+        }
+    };
+
+    let library = |library| {
+        Some(Library {
+            name: text(field(library, "library_name")?),
+            code: field(library, "library_code")?.as_bytes()?.to_vec(),
+        })
+    };
+    match reply
+        .as_slice()
+        .and_then(|all| all.iter().map(library).collect())
+    {
+        Some(libraries) => Ok(Ok(libraries)),
+        None => bail!("unexpected reply to FUNCTION LIST at the source"),
+    }
+}

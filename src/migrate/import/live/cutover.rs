@@ -1,0 +1,180 @@
+//! The end of a live import: following until the cut-over, catching up, and comparing.
+//!
+//! **Invariants.** A result is complete only if the service was up to date with every shard and no
+//! client wrote to any of them from the start of the comparison to its end. The source's writers
+//! stay paused only after a complete cut-over.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use anyhow::bail;
+
+use pontoon_keyspace::IMPORT;
+use pontoon_term::progress::Progress;
+
+use super::compare;
+use super::pause::Pause;
+use super::session::{Follow, Session, Shard};
+use super::topology::HOW_TO_RESUME;
+use crate::import::options::Signals;
+use crate::import::report::Report;
+use crate::read::fetched::Fetched;
+
+/// Comparisons that are tried while the source keeps changing.
+const ROUNDS_MAX: usize = 3;
+
+/// With --follow, waits for the cut-over and pauses the writers. Then catches up and compares.
+pub(crate) fn run<'a, F: Follow<'a>>(
+    session: &Session<'a>,
+    signals: &Signals,
+    mut all: Vec<F>,
+    mut report: Report,
+) -> anyhow::Result<Report> {
+    let topology = session.topology;
+    let options = session.topology.options;
+    let followers = &mut all[..];
+
+    let mut pauses = Vec::new();
+    if options.follow {
+        let progress = Progress::new("changes");
+        session.each(followers, |follower| follow(follower, signals, &progress))?;
+        drop(progress);
+        check_primaries(session, followers)?;
+        if options.pause_seconds > 0 {
+            session.each(followers, F::prepare)?;
+            pauses = pause(session, F::NEEDS_PAUSE, &mut report)?;
+        }
+    }
+
+    for round in 0..ROUNDS_MAX {
+        session.each(followers, |follower| follower.settle(round))?;
+        let mut compared = compare::run(session, followers)?;
+        let mut is_repairable = false;
+        if compared.is_equal() {
+            for (pause, follower) in pauses.iter().zip(followers.iter_mut()) {
+                pause.extend(&mut follower.shard().control)?;
+            }
+        } else {
+            for follower in followers.iter_mut() {
+                is_repairable |= follower.request_repair();
+            }
+        }
+
+        let was_written = session.each(followers, F::was_written)?.contains(&true);
+        compared.source_changed = was_written;
+        report.compared = Some(compared);
+        if !was_written && !is_repairable {
+            break;
+        }
+    }
+
+    check_primaries(session, followers)?;
+    for follower in followers.iter_mut() {
+        follower.finish()?;
+    }
+    let owner = topology.nodes.iter().position(|node| node.holds(IMPORT));
+    remove_checkpoint(followers[owner.unwrap_or(0)].shard(), owner.is_some())?;
+
+    // Every shard has its own copy of the same libraries.
+    let mut functions = 0;
+    for mut follower in all {
+        let part = std::mem::replace(&mut follower.shard().report, Report::new(String::new()));
+        functions = functions.max(part.functions);
+        report.merge(part);
+    }
+    report.functions = functions;
+    report.unverified.sort();
+    report.unverified.dedup();
+
+    // Release the lease first, so that the operator gets the whole pause.
+    session.lease.release();
+    if report.is_clean() && !pauses.is_empty() {
+        pauses.into_iter().for_each(Pause::keep);
+        report.paused_s = options.pause_seconds;
+    }
+    Ok(report)
+}
+
+/// Follows a shard until the cut-over is requested.
+fn follow<'a>(
+    follower: &mut impl Follow<'a>,
+    signals: &Signals,
+    progress: &Progress,
+) -> anyhow::Result<()> {
+    let mut shown = 0;
+    while !signals.cut_over.load(Relaxed) {
+        follower.step()?;
+        let changes = follower.shard().report.changes;
+        progress.advance(changes - shown, || follower.backlog());
+        shown = changes;
+    }
+    Ok(())
+}
+
+/// Pauses the writers of all shards, in the order of the shards, or of none.
+fn pause(
+    session: &Session<'_>,
+    is_required: bool,
+    report: &mut Report,
+) -> anyhow::Result<Vec<Pause>> {
+    let topology = session.topology;
+    let full = Duration::from_secs(topology.options.pause_seconds.into());
+    let pauses = topology.parallel(&topology.nodes, |_, node| {
+        Pause::begin(topology.connect(&node.uri)?, full)
+    })?;
+
+    match pauses.into_iter().collect() {
+        Ok(pauses) => Ok(pauses),
+        Err::<_, String>(error) if is_required => bail!(
+            "cannot pause the source's writers; stop them yourself and use --pause 0: {error}"
+        ),
+        Err(error) => {
+            let note = format!(
+                "the source's writers are NOT paused, because CLIENT PAUSE is refused \
+                 ({error:.200}); whatever they write after the comparison is not imported"
+            );
+            eprintln!("warning: {note}");
+            report.note(note);
+            Ok(Vec::new())
+        }
+    }
+}
+
+/// Makes sure that the servers that were read are still the ones that clients write to.
+fn check_primaries<'a>(
+    session: &Session<'a>,
+    followers: &mut [impl Follow<'a>],
+) -> anyhow::Result<()> {
+    session.topology.check()?;
+    if !session.topology.options.follow {
+        return Ok(());
+    }
+
+    for follower in followers {
+        // Pausing a replica only freezes its stream, while its primary goes on accepting writes.
+        if let Some(primary) = follower.shard().control.replication()?.primary() {
+            follower.finish()?;
+            bail!(
+                "cut-over refused: the source is a replica, and its primary {primary} would keep \
+                 accepting writes; {HOW_TO_RESUME} and with the primary as the source"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the checkpoint by the source's key of that name, if the shard has one.
+fn remove_checkpoint(shard: &mut Shard<'_>, may_have_key: bool) -> anyhow::Result<()> {
+    let loader = &mut shard.loader;
+    let report = &mut shard.report;
+    loader.delete(0, IMPORT, report)?;
+    if may_have_key {
+        let mut install = |key: &[u8], fetched: Fetched| match fetched {
+            // If the key exists at all, the copy has reported it.
+            Fetched::Absent | Fetched::Unreadable(_) => Ok(()),
+            fetched => loader.install(0, key, fetched, report),
+        };
+        shard.control.fetch(0, &[IMPORT.to_vec()], &mut install)?;
+    }
+    loader.finish(report)
+}

@@ -1,0 +1,458 @@
+//! Applies one shard's replication stream to the service, and saves checkpoints.
+//!
+//! **Invariants.** A transaction of the source is split only by a resync, or by a flush of one
+//! shard of a cluster. A checkpoint is never saved in the middle of a resync. A change that cannot
+//! be applied is in the report, in INFO and in the checkpoint. A shard changes only the keys of its
+//! own slots, so the order between shards does not matter.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use indicatif::HumanBytes;
+
+use pontoon_common::limits::ARGS_MAX;
+use pontoon_common::secret::without_arguments;
+use pontoon_engine::command::args::is;
+use pontoon_psync::{Change, ReplEvent, ReplOffset, Source};
+use pontoon_resp::Value;
+use pontoon_server::replicaof::{dropped, has_no_effect, rewrite};
+
+use super::requests::{self, ShardEffect};
+use super::resync::Resync;
+use super::session::{self, Follow, Shard};
+use super::slots::Slots;
+use super::topology::HOW_TO_RESUME;
+use crate::import::loader::is_fatal;
+use crate::read::reply::RESHARDED;
+use crate::service::select_database;
+
+/// The most changes and bytes in one transaction, unless a transaction of the source is larger.
+const BATCH_CHANGES: usize = 1000;
+const BATCH_LEN: usize = 1024 * 1024;
+/// The time between checkpoints while the source changes, and while it is idle.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// The most by which those intervals are multiplied when several shards save checkpoints.
+const CHECKPOINT_SPREAD_MAX: usize = 10;
+/// How often the source is asked for its offset. This also keeps that connection from idling out.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long catching up may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// A source without byte offsets counts as caught up after sending nothing for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// A key or field that the source deletes this close to its expiry time has expired, in ms.
+const EXPIRY_SLACK_MS: i64 = 100;
+
+/// Applies the source's changes to the service.
+pub(crate) struct Follower<'a> {
+    shard: Shard<'a>,
+    source: Source,
+    resync: Option<Resync>,
+    batch: Vec<Change>,
+    batch_len: usize,
+    /// Databases that the service is known to have.
+    known_databases: Vec<u32>,
+    /// The position up to which all changes have been applied to the service.
+    applied: ReplOffset,
+    /// The source's offset at the last poll, and the time of that poll.
+    source_offset: u64,
+    last_poll: Instant,
+    /// When the last checkpoint was saved, and whether the service has changed since.
+    last_checkpoint: Option<Instant>,
+    dirty: bool,
+}
+
+impl<'a> Follow<'a> for Follower<'a> {
+    const NEEDS_PAUSE: bool = true;
+
+    fn shard(&mut self) -> &mut Shard<'a> {
+        &mut self.shard
+    }
+
+    fn step(&mut self) -> anyhow::Result<bool> {
+        let stepped = self.advance();
+        self.check_stop()?;
+        stepped
+    }
+
+    fn check_stop(&self) -> anyhow::Result<()> {
+        if self.shard.session.topology.is_stopped() {
+            bail!("stopped at offset {}; {HOW_TO_RESUME}", self.applied.offset);
+        }
+        Ok(())
+    }
+
+    fn backlog(&self) -> String {
+        let behind = self
+            .source_offset
+            .saturating_sub(self.source.place().offset);
+        format!("{} behind", HumanBytes(behind))
+    }
+
+    fn prepare(&mut self) -> anyhow::Result<()> {
+        if self.shard.control.has_byte_offsets {
+            self.catch_up()?;
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, round: usize) -> anyhow::Result<()> {
+        // Each round ends by catching up.
+        if round == 0 {
+            self.catch_up()?;
+        }
+        self.shard.written = false;
+        Ok(())
+    }
+
+    fn was_written(&mut self) -> anyhow::Result<bool> {
+        self.catch_up()?;
+        Ok(self.shard.written)
+    }
+
+    fn request_repair(&mut self) -> bool {
+        false
+    }
+
+    fn finish(&mut self) -> anyhow::Result<()> {
+        self.checkpoint()
+    }
+}
+
+impl<'a> Follower<'a> {
+    /// With `resync`, the changes up to the source's current offset are not replayed. The keys that
+    /// they name are copied instead.
+    pub(crate) fn new(
+        source: Source,
+        shard: Shard<'a>,
+        resync: bool,
+    ) -> anyhow::Result<Follower<'a>> {
+        let mut follower = Follower {
+            applied: source.place().clone(),
+            shard,
+            source,
+            resync: None,
+            batch: Vec::new(),
+            batch_len: 0,
+            known_databases: vec![0],
+            source_offset: 0,
+            last_poll: Instant::now(),
+            last_checkpoint: None,
+            dirty: false,
+        };
+
+        follower.poll()?;
+        follower.resync = resync.then(|| Resync::new(follower.source_offset));
+        Ok(follower)
+    }
+
+    /// Asks where the source's stream ends now.
+    fn poll(&mut self) -> anyhow::Result<()> {
+        let info = self.shard.control.replication();
+        let source_offset = info.and_then(|info| info.offset(&self.source.place().id));
+        (self.source_offset, self.last_poll) =
+            (source_offset.with_context(interrupted)?, Instant::now());
+        Ok(())
+    }
+
+    /// Applies everything that has happened at the source by now.
+    fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.poll()?;
+        let target_offset = self.source_offset;
+        let started = Instant::now();
+        let mut last_progress = started;
+
+        loop {
+            let is_done = if self.shard.control.has_byte_offsets {
+                self.resync.is_none() && self.applied.offset >= target_offset
+            } else {
+                // This is only a guess, so the comparison covers every key of such a source.
+                last_progress.elapsed() >= QUIET_PERIOD || started.elapsed() >= STALL_TIMEOUT
+            };
+            if is_done {
+                return Ok(());
+            }
+
+            if self.step()? {
+                last_progress = Instant::now();
+            }
+            ensure!(
+                last_progress.elapsed() < STALL_TIMEOUT,
+                "the source's last changes did not arrive; {HOW_TO_RESUME}"
+            );
+        }
+    }
+
+    fn advance(&mut self) -> anyhow::Result<bool> {
+        if self.last_poll.elapsed() >= POLL_INTERVAL {
+            self.poll()?;
+        }
+
+        let position = self.source.place();
+        let mut has_work = false;
+        if let Some(resync) = &mut self.resync {
+            resync.read(&mut self.shard.control, &position.id, position.offset)?;
+            has_work = resync.is_due(position.offset) && !self.source.within();
+        }
+
+        self.source.alive().with_context(interrupted)?;
+        let has_work = has_work || self.source.wait().with_context(interrupted)?;
+        while let Some(event) = self.source.next_told()? {
+            if let ReplEvent::Change(change) = event {
+                self.install(self.source.place().offset - 1)?;
+                self.accept(change)?;
+            }
+            if self.batch.len() >= BATCH_CHANGES || self.batch_len >= BATCH_LEN {
+                self.flush()?;
+            }
+        }
+        self.flush()?;
+
+        let interval = if self.dirty {
+            CHECKPOINT_INTERVAL
+        } else {
+            IDLE_CHECKPOINT_INTERVAL
+        };
+        let shards = self.shard.session.topology.nodes.len();
+        let interval = interval * shards.min(CHECKPOINT_SPREAD_MAX) as u32;
+        if self
+            .last_checkpoint
+            .is_none_or(|at| at.elapsed() >= interval)
+        {
+            self.checkpoint()?;
+        }
+        Ok(has_work)
+    }
+
+    /// Adds a change to the batch, unless a resync covers it.
+    fn accept(&mut self, mut change: Change) -> anyhow::Result<()> {
+        if let Some(slots) = &self.shard.node.slots {
+            match requests::shard_effect(&change) {
+                Some(ShardEffect::Flush(db)) => return self.delete_slots(db, slots),
+                Some(ShardEffect::FlushSlot(slot)) => {
+                    return self.delete_slots(None, &Slots::new(vec![(slot, slot)]));
+                }
+                Some(ShardEffect::Migration) => bail!(RESHARDED),
+                None => {}
+            }
+        }
+
+        if let Some(what) = dropped(&change.words) {
+            let key = change.words.get(1).map_or(&[][..], Vec::as_slice);
+            self.shard.report.dropped(change.db, key, what);
+        }
+        if has_no_effect(&change.words) {
+            return Ok(());
+        }
+
+        rewrite(&mut change.words);
+        requests::make_repeatable(&mut change.words);
+        self.check_database(change.db)?;
+        self.shard.written = self.shard.written || self.is_write(&change)?;
+        for name in requests::keys_of(&change) {
+            // The other shard deletes its copy, and the two streams have no common order.
+            ensure!(self.shard.node.holds(&name.1), RESHARDED);
+            self.shard.recent.add(name);
+        }
+
+        if let Some(resync) = &mut self.resync
+            && resync.absorbs(&change, self.source.place().offset)?
+        {
+            self.shard.report.changes += 1;
+            return Ok(());
+        }
+
+        self.batch_len += change.words.iter().map(Vec::len).sum::<usize>();
+        self.batch.push(change);
+        Ok(())
+    }
+
+    /// Deletes the keys of these slots in one or all databases, after the earlier changes.
+    fn delete_slots(&mut self, db: Option<u32>, slots: &Slots) -> anyhow::Result<()> {
+        self.apply()?;
+        (self.shard.written, self.dirty) = (true, true);
+        self.shard.report.changes += 1;
+        session::sweep(&mut self.shard.loader.service, db, |_, keys| {
+            keys.retain(|key| slots.holds(key));
+            self.source.alive().with_context(interrupted)
+        })
+    }
+
+    /// Whether a change is a client's write, as opposed to a published message or an expiration.
+    fn is_write(&mut self, change: &Change) -> anyhow::Result<bool> {
+        let count = change.words.len().saturating_sub(2).to_string();
+        let request: Vec<&[u8]> = match &change.words[..] {
+            [name, ..] if is(name, "publish") || is(name, "spublish") => return Ok(false),
+            [name, key] if is(name, "del") || is(name, "unlink") => {
+                // When a hash's last field expires, Valkey sends HDEL and UNLINK in a transaction.
+                // That HDEL has been classified already.
+                let ends_hash = self.batch.last().is_some_and(|last| {
+                    last.within && is(&last.words[0], "hdel") && last.words.get(1) == Some(key)
+                });
+                if change.within && ends_hash {
+                    return Ok(false);
+                }
+                vec![b"PTTL", key]
+            }
+            [name, key, fields @ ..] if is(name, "hdel") && fields.len() < ARGS_MAX / 2 => {
+                let head: [&[u8]; 4] = [b"HPTTL", key, b"FIELDS", count.as_bytes()];
+                head.into_iter()
+                    .chain(fields.iter().map(Vec::as_slice))
+                    .collect()
+            }
+            _ => return Ok(true),
+        };
+
+        let service = &mut self.shard.loader.service;
+        service.ask(&[b"SELECT", change.db.to_string().as_bytes()])?;
+        service.queue(&request);
+        service.send()?;
+        let reply = self.reply()?;
+
+        let ttls = reply.as_slice().unwrap_or(std::slice::from_ref(&reply));
+        let is_alive = |ttl: &Value| {
+            ttl.as_int()
+                .is_none_or(|ms| ms == -1 || ms > EXPIRY_SLACK_MS)
+        };
+        Ok(ttls.iter().any(is_alive))
+    }
+
+    /// Makes sure that the service has a database, before a transaction relies on it.
+    fn check_database(&mut self, db: u32) -> anyhow::Result<()> {
+        if !self.known_databases.contains(&db) {
+            select_database(&mut self.shard.loader.service, db)?;
+            self.known_databases.push(db);
+        }
+        Ok(())
+    }
+
+    /// Installs the keys that a resync has read at or before `offset`, after the earlier changes.
+    fn install(&mut self, offset: u64) -> anyhow::Result<()> {
+        let Some(snapshot) = self.resync.as_mut().and_then(|r| r.take_due(offset)) else {
+            return Ok(());
+        };
+        self.apply()?;
+        snapshot.install(&mut self.shard.loader, &mut self.shard.report)
+    }
+
+    /// Applies everything that was read, unless that ends inside a transaction of the source.
+    fn flush(&mut self) -> anyhow::Result<()> {
+        if self.source.within() {
+            return Ok(());
+        }
+
+        let offset = self.source.place().offset;
+        self.apply()?;
+        self.install(offset)?;
+        self.resync.take_if(|resync| resync.is_done(offset));
+        if self.resync.is_none() {
+            self.applied.clone_from(self.source.place());
+            self.source.applied()?;
+        }
+        Ok(())
+    }
+
+    /// Applies the batch as one transaction, without the changes that the service refuses.
+    fn apply(&mut self) -> anyhow::Result<()> {
+        self.batch_len = 0;
+        let batch = std::mem::take(&mut self.batch).into_iter();
+        let (long, mut batch): (Vec<_>, Vec<_>) = batch.partition(requests::is_too_long);
+        for change in &long {
+            let reason = format!("it has more than {ARGS_MAX} arguments and cannot be split");
+            self.skip(change, &reason);
+        }
+
+        while !batch.is_empty() {
+            self.dirty = true;
+            let refused = self.run_transaction(&batch)?;
+            if refused.is_empty() {
+                break;
+            }
+            let mut indexes = 0..;
+            batch.retain(|_| indexes.next().is_some_and(|i| !refused.contains(&i)));
+        }
+        Ok(())
+    }
+
+    /// Tries a transaction. If changes were refused while it was queued, nothing was applied, and
+    /// their indexes are returned.
+    fn run_transaction(&mut self, batch: &[Change]) -> anyhow::Result<BTreeSet<usize>> {
+        let service = &mut self.shard.loader.service;
+        let mut change_indexes = Vec::new();
+        service.queue(&[b"MULTI"]);
+        requests::for_batch(batch, |words, change_index| {
+            service.queue(words);
+            change_indexes.push(change_index);
+        });
+        service.queue(&[b"EXEC"]);
+        service.send()?;
+
+        self.reply()?;
+        let mut refused = BTreeSet::new();
+        for change_index in &change_indexes {
+            if let Value::Error(error) = self.reply()? {
+                let i = change_index.with_context(|| error.clone())?;
+                refused.insert(i);
+                self.skip(&batch[i], &error);
+            }
+        }
+        let exec_reply = self.reply()?;
+        if !refused.is_empty() {
+            return Ok(refused);
+        }
+
+        let results = exec_reply.as_slice();
+        let results =
+            results.with_context(|| format!("unexpected reply to EXEC: {exec_reply:?}"))?;
+        let mut failed = BTreeSet::new();
+        for (result, change_index) in results.iter().zip(&change_indexes) {
+            if let Some(error) = result.as_error() {
+                let i = change_index.with_context(|| error.to_string())?;
+                if requests::was_repeated(&batch[i], error) {
+                    continue;
+                }
+                failed.insert(i);
+                self.skip(&batch[i], error);
+            }
+        }
+        self.shard.report.changes += (batch.len() - failed.len()) as u64;
+        Ok(refused)
+    }
+
+    fn reply(&mut self) -> anyhow::Result<Value> {
+        let reply = self.shard.loader.service.reply();
+        match reply
+            .with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?
+        {
+            Value::Error(error) if is_fatal(&error) => {
+                bail!("the service refuses changes: {error}")
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    fn skip(&mut self, change: &Change, reason: &str) {
+        let name = change.words[..change.words.len().min(2)].join(&b' ');
+        let reason = without_arguments(reason);
+        if self.shard.report.skipped() == 0 {
+            let name = name.escape_ascii();
+            eprintln!(
+                "warning: a change was not applied, so the import is incomplete: {name}: {reason}"
+            );
+        }
+        self.shard.report.skip(change.db, &name, reason);
+    }
+
+    /// Confirms the lease and then saves the position.
+    fn checkpoint(&mut self) -> anyhow::Result<()> {
+        let saved = self.shard.save(Some(self.applied.clone()));
+        saved.with_context(|| format!("lost the connection to the service ({HOW_TO_RESUME})"))?;
+        (self.last_checkpoint, self.dirty) = (Some(Instant::now()), false);
+        Ok(())
+    }
+}
+
+fn interrupted() -> String {
+    format!("replication was interrupted ({HOW_TO_RESUME})")
+}

@@ -1,0 +1,285 @@
+//! Starts an import by replication: a full copy of every shard, or resuming from a checkpoint.
+//!
+//! **Invariants.** Nothing in the service changes until every shard has accepted PSYNC. With
+//! --flush, existing data is deleted only after every snapshot has been received and read.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+
+use pontoon_common::secret::without_arguments;
+use pontoon_keyspace::rdb::{Item, Reader};
+use pontoon_keyspace::types::Limits;
+use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, Source, SyncReply};
+
+use super::control::Control;
+use super::cutover;
+use super::follower::Follower;
+use super::session::{Session, Shard};
+use super::topology::{Node, TICK, Topology};
+use crate::import::loader::Loader;
+use crate::import::options::{Method, Signals};
+use crate::import::report::Report;
+use crate::import::snapshot::{UNREADABLE, load, read_through};
+use crate::import::spool::{SPOOL_FAILED, spool};
+use crate::import::verify::Samples;
+use crate::read::reply::is_transient;
+
+/// How far the source's clock may be behind the service's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
+
+/// A snapshot that has been received, read and saved in a temporary file.
+struct Spooled {
+    file: File,
+    databases: BTreeSet<u32>,
+}
+
+/// Asks every shard for a full copy. The inner error says why the import must scan instead.
+pub(crate) fn request(topology: &Topology<'_>) -> anyhow::Result<Result<Vec<Source>, String>> {
+    let sources = topology.parallel(&topology.nodes, |_, node| request_one(topology, node))?;
+    Ok(sources.into_iter().collect())
+}
+
+pub(crate) fn request_one(
+    topology: &Topology<'_>,
+    node: &Node,
+) -> anyhow::Result<Result<Source, String>> {
+    let method = topology.options.live.method;
+    if method == Method::Scan {
+        return Ok(Err("--method scan was given".into()));
+    }
+
+    let mut control = Control::new(topology.connect_until_stopped(&node.uri)?)?;
+    let has_offsets = control.replication()?.get("master_replid").is_some();
+    let attempt = || -> anyhow::Result<Source> {
+        // Without an offset, the import could not tell when it has caught up.
+        ensure!(
+            has_offsets,
+            "INFO is refused or shows no replication offset"
+        );
+        let mut source = Source::open(control.conn, None)?;
+        source.begin(None)?;
+        Ok(source)
+    };
+
+    let error = match attempt() {
+        Ok(source) => return Ok(Ok(source)),
+        Err(error) => error,
+    };
+
+    // Some proxies close the connection instead of replying, so any failure counts as a refusal.
+    let cause = error.root_cause().to_string();
+    if method == Method::Psync || topology.is_stopped() || is_transient(&cause) {
+        return Err(error);
+    }
+    let cause = without_arguments(&cause).trim_start_matches('-');
+    Ok(Err(format!(
+        "the source does not allow PSYNC ({cause:.200})"
+    )))
+}
+
+/// Passes a snapshot's items to `visit`, and returns the notes for a dry run.
+pub(crate) fn survey(
+    mut source: Source,
+    visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<String>> {
+    source.copy_begins()?;
+    let mut reader = Reader::new(&mut source, Limits::default()).context(UNREADABLE)?;
+    while let Some(item) = reader.next_item().context(UNREADABLE)? {
+        visit(item)?;
+    }
+    Ok(vec![
+        "the source allows PSYNC, so the import would replicate it".into(),
+    ])
+}
+
+/// Imports sources that are about to send their snapshots.
+pub(crate) fn copy(
+    topology: &Topology<'_>,
+    signals: &Signals,
+    sources: Vec<Source>,
+    read_first: bool,
+    report: Report,
+) -> anyhow::Result<Report> {
+    // Slots that move from now on show in the streams.
+    topology.check()?;
+
+    let busy = AtomicUsize::new(sources.len());
+    let sources = topology.parallel(sources, |_, mut source| {
+        let spooled = read_first
+            .then(|| spool_snapshot(&mut source))
+            .transpose()?;
+        busy.fetch_sub(1, Relaxed);
+        while read_first && busy.load(Relaxed) > 0 && !topology.is_stopped() {
+            source.alive()?;
+            std::thread::sleep(TICK);
+        }
+        Ok((source, spooled))
+    })?;
+
+    let spools = sources.iter().filter_map(|(_, spooled)| spooled.as_ref());
+    let databases = spools.flat_map(|spool| &spool.databases).copied().collect();
+    let session = Session::begin(topology, &databases)?;
+    let followers = session.start(sources, |index, (source, spooled)| {
+        load_snapshot(&session, index, source, spooled)
+    })?;
+    cutover::run(&session, signals, followers, report)
+}
+
+fn spool_snapshot(source: &mut Source) -> anyhow::Result<Spooled> {
+    let data = source.copy_begins()?;
+    let mut file = spool()?;
+    let mut tee = Tee(&mut *source, BufWriter::new(&file));
+    let mut reader = Reader::new(&mut tee, Limits::default()).context(UNREADABLE)?;
+    let databases = read_through(&mut reader).context(UNREADABLE)?;
+    let db = reader.stream_db();
+    tee.1.flush().context(SPOOL_FAILED)?;
+    drop(tee);
+
+    source.copy_ends(&data, db)?;
+    file.rewind()?;
+    Ok(Spooled { file, databases })
+}
+
+fn load_snapshot<'a>(
+    session: &'a Session<'a>,
+    index: usize,
+    mut source: Source,
+    spooled: Option<Spooled>,
+) -> anyhow::Result<Follower<'a>> {
+    let open = || session.topology.options.service.open().map(Loader::new);
+    let mut report = Report::new(String::new());
+    // Both sides keep changing, so the keys to compare are chosen at the end.
+    let mut unused = Samples::new(0);
+    let now = session.expired_before();
+
+    let mut loader;
+    if let Some(Spooled { file, .. }) = spooled {
+        loader = open()?;
+        let len = file.metadata()?.len();
+        let file = BufReader::new(KeepAlive(&mut source, file));
+        let mut reader = Reader::new(file, Limits::default())?;
+        load(&mut reader, &mut loader, &mut report, &mut unused, len, now)?;
+    } else {
+        let data = source.copy_begins()?;
+        loader = open()?;
+        let mut reader = Reader::new(&mut source, Limits::default()).context(UNREADABLE)?;
+        load(
+            &mut reader,
+            &mut loader,
+            &mut report,
+            &mut unused,
+            data.len,
+            now,
+        )?;
+        let db = reader.stream_db();
+        source.copy_ends(&data, db)?;
+    }
+
+    let position = (Some(source.place().clone()), report.unapplied());
+    session.save(&mut loader.service, index, position)?;
+    source.applied()?;
+    // Connect only now, because the source may close a connection that idles during the copy.
+    let shard = Shard::open(session, index, loader, report)?;
+    follow(source, shard, !session.lease.suspends_expiry())
+}
+
+/// Continues an interrupted import.
+pub(crate) fn resume(
+    topology: &Topology<'_>,
+    signals: &Signals,
+    checkpoint: ImportCheckpoint,
+    mut report: Report,
+) -> anyhow::Result<Report> {
+    ensure!(
+        checkpoint.layout == topology.layout() && checkpoint.shards.len() == topology.nodes.len(),
+        "the source's shards are not those of the interrupted import; --flush empties the service \
+         and starts over"
+    );
+
+    report.resumed_at = checkpoint.shards.first().map(|shard| shard.place.offset);
+    let sources = topology.parallel(checkpoint.shards, |index, saved: Checkpoint| {
+        let conn = topology.connect_until_stopped(&topology.nodes[index].uri)?;
+        let mut source = Source::open(conn, None)?;
+        if source.begin(Some(&saved.place))? != SyncReply::Continues {
+            bail!(
+                "an earlier import stopped at offset {}, and the source cannot continue from \
+                 there; --flush empties the service and starts over",
+                saved.place.offset
+            );
+        }
+        Ok((source, saved))
+    })?;
+
+    let session = Session::resume(topology)?;
+    let followers = session.start(sources, |index, (source, saved)| {
+        let mut report = Report::new(String::new());
+        report.resume(saved.place.offset, saved.unapplied);
+        let loader = Loader::new(topology.options.service.open()?);
+        let mut shard = Shard::open(&session, index, loader, report)?;
+        // The service may hold changes of the old primary that the new one never received.
+        shard.compares_all = source.place().id != saved.place.id;
+        follow(source, shard, true)
+    })?;
+    cutover::run(&session, signals, followers, report)
+}
+
+fn follow(
+    source: Source,
+    mut shard: Shard<'_>,
+    may_have_expired: bool,
+) -> anyhow::Result<Follower<'_>> {
+    shard.compares_all |= !shard.control.has_byte_offsets;
+    let needs_resync = may_have_expired && shard.control.has_byte_offsets;
+    if needs_resync {
+        wait_for_clock(&mut shard.control.conn, &mut shard.loader.service);
+    }
+    Follower::new(source, shard, needs_resync)
+}
+
+/// Waits until the source's clock shows the service's current time. After that, the source can no
+/// longer extend the life of a key that has already expired at the service.
+fn wait_for_clock(source: &mut Conn, service: &mut Conn) {
+    let time = |server: &mut Conn| -> Option<Vec<u64>> {
+        let reply = server.ask(&[b"TIME"]).ok()?;
+        let parts = reply.as_slice()?.iter();
+        parts
+            .map(|part| pontoon_resp::number::parse_u64(part.as_bytes()?))
+            .collect()
+    };
+
+    let service_time = time(service);
+    let started = Instant::now();
+    while time(source).is_some_and(|now| Some(now) < service_time)
+        && started.elapsed() < CLOCK_SKEW_MAX
+    {
+        std::thread::sleep(TICK);
+    }
+}
+
+/// Reads the source's snapshot and writes it to a file.
+struct Tee<'a>(&'a mut Source, BufWriter<&'a File>);
+
+impl Read for Tee<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(out)?;
+        let failed = |e| io::Error::other(format!("{}: {e}", SPOOL_FAILED));
+        self.1.write_all(&out[..count]).map_err(failed)?;
+        Ok(count)
+    }
+}
+
+/// Reads the spooled snapshot and sends keepalives to the source meanwhile.
+struct KeepAlive<'a>(&'a mut Source, File);
+
+impl Read for KeepAlive<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        // The old data is gone, so the snapshot is loaded whole even if the source is lost.
+        let _ = self.0.alive();
+        self.1.read(out)
+    }
+}

@@ -1,0 +1,281 @@
+//! Turns a source's changes into requests for the service, and finds the keys that they name.
+//!
+//! **Invariant**: the requests of a change, run in order, have the same effect as the change.
+
+use pontoon_common::limits::ARGS_MAX;
+use pontoon_engine::command::args::is;
+use pontoon_engine::command::table;
+use pontoon_keyspace::IMPORT;
+use pontoon_psync::Change;
+use pontoon_resp::number::parse_u64;
+
+/// A key's database and name.
+pub(crate) type KeyName = (u32, Vec<u8>);
+
+/// Passes each request for a batch to `send`, with the index of its change if it belongs to one.
+pub(crate) fn for_batch(batch: &[Change], mut send: impl FnMut(&[&[u8]], Option<usize>)) {
+    let mut db = None;
+    for (i, change) in batch.iter().enumerate() {
+        if is(&change.words[0], "swapdb") {
+            // The checkpoint must not move to another database. The next one replaces it.
+            db = Some(0);
+            send(&[b"SELECT", b"0"], None);
+            send(&[b"DEL", IMPORT], None);
+        }
+
+        if db.replace(change.db) != Some(change.db) {
+            send(&[b"SELECT", change.db.to_string().as_bytes()], None);
+        }
+        let trim = trim_for_pop(&change.words);
+        let words = trim.as_ref().unwrap_or(&change.words).iter();
+        for piece in pieces(words.map(Vec::as_slice).collect(), ARGS_MAX) {
+            send(&piece, Some(i));
+        }
+    }
+}
+
+/// Whether a change has more arguments than the service accepts and cannot be split.
+pub(crate) fn is_too_long(change: &Change) -> bool {
+    change.words.len() > ARGS_MAX && split_layout(&change.words).is_none()
+}
+
+/// The keys that a change reads or writes; none for a command that Pontoon does not have.
+pub(crate) fn keys_of(change: &Change) -> Vec<KeyName> {
+    let args: Vec<&[u8]> = change.words.iter().map(Vec::as_slice).collect();
+    let Ok(spec) = table::resolve(&args) else {
+        return Vec::new();
+    };
+    let keys = table::keys(spec, &args);
+    let mut names: Vec<KeyName> = keys
+        .iter()
+        .map(|k| (change.db, args[k.at].to_vec()))
+        .collect();
+
+    let destination = match (spec.full_name, &args[..]) {
+        ("move", [_, key, db]) => Some((*db, *key)),
+        ("copy", [_, _, key, options @ ..]) => {
+            let db = options.windows(2).rfind(|pair| is(pair[0], "db"));
+            db.map(|pair| (pair[1], *key))
+        }
+        _ => None,
+    };
+    if let Some((db, key)) = destination
+        && let Some(db) = parse_u64(db).and_then(|db| u32::try_from(db).ok())
+    {
+        names.push((db, key.to_vec()));
+    }
+    names
+}
+
+/// A change that means something else in one shard of a cluster than in the service.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ShardEffect {
+    /// The shard's keys are deleted, in one database or in all.
+    Flush(Option<u32>),
+    FlushSlot(u16),
+    /// Slots move between shards.
+    Migration,
+}
+
+pub(crate) fn shard_effect(change: &Change) -> Option<ShardEffect> {
+    Some(match &change.words[..] {
+        [name, ..] if is(name, "flushall") => ShardEffect::Flush(None),
+        [name, ..] if is(name, "flushdb") => ShardEffect::Flush(Some(change.db)),
+        [name, verb, slot, ..] if is(name, "cluster") && is(verb, "flushslot") => {
+            ShardEffect::FlushSlot(u16::try_from(parse_u64(slot)?).ok()?)
+        }
+        // SETSLOT and SYNCSLOTS are the other subcommands that reach replicas.
+        [name, ..] if is(name, "cluster") || is(name, "trimslots") => ShardEffect::Migration,
+        _ => return None,
+    })
+}
+
+/// Lets a library be loaded twice: every shard of a cluster sends it, and a resumed import replays
+/// the changes since its checkpoint. The source sends only what has succeeded there.
+pub(crate) fn make_repeatable(words: &mut Vec<Vec<u8>>) {
+    match &words[..] {
+        [name, verb, _] if is(name, "function") && is(verb, "load") => {
+            words.insert(2, b"REPLACE".to_vec());
+        }
+        [name, verb, _, policy @ ..]
+            if is(name, "function")
+                && is(verb, "restore")
+                && policy.iter().all(|word| is(word, "append")) =>
+        {
+            words.truncate(3);
+            words.push(b"REPLACE".to_vec());
+        }
+        _ => {}
+    }
+}
+
+/// Whether the service's error only means that a library had already been deleted.
+pub(crate) fn was_repeated(change: &Change, error: &str) -> bool {
+    matches!(&change.words[..], [name, verb, _] if is(name, "function") && is(verb, "delete"))
+        && error == "ERR Library not found"
+}
+
+/// Splits a command into equivalent requests of at most `max` words, if it can be split.
+fn pieces(words: Vec<&[u8]>, max: usize) -> Vec<Vec<&[u8]>> {
+    let split = split_layout(&words).filter(|_| words.len() > max);
+    let Some((head, step)) = split else {
+        return vec![words];
+    };
+    let (head, rest) = words.split_at(head);
+    let count = (max - head.len()) / step * step;
+    let pieces = rest.chunks(count).map(|rest| [head, rest].concat());
+    pieces.collect()
+}
+
+/// Returns the number of leading words that every piece repeats, and the number of words per
+/// element. `None` if the command cannot be split.
+fn split_layout(words: &[impl AsRef<[u8]>]) -> Option<(usize, usize)> {
+    match &words.first()?.as_ref().to_ascii_lowercase()[..] {
+        b"del" | b"unlink" => Some((1, 1)),
+        b"mset" => Some((1, 2)),
+        b"sadd" | b"srem" | b"lpush" | b"lpushx" | b"rpush" | b"rpushx" | b"hdel" | b"zrem"
+        | b"xdel" | b"pfadd" => Some((2, 1)),
+        b"hset" | b"hmset" => Some((2, 2)),
+        b"xack" => Some((3, 1)),
+        b"zadd" => {
+            let is_option = |word: &[u8]| {
+                let mut options = ["nx", "xx", "gt", "lt", "ch"].iter();
+                options.any(|option| word.eq_ignore_ascii_case(option.as_bytes()))
+            };
+            let rest = words.iter().skip(2);
+            let options = rest.take_while(|word| is_option(word.as_ref())).count();
+            Some((2 + options, 2))
+        }
+        _ => None,
+    }
+}
+
+/// Turns LPOP or RPOP into the equivalent LTRIM, which returns no elements. The elements popped by
+/// a whole batch could exceed the size limit of a reply.
+fn trim_for_pop(words: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+    let name = words.first()?;
+    let key = words.get(1)?;
+    let count = match words.get(2) {
+        Some(count) => std::str::from_utf8(count).ok()?.parse::<i64>().ok()?,
+        None => 1,
+    };
+
+    let (from, to) = match &name.to_ascii_lowercase()[..] {
+        b"lpop" => (count, -1),
+        b"rpop" => (0, -1 - count),
+        _ => return None,
+    };
+    let [from, to] = [from, to].map(|index: i64| index.to_string().into_bytes());
+    Some(vec![b"LTRIM".to_vec(), key.clone(), from, to])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_are_selected_and_the_checkpoint_is_not_swapped_away() {
+        let changes = [(1, "SET a 1"), (1, "PERSIST a"), (1, "SWAPDB 0 1")];
+        let batch = changes.map(|(db, line)| Change {
+            db,
+            words: line.split(' ').map(Into::into).collect(),
+            within: false,
+        });
+
+        let mut sent = Vec::new();
+        for_batch(&batch, |words, index| {
+            sent.push((String::from_utf8(words.join(&b' ')).expect("text"), index));
+        });
+
+        let sent: Vec<_> = sent
+            .iter()
+            .map(|(line, index)| (&line[..], *index))
+            .collect();
+        let expected = [
+            ("SELECT 1", None),
+            ("SET a 1", Some(0)),
+            ("PERSIST a", Some(1)),
+            ("SELECT 0", None),
+            ("DEL pontoon:import", None),
+            ("SELECT 1", None),
+            ("SWAPDB 0 1", Some(2)),
+        ];
+        assert_eq!(sent, expected);
+    }
+
+    #[test]
+    fn a_change_with_too_many_arguments_is_split() {
+        for (command, expected) in [
+            ("DEL a b c d", vec!["DEL a b c d"]),
+            ("DEL a b c d e", vec!["DEL a b c d", "DEL e"]),
+            ("MSET a 1 b 2 c 3", vec!["MSET a 1 b 2", "MSET c 3"]),
+            ("rpush k a b c d", vec!["rpush k a b c", "rpush k d"]),
+            ("HSET k a 1 b 2", vec!["HSET k a 1", "HSET k b 2"]),
+            ("XACK k g 1 2 3", vec!["XACK k g 1 2", "XACK k g 3"]),
+            ("ZADD k GT 1 a 2 b", vec!["ZADD k GT 1 a", "ZADD k GT 2 b"]),
+        ] {
+            let words = command.split(' ').map(str::as_bytes).collect();
+            let pieces = pieces(words, 5).into_iter();
+            let lines = pieces.map(|piece| String::from_utf8(piece.join(&b' ')).expect("text"));
+            assert_eq!(lines.collect::<Vec<_>>(), expected, "{command}");
+        }
+        assert_eq!(split_layout(&["XADD", "k", "1-1", "a", "1"]), None);
+    }
+
+    #[test]
+    fn changes_that_concern_a_whole_shard_are_recognized() {
+        for (line, effect) in [
+            ("FLUSHALL ASYNC", Some(ShardEffect::Flush(None))),
+            ("flushdb", Some(ShardEffect::Flush(Some(3)))),
+            ("CLUSTER FLUSHSLOT 7", Some(ShardEffect::FlushSlot(7))),
+            ("CLUSTER SYNCSLOTS ACK", Some(ShardEffect::Migration)),
+            ("TRIMSLOTS RANGES 1 7 7", Some(ShardEffect::Migration)),
+            ("DEL flushall", None),
+        ] {
+            let words = line.split(' ').map(Vec::from).collect();
+            let db = 3;
+            let within = false;
+            assert_eq!(
+                shard_effect(&Change { db, words, within }),
+                effect,
+                "{line}"
+            );
+        }
+    }
+
+    #[test]
+    fn libraries_replace_those_of_the_same_name() {
+        for (sent, applied) in [
+            ("FUNCTION LOAD code", "FUNCTION LOAD REPLACE code"),
+            ("FUNCTION LOAD REPLACE code", "FUNCTION LOAD REPLACE code"),
+            ("FUNCTION RESTORE dump", "FUNCTION RESTORE dump REPLACE"),
+            (
+                "FUNCTION RESTORE dump append",
+                "FUNCTION RESTORE dump REPLACE",
+            ),
+            ("FUNCTION RESTORE dump FLUSH", "FUNCTION RESTORE dump FLUSH"),
+        ] {
+            let mut words = sent.split(' ').map(Vec::from).collect();
+            make_repeatable(&mut words);
+            assert_eq!(words.join(&b' '), applied.as_bytes());
+        }
+    }
+
+    #[test]
+    fn pops_become_trims() {
+        let words = |line: &str| -> Vec<Vec<u8>> { line.split(' ').map(Into::into).collect() };
+        for (command, expected) in [
+            ("LPOP k", Some("LTRIM k 1 -1")),
+            ("lpop k 3", Some("LTRIM k 3 -1")),
+            ("RPOP k", Some("LTRIM k 0 -2")),
+            ("rpop k 3", Some("LTRIM k 0 -4")),
+            ("LPUSH k v", None),
+        ] {
+            assert_eq!(
+                trim_for_pop(&words(command)),
+                expected.map(words),
+                "{command}"
+            );
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Catches up after a period in which the service expired keys on its own.
+//!
+//! The source may have extended the life of such a key, so its changes from that time cannot be
+//! replayed: INCR would start again from zero. Instead, every key that they name is marked stale
+//! and copied from the source again.
+//!
+//! **Invariants.** No change is applied to a stale key or computed from one; the change's other
+//! keys become stale instead. A copy is installed exactly at the stream offset at which it was
+//! read. Repeating a resync from the same position gives the same result.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail, ensure};
+
+use pontoon_engine::command::args::is;
+use pontoon_keyspace::rdb::file::Key;
+use pontoon_psync::Change;
+use pontoon_resp::Value;
+
+use super::control::{Control, Info};
+use super::requests::{KeyName, keys_of};
+use crate::clock::now_ms;
+use crate::import::loader::Loader;
+use crate::import::report::Report;
+use crate::import::verify::decode;
+
+/// Memory for the names of stale keys.
+const STALE_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// Memory of one stale key besides its name.
+const STALE_KEY_OVERHEAD: usize = 64;
+/// Keys that are read from the source in one transaction.
+const COPY_KEYS_MAX: usize = 128;
+
+/// Keys as the source had them at one offset of its stream.
+pub(crate) struct Snapshot {
+    pub offset: u64,
+    /// Each key's DUMP payload, if it exists, and its expiry time.
+    keys: Vec<(KeyName, Option<Vec<u8>>, u64)>,
+}
+
+impl Snapshot {
+    /// Reads the keys in one transaction. `names` must not be empty.
+    fn read(control: &mut Control, stream_id: &str, names: Vec<KeyName>) -> anyhow::Result<Self> {
+        let conn = &mut control.conn;
+        // Servers before Redis 7 lack PEXPIRETIME.
+        let is_absolute = conn.ask(&[b"PEXPIRETIME", &names[0].1]).is_ok();
+        let expiry: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
+
+        conn.queue(&[b"MULTI"]);
+        conn.queue(&[b"INFO", b"replication"]);
+        for (db, key) in &names {
+            conn.queue(&[b"SELECT", db.to_string().as_bytes()]);
+            conn.queue(&[b"DUMP", key]);
+            conn.queue(&[expiry, key]);
+        }
+        conn.queue(&[b"EXEC"]);
+        conn.send()?;
+
+        let base = if is_absolute { 0 } else { now_ms() };
+        let mut reply = Value::Null;
+        for _ in 0..names.len() * 3 + 3 {
+            reply = conn.reply()?;
+            if let Some(error) = reply.as_error() {
+                bail!("cannot read keys from the source: {error}");
+            }
+        }
+
+        let results = reply.as_slice().and_then(<[Value]>::split_first);
+        let (info, results) = results.context("unexpected reply to EXEC at the source")?;
+        if let Some(error) = results.iter().find_map(Value::as_error) {
+            bail!("cannot read keys from the source: {error}");
+        }
+
+        let key = |(name, replies): (KeyName, &[Value])| {
+            let expiry = replies[2].as_int().and_then(|ms| u64::try_from(ms).ok());
+            let dump = replies[1].as_bytes().map(<[u8]>::to_vec);
+            (name, dump, expiry.map_or(0, |ms| base + ms))
+        };
+        Ok(Snapshot {
+            offset: Info::new(info).offset(stream_id)?,
+            keys: names
+                .into_iter()
+                .zip(results.chunks_exact(3))
+                .map(key)
+                .collect(),
+        })
+    }
+
+    /// Replaces or deletes the keys at the service.
+    pub(crate) fn install(&self, loader: &mut Loader, report: &mut Report) -> anyhow::Result<()> {
+        for ((db, key), dump, expire_at) in &self.keys {
+            match dump.as_deref().map(decode).transpose()? {
+                None => loader.delete(*db, key, report)?,
+                Some(Err(reason)) => report.skip(*db, key, &reason),
+                Some(Ok(value)) => {
+                    let key = Key {
+                        db: *db,
+                        key: key.clone(),
+                        value,
+                        expire_at: *expire_at,
+                        idle: None,
+                        freq: None,
+                    };
+                    loader.put(&key, report)?;
+                }
+            }
+        }
+        loader.finish(report)
+    }
+}
+
+/// A resync in progress.
+pub(crate) struct Resync {
+    /// Up to this offset, any change may name a key that has expired at the service.
+    gap_end: u64,
+    stale: BTreeSet<KeyName>,
+    stale_bytes: usize,
+    /// Stale keys that were read and wait for the stream to reach their offset.
+    pending: Option<Snapshot>,
+}
+
+impl Resync {
+    pub(crate) fn new(gap_end: u64) -> Resync {
+        Resync {
+            gap_end,
+            stale: BTreeSet::new(),
+            stale_bytes: 0,
+            pending: None,
+        }
+    }
+
+    /// Marks the keys of the change that ends at `offset` as stale if the change cannot be
+    /// replayed, and returns whether it did.
+    pub(crate) fn absorbs(&mut self, change: &Change, offset: u64) -> anyhow::Result<bool> {
+        let in_gap = offset <= self.gap_end;
+        let is_any = |names: &[&str]| names.iter().any(|name| is(&change.words[0], name));
+        ensure!(
+            !is_any(&["swapdb", "eval", "evalsha"]),
+            "cannot catch up across the source's {}; start over with --flush",
+            change.words[0].escape_ascii()
+        );
+
+        let keys = keys_of(change);
+        // SORT also reads the keys that its patterns match.
+        let affected = in_gap || is_any(&["sort"]) || keys.iter().any(|k| self.stale.contains(k));
+        if keys.is_empty() || !affected {
+            return Ok(false);
+        }
+
+        for name in keys {
+            let bytes = name.1.len() + STALE_KEY_OVERHEAD;
+            self.stale_bytes += bytes * usize::from(self.stale.insert(name));
+        }
+        ensure!(
+            self.stale_bytes <= STALE_BYTES_MAX,
+            "too many keys have changed to catch up; start over with --flush"
+        );
+        Ok(true)
+    }
+
+    /// Reads the next stale keys, once the stream has passed the gap.
+    pub(crate) fn read(
+        &mut self,
+        control: &mut Control,
+        id: &str,
+        offset: u64,
+    ) -> anyhow::Result<()> {
+        if offset >= self.gap_end && self.pending.is_none() && !self.stale.is_empty() {
+            // A cluster node refuses a transaction that spans slots.
+            let count = if control.is_shard { 1 } else { COPY_KEYS_MAX };
+            let names = self.stale.iter().take(count).cloned().collect();
+            self.pending = Some(Snapshot::read(control, id, names)?);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_due(&self, offset: u64) -> bool {
+        self.pending.as_ref().is_some_and(|s| s.offset <= offset)
+    }
+
+    /// The keys to install now that the stream has reached `offset`. They are no longer stale.
+    pub(crate) fn take_due(&mut self, offset: u64) -> Option<Snapshot> {
+        let snapshot = self.pending.take_if(|snapshot| snapshot.offset <= offset)?;
+        for (name, ..) in &snapshot.keys {
+            self.stale.remove(name);
+            self.stale_bytes -= name.1.len() + STALE_KEY_OVERHEAD;
+        }
+        Some(snapshot)
+    }
+
+    pub(crate) fn is_done(&self, offset: u64) -> bool {
+        offset >= self.gap_end && self.stale.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn staleness_spreads_to_every_key_that_depends_on_a_stale_one() {
+        let mut resync = Resync::new(10);
+        let mut absorbs = |line: &str, offset| {
+            let words = line.split(' ').map(Vec::from).collect();
+            let db = 0;
+            let within = false;
+            resync.absorbs(&Change { db, words, within }, offset)
+        };
+
+        for (line, offset, absorbed) in [
+            ("INCR a", 9, true),
+            ("FLUSHDB", 10, false),
+            ("INCR b", 11, false),
+            ("RENAME a b", 12, true),
+            ("INCR b", 13, true),
+            ("MOVE b 2", 14, true),
+            ("SORT c BY w* STORE d", 15, true),
+        ] {
+            assert_eq!(absorbs(line, offset).unwrap(), absorbed, "{line}");
+        }
+        assert!(absorbs("SWAPDB 0 1", 16).is_err());
+        assert!(resync.stale.contains(&(2, b"b".to_vec())) && !resync.is_done(16));
+    }
+}

@@ -1,0 +1,557 @@
+//! Imports a source that refuses PSYNC: copies it with SCAN, and copies changed keys again.
+//!
+//! A *pass* reads every key of a shard, and deletes from the service the keys that the shard no
+//! longer has. A pass is not a snapshot, so it is exact only if no client wrote meanwhile. Changed
+//! keys are copied between its pages, so that their names fit in memory however long it takes.
+//!
+//! **Invariants.** The subscription is in effect before a pass starts. The result is complete only
+//! if the source's write counter did not change from the start of the last [`Follow::settle`] to
+//! the end of the comparison, or the operator confirms that no client wrote. `settle` runs a pass,
+//! unless the notifications are known to have covered every change since the last one.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+
+use pontoon_keyspace::IMPORT;
+use pontoon_keyspace::rdb::{Item, Value};
+use pontoon_term::progress::{Progress, grouped};
+
+use super::control::{self, Control, Scan};
+use super::cutover;
+use super::notifications::{CallCounts, Coverage, Feed, KeySet};
+use super::requests::KeyName;
+use super::session::{Follow, Session, Shard};
+use super::topology::{Node, TICK, Topology};
+use crate::import::loader::Loader;
+use crate::import::options::Signals;
+use crate::import::report::Report;
+use crate::import::verify::Samples;
+use crate::read::fetched::Fetched;
+use crate::read::reply::read_optional_reply;
+
+/// Keys that one SCAN asks for.
+const SCAN_KEYS: usize = 1024;
+/// Changed keys that are copied for each key of a pass, at most, so that the pass always ends.
+const CHANGES_PER_KEY_MAX: usize = 4;
+/// How often the source is checked for flushes, and the lease confirmed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+const STOPPED: &str = "stopped; an import by SCAN cannot resume, so start over with --flush";
+const NO_COUNTER: &str = "the source's INFO has no write counter, so writes during the final pass \
+                          cannot be ruled out; stop the writers and use --writers-stopped";
+
+/// The message that explains why the source is scanned, and the consequences.
+pub(crate) fn announcement(reason: &str) -> String {
+    format!(
+        "using SCAN, because {reason}; the copy is not a snapshot, cannot resume, and is complete \
+         only if no client writes during the final pass"
+    )
+}
+
+/// Imports all shards.
+pub(crate) fn run(
+    topology: &Topology<'_>,
+    signals: &Signals,
+    read_first: bool,
+    report: Report,
+) -> anyhow::Result<Report> {
+    if topology.options.follow {
+        // Check this before the cut-over, because the import could not be resumed from the primary.
+        let mut control = Control::new(topology.connect(&topology.nodes[0].uri)?)?;
+        if let Some(primary) = control.replication()?.primary() {
+            bail!("the source is a replica; with --follow, import its primary {primary}");
+        }
+    }
+
+    let mut databases = BTreeSet::new();
+    if read_first {
+        let used = topology.parallel(&topology.nodes, |_, node| {
+            let mut control = Control::new(topology.connect_until_stopped(&node.uri)?)?;
+            let mut used = BTreeSet::new();
+            walk(&mut control, &mut |db, _, _| {
+                used.insert(db);
+                Ok(())
+            })?;
+            Ok(used)
+        })?;
+        databases.extend(used.into_iter().flatten());
+    }
+
+    let session = Session::begin(topology, &databases)?;
+    let progress = Progress::new("keys");
+    let scanners = session.start(&topology.nodes, |index, _| {
+        let mut scanner = Scanner::open(&session, index)?;
+        scanner.pass(Some(&progress))?;
+        Ok(scanner)
+    })?;
+    drop(progress);
+
+    if topology.options.follow {
+        let notes: BTreeSet<String> = scanners.iter().map(|s| s.coverage.explanation()).collect();
+        for note in notes {
+            eprintln!("the first pass is done; {note}");
+        }
+    }
+    cutover::run(&session, signals, scanners, report)
+}
+
+/// Passes a shard's keys and libraries to `visit`, and returns the notes for a dry run.
+pub(crate) fn survey(
+    topology: &Topology<'_>,
+    node: &Node,
+    reason: &str,
+    visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
+) -> anyhow::Result<Vec<String>> {
+    let mut control = Control::new(topology.connect(&node.uri)?)?;
+    walk(&mut control, &mut |db, key, fetched| {
+        if let Fetched::Present {
+            dropped: Some(what),
+            ..
+        } = fetched
+        {
+            visit(Item::Dropped {
+                db,
+                key: key.to_vec(),
+                what,
+            })?;
+        }
+        fetched.into_item(db, key).map_or(Ok(()), &mut *visit)
+    })?;
+
+    let mut notes = vec![announcement(reason)];
+    match control::libraries(&mut control)? {
+        Ok(libraries) => {
+            for library in libraries {
+                visit(Item::Function(library.code))?;
+            }
+        }
+        Err(what) => notes.push(format!("the import would leave out {what}")),
+    }
+
+    notes.extend(dump_note(&control));
+    notes.push(Coverage::read(&mut control)?.0.explanation());
+    if control.write_counter()?.is_none() {
+        notes.push(NO_COUNTER.into());
+    }
+    Ok(notes)
+}
+
+fn dump_note(control: &Control) -> Option<String> {
+    let error = control.fetcher.dump_refusal.as_ref()?;
+    Some(format!(
+        "values are read with plain commands, because DUMP is refused ({error:.200})"
+    ))
+}
+
+/// Receives a key's database and name, and the result of reading it.
+type Visit<'a> = &'a mut dyn FnMut(u32, &[u8], Fetched) -> anyhow::Result<()>;
+
+/// Reads every key that exists throughout the scan, some perhaps twice.
+fn walk(control: &mut Control, visit: Visit<'_>) -> anyhow::Result<()> {
+    for db in control.databases()?.into_keys() {
+        let mut scan = Scan::new(db, SCAN_KEYS);
+        while let Some(keys) = scan.page(&mut control.conn).context("at the source")? {
+            control.fetch(db, &keys, &mut |key, fetched| visit(db, key, fetched))?;
+        }
+    }
+    Ok(())
+}
+
+/// Two equal marks mean that no write was seen between them.
+#[derive(Clone, PartialEq, Eq)]
+enum WriteMark {
+    /// The source's write counter, which shows every write.
+    Counter(String),
+    /// The pass and its count of notifications, which show only some writes.
+    Notifications(u32, u64),
+}
+
+/// Keeps the service up to date with one shard.
+struct Scanner<'a> {
+    shard: Shard<'a>,
+    feed: Option<Feed>,
+    coverage: Coverage,
+    /// The source's command statistics before the last pass.
+    calls: Option<CallCounts>,
+    /// Keys that can change without a notification.
+    silent: KeySet,
+    libraries: BTreeSet<String>,
+    /// Why the libraries could not be read the last time.
+    missing_libraries: Option<String>,
+    passes: u32,
+    /// Keys that the pass must read before changed keys get another turn.
+    keys_until_drain: usize,
+    /// The mark from before the service was last brought up to date.
+    synced: Option<WriteMark>,
+    /// The value of `synced` when the current comparison started.
+    settled: Option<WriteMark>,
+    /// The service was last brought up to date from notifications, not by a pass.
+    relies_on_feed: bool,
+    last_poll: Instant,
+}
+
+impl<'a> Scanner<'a> {
+    fn open(session: &'a Session<'a>, index: usize) -> anyhow::Result<Scanner<'a>> {
+        let loader = Loader::new(session.topology.options.service.open()?);
+        Ok(Scanner {
+            shard: Shard::open(session, index, loader, Report::new(String::new()))?,
+            feed: None,
+            coverage: Coverage::Unknown,
+            calls: None,
+            silent: KeySet::default(),
+            libraries: BTreeSet::new(),
+            missing_libraries: None,
+            passes: 0,
+            keys_until_drain: 0,
+            synced: None,
+            settled: None,
+            relies_on_feed: false,
+            last_poll: Instant::now(),
+        })
+    }
+
+    /// Takes a mark. Afterwards, the feed has the notifications of all writes that the mark covers.
+    fn mark(&mut self) -> anyhow::Result<WriteMark> {
+        let counter = self.shard.control.write_counter()?;
+        let notified_writes = self.feed.as_ref().map_or(0, Feed::synchronize);
+        Ok(counter.map_or(
+            WriteMark::Notifications(self.passes, notified_writes),
+            WriteMark::Counter,
+        ))
+    }
+
+    fn subscribe(&mut self) -> anyhow::Result<()> {
+        self.feed = None;
+        (self.coverage, self.calls) = Coverage::read(&mut self.shard.control)?;
+        if !matches!(self.coverage, Coverage::Off(_)) {
+            match Feed::open(self.shard.session.topology, self.shard.node)? {
+                Ok(feed) => self.feed = Some(feed),
+                Err(error) => {
+                    self.coverage = Coverage::Off(format!("PSUBSCRIBE is refused ({error:.200})"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn pass(&mut self, progress: Option<&Progress>) -> anyhow::Result<()> {
+        self.subscribe()?;
+        self.passes += 1;
+        let mark = self.mark()?;
+
+        // The report counts what the last pass found.
+        let changes = self.shard.report.changes;
+        self.shard.report = Report::new(String::new());
+        self.shard.report.changes = changes;
+        self.silent = KeySet::default();
+        self.keys_until_drain = 0;
+
+        // Delete first, so that the service needs no room for both the old and the new keys.
+        if self.passes > 1 && !self.shard.session.topology.options.merges() {
+            self.sweep()?;
+        }
+
+        let now = self.shard.session.expired_before();
+        for db in self.shard.control.databases()?.into_keys() {
+            let mut scan = Scan::new(db, SCAN_KEYS);
+            while let Some(keys) = scan
+                .page(&mut self.shard.control.conn)
+                .context("at the source")?
+            {
+                self.copy_page(db, &keys, now)?;
+                if let Some(progress) = progress {
+                    progress.advance(keys.len() as u64, || format!("database {db}"));
+                }
+                self.drain_feed()?;
+            }
+        }
+
+        self.shard.loader.finish(&mut self.shard.report)?;
+        self.copy_libraries()?;
+        self.synced = Some(mark);
+        self.relies_on_feed = false;
+        self.shard.save(None)
+    }
+
+    /// Copies and counts the keys of one page, without those that expired by `now`.
+    fn copy_page(&mut self, db: u32, keys: &[Vec<u8>], now: u64) -> anyhow::Result<()> {
+        let shard = &mut self.shard;
+        let mut unused = Samples::new(0);
+        shard.control.fetch(db, keys, &mut |key, fetched| {
+            ensure!(!shard.session.topology.is_stopped(), STOPPED);
+            if changes_silently(&fetched) {
+                self.silent.insert(db, key);
+            }
+
+            shard.report.note_fetched(db, key, &fetched);
+            match fetched.into_item(db, key) {
+                // The cut-over copies the source's key of this name.
+                _ if (db, key) == (0, IMPORT) => Ok(()),
+                Some(item) => shard.loader.item(item, now, &mut unused, &mut shard.report),
+                None => Ok(()),
+            }
+        })
+    }
+
+    /// Copies changed keys between two pages. Reads and writes keep their order, so the service
+    /// ends up with a key's later value whether the pass or the feed has named it.
+    fn drain_feed(&mut self) -> anyhow::Result<()> {
+        self.keys_until_drain = self.keys_until_drain.saturating_sub(SCAN_KEYS);
+        if let Some(feed) = &self.feed
+            && feed.is_filling()
+            && self.keys_until_drain == 0
+        {
+            self.keys_until_drain = feed.backlog() / CHANGES_PER_KEY_MAX;
+            self.copy_changed()?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the service's keys that belong to this shard and no longer exist there.
+    fn sweep(&mut self) -> anyhow::Result<()> {
+        for (db, ..) in self.shard.loader.service.databases()? {
+            let mut scan = Scan::new(db, SCAN_KEYS);
+            while let Some(mut keys) = scan.page(&mut self.shard.loader.service)? {
+                self.check_stop()?;
+                keys.retain(|key| self.shard.node.holds(key) && (db, &key[..]) != (0, IMPORT));
+                self.delete_absent(db, &keys)?;
+                self.drain_feed()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete_absent(&mut self, db: u32, keys: &[Vec<u8>]) -> anyhow::Result<()> {
+        let shard = &mut self.shard;
+        let source = &mut shard.control.conn;
+        source.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        for key in keys {
+            source.queue(&[b"PTTL", key]);
+        }
+        source.send()?;
+
+        for key in keys {
+            if read_optional_reply(source)?.is_ok_and(|ttl| ttl.as_int() == Some(-2)) {
+                shard.loader.delete(db, key, &mut shard.report)?;
+            }
+        }
+        shard.loader.finish(&mut shard.report)
+    }
+
+    /// Copies or deletes keys, which are ordered by database.
+    fn copy(&mut self, mut names: Vec<KeyName>) -> anyhow::Result<()> {
+        names.retain(|(db, key)| (*db, &key[..]) != (0, IMPORT));
+        let shard = &mut self.shard;
+        let silent = &mut self.silent;
+
+        let by_database = names.chunk_by(|a, b| a.0 == b.0);
+        for names in by_database.flat_map(|names| names.chunks(SCAN_KEYS)) {
+            ensure!(!shard.session.topology.is_stopped(), STOPPED);
+            let db = names[0].0;
+            let keys: Vec<Vec<u8>> = names.iter().map(|name| name.1.clone()).collect();
+            shard.control.fetch(db, &keys, &mut |key, fetched| {
+                if changes_silently(&fetched) {
+                    silent.insert(db, key);
+                }
+                shard.recent.add((db, key.to_vec()));
+                shard.loader.install(db, key, fetched, &mut shard.report)
+            })?;
+        }
+        shard.loader.finish(&mut shard.report)
+    }
+
+    /// Copies the keys that notifications have named. Returns whether there were any.
+    fn copy_changed(&mut self) -> anyhow::Result<bool> {
+        let names = self.feed.as_ref().map(Feed::take).unwrap_or_default();
+        if names.is_empty() {
+            return Ok(false);
+        }
+        self.shard.report.changes += names.len() as u64;
+        self.copy(names).map(|()| true)
+    }
+
+    fn copy_libraries(&mut self) -> anyhow::Result<()> {
+        let libraries = control::libraries(&mut self.shard.control)?;
+        self.missing_libraries = libraries.as_ref().err().cloned();
+        let Ok(libraries) = libraries else {
+            return Ok(());
+        };
+
+        let loader = &mut self.shard.loader;
+        let report = &mut self.shard.report;
+        let names: BTreeSet<String> = libraries.iter().map(|l| l.name.clone()).collect();
+        for name in self.libraries.difference(&names) {
+            // The reply is an error if another shard has already deleted it.
+            loader
+                .service
+                .queue(&[b"FUNCTION", b"DELETE", name.as_bytes()]);
+            loader.service.send()?;
+            loader.service.reply()?;
+        }
+
+        (self.libraries, report.functions) = (names, libraries.len() as u64);
+        for library in libraries {
+            loader.function(&library.code, report)?;
+        }
+        loader.finish(report)
+    }
+
+    fn current_calls(&mut self) -> anyhow::Result<Option<CallCounts>> {
+        Ok(CallCounts::of(&self.shard.control.info("commandstats")?))
+    }
+
+    /// Whether the feed and the silent keys cover every change since the last pass started.
+    fn is_feed_complete(&mut self) -> anyhow::Result<bool> {
+        Ok(self.coverage == Coverage::All
+            && self.feed.as_ref().is_some_and(|feed| feed.gap().is_none())
+            && !self.silent.has_overflowed()
+            && self.calls.is_some()
+            && self.current_calls()? == self.calls)
+    }
+
+    /// Starts another pass if the feed has missed changes. Returns whether it did.
+    fn repair(&mut self, poll: bool) -> anyhow::Result<bool> {
+        let mut gap = self.feed.as_ref().and_then(Feed::gap);
+        if poll {
+            self.last_poll = Instant::now();
+            self.shard.save(None)?;
+            let calls = self.current_calls()?;
+            let calls = calls.as_ref().zip(self.calls.as_ref());
+            if self.feed.is_some() && calls.is_some_and(|(new, old)| new.silent != old.silent) {
+                gap = Some("the source has run a command such as FLUSHDB or SWAPDB".into());
+            }
+        }
+
+        let Some(reason) = gap else {
+            return Ok(false);
+        };
+        eprintln!(
+            "{reason}; reading every key of {} again",
+            self.shard.node.uri.shown()
+        );
+        let had_overflowed = self.feed.as_ref().is_some_and(Feed::has_overflowed);
+        self.pass(None)?;
+
+        // One overflow may be a burst. After two in a row, more passes would only load the source.
+        if had_overflowed && self.feed.take_if(|feed| feed.has_overflowed()).is_some() {
+            self.coverage = Coverage::Off("keys change faster than they can be copied".into());
+            eprintln!("warning: {}", self.coverage.explanation());
+        }
+        Ok(true)
+    }
+}
+
+/// Whether the value can change without a notification: a stream when a group reads or
+/// acknowledges entries, and a HyperLogLog when PFCOUNT caches its result.
+fn changes_silently(fetched: &Fetched) -> bool {
+    let Fetched::Present { value, .. } = fetched else {
+        return false;
+    };
+    match value {
+        Value::Str(string) => string.as_bytes().starts_with(b"HYLL"),
+        other => matches!(other, Value::Stream(_)),
+    }
+}
+
+impl<'a> Follow<'a> for Scanner<'a> {
+    // Managed services refuse CLIENT PAUSE too, and a failed cut-over could not be resumed.
+    const NEEDS_PAUSE: bool = false;
+
+    fn shard(&mut self) -> &mut Shard<'a> {
+        &mut self.shard
+    }
+
+    fn step(&mut self) -> anyhow::Result<bool> {
+        self.check_stop()?;
+        let poll = self.last_poll.elapsed() >= POLL_INTERVAL;
+        let worked = self.repair(poll)? || self.copy_changed()?;
+        // Sleep even after work, so that a key that changes constantly is copied only once a tick.
+        std::thread::sleep(TICK);
+        Ok(worked)
+    }
+
+    fn check_stop(&self) -> anyhow::Result<()> {
+        ensure!(!self.shard.session.topology.is_stopped(), STOPPED);
+        Ok(())
+    }
+
+    fn backlog(&self) -> String {
+        match &self.feed {
+            Some(feed) => format!("{} keys behind", grouped(feed.backlog() as u64)),
+            None => "not following".into(),
+        }
+    }
+
+    fn prepare(&mut self) -> anyhow::Result<()> {
+        self.repair(true)?;
+        self.copy_changed().map(drop)
+    }
+
+    fn settle(&mut self, round: usize) -> anyhow::Result<()> {
+        let mark = self.mark()?;
+        let is_current =
+            matches!(mark, WriteMark::Counter(_)) && self.synced.as_ref() == Some(&mark);
+        // Without --follow the writers are expected to be stopped, so the first pass may be final.
+        let is_first = round == 0 && !self.shard.session.topology.options.follow;
+
+        if !is_current && !is_first {
+            if self.synced.is_some() && self.is_feed_complete()? {
+                self.copy_changed()?;
+                let silent = std::mem::take(&mut self.silent);
+                self.copy(silent.into_names())?;
+                self.copy_libraries()?;
+                (self.synced, self.relies_on_feed) = (Some(mark), true);
+            } else {
+                self.pass(None)?;
+            }
+        }
+
+        self.settled.clone_from(&self.synced);
+        self.shard.written = false;
+        Ok(())
+    }
+
+    fn was_written(&mut self) -> anyhow::Result<bool> {
+        Ok(Some(self.mark()?) != self.settled)
+    }
+
+    fn request_repair(&mut self) -> bool {
+        if self.relies_on_feed {
+            self.synced = None;
+        }
+        self.relies_on_feed
+    }
+
+    fn finish(&mut self) -> anyhow::Result<()> {
+        let options = self.shard.session.topology.options;
+        let report = &mut self.shard.report;
+        report.notes.extend(dump_note(&self.shard.control));
+        report.note(if self.relies_on_feed {
+            "the final pass read the keys that notifications had named, streams and HyperLogLogs"
+        } else {
+            "the final pass read every key"
+        });
+
+        match self.settled {
+            Some(WriteMark::Counter(_)) => {
+                report.note("the final pass was checked against the source's write counter");
+            }
+            _ if options.live.writers_stopped => report.note(
+                "the source's INFO has no write counter; the result relies on --writers-stopped",
+            ),
+            _ => report.unverified.push(NO_COUNTER.into()),
+        }
+
+        if options.merges() && self.passes > 1 {
+            let problem = "keys that the source deleted during the import may remain, because \
+                           --merge cannot tell them from the service's own; stop the writers first";
+            report.unverified.push(problem.into());
+        }
+        if let Some(what) = &self.missing_libraries {
+            report.leave_out(what);
+        }
+        self.shard.save(None)
+    }
+}

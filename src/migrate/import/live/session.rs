@@ -1,0 +1,286 @@
+//! The shared and per-shard state of a live import, which is the same for PSYNC and SCAN.
+//!
+//! **Invariants.** A checkpoint is saved only when every shard has a position, and only if the
+//! lease was held while the changes up to those positions were applied. A shard that waits for the
+//! others keeps following its source.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::Context;
+
+use pontoon_keyspace::IMPORT;
+use pontoon_psync::{Checkpoint, Conn, ImportCheckpoint, ReplOffset};
+
+use super::control::{Control, Scan};
+use super::lease::Lease;
+use super::requests::KeyName;
+use super::topology::{Node, Topology};
+use crate::clock::now_ms;
+use crate::import::loader::Loader;
+use crate::import::report::Report;
+use crate::service::check_databases;
+
+/// Replaces the checkpoint while the import cannot be resumed.
+pub(crate) const COPYING: &[u8] = b"copying";
+/// How long the checkpoint of an abandoned import stays in the service, in milliseconds.
+const CHECKPOINT_TTL_MS: &[u8] = b"86400000";
+/// Recently changed keys that are remembered for the comparison, and the longest such name.
+const RECENT_KEYS_MAX: usize = 1000;
+const RECENT_KEY_LEN_MAX: usize = 4096;
+/// Keys of the service that are examined for deletion at once.
+const SWEEP_KEYS: usize = 1000;
+
+/// A method of keeping the service up to date with one shard.
+pub(crate) trait Follow<'a>: Send {
+    /// Whether a cut-over fails if the source refuses to pause its writers.
+    const NEEDS_PAUSE: bool;
+
+    fn shard(&mut self) -> &mut Shard<'a>;
+
+    /// Applies the changes that have arrived, waiting at most a tick. Returns whether there were
+    /// any.
+    fn step(&mut self) -> anyhow::Result<bool>;
+
+    /// Fails if the import has been asked to stop.
+    fn check_stop(&self) -> anyhow::Result<()>;
+
+    /// Describes how far the service is behind, for the progress line.
+    fn backlog(&self) -> String;
+
+    /// Does the work that paused writers should not have to wait for.
+    fn prepare(&mut self) -> anyhow::Result<()>;
+
+    /// Brings the service up to date, ahead of comparison number `round` (from 0).
+    fn settle(&mut self, round: usize) -> anyhow::Result<()>;
+
+    /// Whether a client has written to the source since [`Follow::settle`].
+    fn was_written(&mut self) -> anyhow::Result<bool>;
+
+    /// Called when the comparison finds a difference. Returns whether another [`Follow::settle`]
+    /// could repair it.
+    fn request_repair(&mut self) -> bool;
+
+    /// Saves the position, and notes the method's guarantees in the shard's report.
+    fn finish(&mut self) -> anyhow::Result<()>;
+}
+
+/// A shard's replication offset, and how many of its keys and changes were not imported.
+type Position = (Option<ReplOffset>, u64);
+
+/// A live import that holds the service's lease.
+pub(crate) struct Session<'a> {
+    pub topology: &'a Topology<'a>,
+    pub lease: Lease,
+    positions: Mutex<Vec<Position>>,
+}
+
+impl<'a> Session<'a> {
+    /// Acquires the lease, and leaves the service's data as it is.
+    pub(crate) fn resume(topology: &'a Topology<'a>) -> anyhow::Result<Session<'a>> {
+        let options = topology.options;
+        Ok(Session {
+            topology,
+            // With --merge, the keys that the service already holds must go on expiring.
+            lease: Lease::acquire(options.service.open()?, !options.merges())?,
+            positions: Mutex::new(vec![(None, 0); topology.nodes.len()]),
+        })
+    }
+
+    /// Checks that the service has these `databases`, acquires the lease and applies --flush.
+    pub(crate) fn begin(
+        topology: &'a Topology<'a>,
+        databases: &BTreeSet<u32>,
+    ) -> anyhow::Result<Session<'a>> {
+        let options = topology.options;
+        let mut service = options.service.open()?;
+        check_databases(&mut service, databases)?;
+
+        let session = Session::resume(topology)?;
+        if options.flushes() {
+            options.prepare_service(&mut service)?;
+        }
+        if !options.merges() {
+            session.write_checkpoint(&mut service, COPYING)?;
+        }
+        Ok(session)
+    }
+
+    /// The time before which a key of the source counts as expired; 0 if the source decides.
+    pub(crate) fn expired_before(&self) -> u64 {
+        if self.lease.suspends_expiry() {
+            0
+        } else {
+            now_ms()
+        }
+    }
+
+    /// Records a shard's position, confirms the lease, and then saves all positions.
+    pub(crate) fn save(
+        &self,
+        service: &mut Conn,
+        shard: usize,
+        position: Position,
+    ) -> anyhow::Result<()> {
+        let positions = {
+            let mut all = self
+                .positions
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            all[shard] = position;
+            all.clone()
+        };
+
+        let unapplied = positions.iter().map(|position| position.1).sum();
+        self.lease.confirm(service, unapplied)?;
+
+        let shard =
+            |(place, unapplied): Position| place.map(|place| Checkpoint { place, unapplied });
+        let Some(shards) = positions.into_iter().map(shard).collect() else {
+            return Ok(());
+        };
+        let layout = self.topology.layout();
+        let checkpoint = ImportCheckpoint { layout, shards }.text();
+        self.write_checkpoint(service, checkpoint.as_bytes())
+    }
+
+    fn write_checkpoint(&self, service: &mut Conn, value: &[u8]) -> anyhow::Result<()> {
+        let mut words: Vec<&[u8]> = vec![b"SET", IMPORT, value];
+        // A service that grants no lease stops expiring keys while this key has a time to live.
+        if self.lease.is_granted() {
+            words.extend([&b"PX"[..], CHECKPOINT_TTL_MS]);
+        }
+        service.ask(&[b"SELECT", b"0"])?;
+        service.ask(&words).context("cannot save the checkpoint")?;
+        Ok(())
+    }
+
+    /// Starts a follower for every shard, in parallel.
+    pub(crate) fn start<T: Send, F: Follow<'a>>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        start: impl Fn(usize, T) -> anyhow::Result<F> + Sync,
+    ) -> anyhow::Result<Vec<F>> {
+        let busy = AtomicUsize::new(self.topology.nodes.len());
+        self.topology.parallel(items, |index, item| {
+            let mut follower = start(index, item)?;
+            wait_for_others(&busy, &mut follower)?;
+            Ok(follower)
+        })
+    }
+
+    /// Runs `work` for every shard, in parallel.
+    pub(crate) fn each<F: Follow<'a>, R: Send>(
+        &self,
+        followers: &mut [F],
+        work: impl Fn(&mut F) -> anyhow::Result<R> + Sync,
+    ) -> anyhow::Result<Vec<R>> {
+        let busy = AtomicUsize::new(followers.len());
+        self.topology.parallel(followers, |_, follower| {
+            let result = work(follower)?;
+            wait_for_others(&busy, follower)?;
+            Ok(result)
+        })
+    }
+}
+
+/// Keeps following until all shards are done. If another shard fails, the import is stopped, so the
+/// next step fails too.
+fn wait_for_others<'a>(busy: &AtomicUsize, follower: &mut impl Follow<'a>) -> anyhow::Result<()> {
+    busy.fetch_sub(1, Relaxed);
+    while busy.load(Relaxed) > 0 {
+        follower.step()?;
+    }
+    Ok(())
+}
+
+/// The most recently changed keys, which are the likeliest to reveal a lost change.
+#[derive(Default)]
+pub(crate) struct RecentKeys {
+    pub keys: BTreeSet<KeyName>,
+    order: VecDeque<KeyName>,
+}
+
+impl RecentKeys {
+    pub(crate) fn add(&mut self, name: KeyName) {
+        if name.1.len() <= RECENT_KEY_LEN_MAX && self.keys.insert(name.clone()) {
+            self.order.push_back(name);
+        }
+        if self.order.len() > RECENT_KEYS_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.keys.remove(&oldest);
+        }
+    }
+}
+
+/// One server of the source, and its own connection to the service.
+pub(crate) struct Shard<'a> {
+    pub session: &'a Session<'a>,
+    pub index: usize,
+    pub node: &'a Node,
+    pub control: Control,
+    pub loader: Loader,
+    pub report: Report,
+    pub recent: RecentKeys,
+    /// A client is known to have written since the last [`Follow::settle`]. Expiry does not count.
+    pub written: bool,
+    /// Nothing but a comparison of every value can show that the service is complete.
+    pub compares_all: bool,
+}
+
+impl<'a> Shard<'a> {
+    pub(crate) fn open(
+        session: &'a Session<'a>,
+        index: usize,
+        loader: Loader,
+        report: Report,
+    ) -> anyhow::Result<Shard<'a>> {
+        let node = &session.topology.nodes[index];
+        Ok(Shard {
+            session,
+            index,
+            node,
+            control: Control::new(session.topology.connect(&node.uri)?)?,
+            loader,
+            report,
+            recent: RecentKeys::default(),
+            written: true,
+            compares_all: false,
+        })
+    }
+
+    /// Confirms the lease, and saves `place` if the import can resume from there.
+    pub(crate) fn save(&mut self, place: Option<ReplOffset>) -> anyhow::Result<()> {
+        let position = (place, self.report.unapplied());
+        self.session
+            .save(&mut self.loader.service, self.index, position)
+    }
+}
+
+/// Scans one or all databases of the service, and deletes the keys that `choose` leaves in each
+/// page. The checkpoint is never deleted.
+pub(crate) fn sweep(
+    service: &mut Conn,
+    only: Option<u32>,
+    mut choose: impl FnMut(u32, &mut Vec<Vec<u8>>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let databases = service.databases()?.into_iter().map(|database| database.0);
+    for db in databases.filter(|db| only.is_none_or(|only| only == *db)) {
+        let mut scan = Scan::new(db, SWEEP_KEYS);
+        while let Some(mut keys) = scan.page(service)? {
+            keys.retain(|key| (db, &key[..]) != (0, IMPORT));
+            choose(db, &mut keys)?;
+
+            if !keys.is_empty() {
+                let mut words: Vec<&[u8]> = vec![b"UNLINK"];
+                words.extend(keys.iter().map(Vec::as_slice));
+                service
+                    .ask(&words)
+                    .context("cannot delete keys in the service")?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,13 @@
+//! Moves data between Pontoon and Redis or Valkey: [`import`] and [`export`].
+//!
+//! Both are ordinary clients of a [`Service`]. They take options and return a report, which says
+//! whether the result is complete; an error means that the work was aborted. Progress and warnings
+//! go to standard error. Flags, signal handlers and exit codes belong to the command line.
+
+mod clock;
+pub mod export;
+pub mod import;
+mod read;
+mod service;
+
+pub use service::Service;

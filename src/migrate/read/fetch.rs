@@ -1,0 +1,171 @@
+//! Reads keys from a source as a client: with DUMP where that works, else with `plain` commands.
+//!
+//! **Invariants.** Every requested key is passed on exactly once. A key that cannot be read is
+//! passed on with the reason. A value and its expiry time are not read atomically, so the caller
+//! must find out by other means whether the key was being written.
+
+use anyhow::bail;
+
+use pontoon_keyspace::rdb::payload;
+use pontoon_keyspace::types::Limits;
+use pontoon_psync::Conn;
+
+use super::fetched::{Expiry, Fetched};
+use super::large;
+use super::plain;
+use super::reply::{ask_optional, is_size_refusal, read_optional_reply};
+use crate::clock::now_ms;
+
+/// Keys that are requested in one round trip. The source may have to buffer all of their values.
+const FETCH_KEYS: usize = 256;
+
+/// A key for plain commands: its name, whether it is known to be large, and its expiry time.
+type Undumped<'k> = ((&'k [u8], bool), Expiry);
+
+/// Receives a key's name and the result of reading it.
+pub(crate) type Sink<'a> = &'a mut dyn FnMut(&[u8], Fetched) -> anyhow::Result<()>;
+
+/// Reads keys, and remembers which commands the source allows.
+#[derive(Default)]
+pub(crate) struct Fetcher {
+    /// The error with which DUMP is refused.
+    pub dump_refusal: Option<String>,
+    /// The source has enough data for a key to be too large for DUMP.
+    pub checks_sizes: bool,
+    /// Servers before Redis 7 lack PEXPIRETIME.
+    has_expiretime: Option<bool>,
+    lacks_field_expiry: bool,
+}
+
+impl Fetcher {
+    /// Reads keys of one database, and passes them to `sink` in any order.
+    pub(crate) fn fetch(
+        &mut self,
+        conn: &mut Conn,
+        db: u32,
+        keys: &[Vec<u8>],
+        sink: Sink<'_>,
+    ) -> anyhow::Result<()> {
+        if !keys.is_empty() {
+            conn.ask(&[b"SELECT", db.to_string().as_bytes()])?;
+        }
+
+        for keys in keys.chunks(FETCH_KEYS) {
+            let (names, expiries): (Vec<_>, Vec<_>) =
+                self.dump(conn, keys, sink)?.into_iter().unzip();
+            let lacks_field_expiry = &mut self.lacks_field_expiry;
+            plain::read(conn, &names, lacks_field_expiry, &mut |at, mut fetched| {
+                if let Fetched::Present { expiry, .. } = &mut fetched {
+                    *expiry = expiries[at];
+                }
+                sink(names[at].0, fetched)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Passes on the keys that DUMP can read, and returns the others with their expiry times.
+    fn dump<'k>(
+        &mut self,
+        conn: &mut Conn,
+        keys: &'k [Vec<u8>],
+        sink: Sink<'_>,
+    ) -> anyhow::Result<Vec<Undumped<'k>>> {
+        let is_absolute = match self.has_expiretime {
+            Some(known) => known,
+            None => ask_optional(conn, &[b"PEXPIRETIME", &keys[0]])?.is_ok(),
+        };
+        self.has_expiretime = Some(is_absolute);
+
+        let has_dump = self.dump_refusal.is_none();
+        let expiry_command: &[u8] = if is_absolute { b"PEXPIRETIME" } else { b"PTTL" };
+        let oversized = if self.checks_sizes {
+            large::oversized(conn, keys)?
+        } else {
+            vec![false; keys.len()]
+        };
+
+        for (key, is_large) in keys.iter().zip(&oversized) {
+            if has_dump && !is_large {
+                conn.queue(&[b"DUMP", key]);
+            }
+            conn.queue(&[expiry_command, key]);
+        }
+        let sent = now_ms();
+        conn.send()?;
+
+        let mut rest = Vec::new();
+        for (key, mut is_large) in keys.iter().zip(oversized) {
+            let dump = (has_dump && !is_large)
+                .then(|| read_optional_reply(conn))
+                .transpose()?;
+            let expiry = match read_optional_reply(conn)?.map(|reply| reply.as_int()) {
+                Ok(Some(-2)) => {
+                    sink(key, Fetched::Absent)?;
+                    continue;
+                }
+                Ok(Some(ms)) if is_absolute => u64::try_from(ms).ok().map(|at| (at, at)),
+                Ok(Some(ms)) => u64::try_from(ms).ok().map(|ms| (sent + ms, now_ms() + ms)),
+                Ok(None) => bail!("unexpected reply to a request for a key's expiry time"),
+                // The user may not read this key.
+                Err(error) => {
+                    sink(key, Fetched::Unreadable(error))?;
+                    continue;
+                }
+            };
+
+            let fetched = match dump {
+                Some(Ok(reply)) => reply
+                    .as_bytes()
+                    .map_or(Some(Fetched::Absent), |payload| decode(payload, expiry)),
+                Some(Err(error)) if is_size_refusal(&error) => {
+                    is_large = true;
+                    None
+                }
+                Some(Err(error)) => {
+                    self.dump_refusal = Some(error);
+                    None
+                }
+                None => None,
+            };
+            match fetched {
+                Some(fetched) => sink(key, fetched)?,
+                None => rest.push(((&key[..], is_large), expiry)),
+            }
+        }
+        Ok(rest)
+    }
+}
+
+/// Returns `None` if the payload's format is unknown, so that the key is read with plain commands.
+fn decode(dump: &[u8], expiry: Expiry) -> Option<Fetched> {
+    match payload::read(dump, &Limits::default()) {
+        Ok(payload::Decoded { value, dropped }) => Some(Fetched::Present {
+            value,
+            expiry,
+            dropped,
+        }),
+        Err(error) => error
+            .unsupported_type()
+            .map(|name| plain::unsupported(&name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_keyspace::rdb::Value;
+    use pontoon_keyspace::types::Str;
+
+    use super::*;
+
+    #[test]
+    fn a_payload_in_an_unknown_format_is_left_to_plain_commands() {
+        let value = Value::Str(Str::new(b"text"));
+        let mut dump = payload::encode(value.view(), &Limits::default());
+        assert!(matches!(decode(&dump, None), Some(Fetched::Present { .. })));
+        dump[2] ^= 1;
+        assert!(decode(&dump, None).is_none());
+        // An intact payload with a type byte that no known server uses.
+        assert!(decode(&payload::seal(vec![200, 0]), None).is_none());
+    }
+}

@@ -1,0 +1,100 @@
+//! Connects to the service that data is imported into or exported from.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+
+use pontoon_psync::{Conn, Uri};
+use pontoon_resp::Value;
+
+/// The location of a service. It is resolved again for each connection.
+#[derive(Default)]
+pub enum Service {
+    /// Only a dry run works without a service.
+    #[default]
+    Unspecified,
+    /// A URI with credentials, and the CA certificate that verifies the service (PEM).
+    Uri { uri: String, ca: Option<PathBuf> },
+    /// The directory of a cluster that has been started.
+    Directory(PathBuf),
+}
+
+impl Service {
+    pub(crate) fn is_given(&self) -> bool {
+        !matches!(self, Service::Unspecified)
+    }
+
+    pub(crate) fn open(&self) -> anyhow::Result<Conn> {
+        self.open_until(Arc::default())
+    }
+
+    /// Opens a connection whose reads fail within a second after `halt` is set.
+    pub(crate) fn open_until(&self, halt: Arc<AtomicBool>) -> anyhow::Result<Conn> {
+        let (uri, ca) = match self {
+            Service::Uri { uri, ca } => (Uri::parse(uri).context("--service")?, ca.clone()),
+            Service::Directory(dir) => read_endpoint(dir)?,
+            Service::Unspecified => {
+                bail!("specify the service with --service URI and --ca FILE, or with --dir DIR")
+            }
+        };
+
+        let mut conn = Conn::open_until(&uri, ca.as_deref(), Duration::from_secs(1), halt)?;
+        request_sync(&mut conn).context("CLIENT DURABILITY")?;
+        Ok(conn)
+    }
+}
+
+/// Reads the service's URI and the path of its CA certificate from a cluster directory.
+fn read_endpoint(dir: &Path) -> anyhow::Result<(Uri, Option<PathBuf>)> {
+    let path = dir.join("service.json");
+    let text = std::fs::read(&path).with_context(|| {
+        format!(
+            "{} is not the directory of a cluster that has been started",
+            dir.display()
+        )
+    })?;
+
+    let service: serde_json::Value = serde_json::from_slice(&text)?;
+    let field = |name: &str| {
+        let text = service[name].as_str().map(str::to_string);
+        text.with_context(|| format!("{} has no field {name:?}", path.display()))
+    };
+    Ok((Uri::parse(&field("uri")?)?, Some(field("ca")?.into())))
+}
+
+/// Makes the connection synchronous, because an import takes a reply as proof that a write is
+/// durable, and an export must hold only committed data. Redis and earlier releases refuse this.
+fn request_sync(conn: &mut Conn) -> anyhow::Result<()> {
+    static WARNING: Once = Once::new();
+
+    conn.queue(&[b"CLIENT", b"DURABILITY", b"SYNC"]);
+    conn.send()?;
+
+    if matches!(conn.reply()?, Value::Error(text) if text.starts_with("NOPERM")) {
+        WARNING.call_once(|| {
+            eprintln!(
+                "warning: this user may not run CLIENT DURABILITY SYNC; if its mode is async, a \
+                 crash can undo the last writes that this command makes or reads"
+            );
+        });
+    }
+    Ok(())
+}
+
+/// Selects a database that the source uses.
+pub(crate) fn select_database(service: &mut Conn, db: u32) -> anyhow::Result<()> {
+    let selected = service.ask(&[b"SELECT", db.to_string().as_bytes()]);
+    selected.with_context(|| format!("the service has no database {db}; raise `databases`"))?;
+    Ok(())
+}
+
+/// Makes sure that the service has these databases.
+pub(crate) fn check_databases(service: &mut Conn, databases: &BTreeSet<u32>) -> anyhow::Result<()> {
+    databases
+        .last()
+        .map_or(Ok(()), |db| select_database(service, *db))
+}
