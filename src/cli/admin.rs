@@ -60,7 +60,7 @@ enum Action {
     Promote(membership::Promote),
     /// Remove a member; its id cannot be reused
     #[command(after_help = "Example:\n  pontoon admin remove --dir ./cluster --id 2")]
-    Remove(membership::One),
+    Remove(membership::MemberArgs),
     /// Make another voter the primary
     #[command(after_help = SWITCHOVER_EXAMPLE)]
     Switchover(membership::Transfer),
@@ -74,10 +74,10 @@ enum Action {
     Digest(inspect::Digest),
     /// Create a snapshot on a node [default: the primary]
     #[command(after_help = "Example:\n  pontoon admin snapshot --dir ./cluster --node 2")]
-    Snapshot(inspect::Which),
+    Snapshot(inspect::NodeSelection),
     /// Show log statistics [default: of all nodes]
     #[command(after_help = "Example:\n  pontoon admin log --dir ./cluster")]
-    Log(inspect::Which),
+    Log(inspect::NodeSelection),
     /// Run a Redis command with admin rights, including restricted commands
     ///
     /// CONFIG SET applies to the whole service: every node receives the setting, and it survives
@@ -102,23 +102,23 @@ enum Action {
 
 const SWITCHOVER_EXAMPLE: &str = "Example:\n  pontoon admin switchover --dir ./cluster --to 3";
 
-/// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
-    let done = async {
+    let work = async {
         let output = args.output;
         if let Action::Recover(recover) = &args.action {
             return recover::run(recover, args.place.dir(), output).await;
         }
+
         let cluster = args.place.open()?;
         match args.action {
             Action::Status => inspect::status(&cluster, output).await,
             Action::Members => inspect::members(&cluster, output).await,
             Action::Digest(digest) => inspect::digest(&cluster, &digest, output).await,
-            Action::Snapshot(which) => inspect::snapshot(&cluster, &which, output).await,
-            Action::Log(which) => inspect::log(&cluster, &which, output).await,
+            Action::Snapshot(selection) => inspect::snapshot(&cluster, &selection, output).await,
+            Action::Log(selection) => inspect::log(&cluster, &selection, output).await,
             Action::Add(node) => membership::add(&cluster, node, output).await,
             Action::Promote(promote) => membership::promote(&cluster, &promote, output).await,
-            Action::Remove(one) => membership::remove(&cluster, one.id, output).await,
+            Action::Remove(member) => membership::remove(&cluster, member.id, output).await,
             Action::Switchover(transfer) | Action::Transfer(transfer) => {
                 membership::transfer(&cluster, &transfer, output).await
             }
@@ -127,5 +127,6 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             Action::Recover(_) => Ok(ExitStatus::No),
         }
     };
-    pontoon_term::runtime(1)?.block_on(waited("waiting for the cluster...", done))
+
+    pontoon_term::runtime(1)?.block_on(waited("waiting for the cluster...", work))
 }

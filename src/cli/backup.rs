@@ -67,14 +67,14 @@ enum Action {
     },
     /// Create a full backup, from a standby if one is available
     #[command(after_help = CREATE_EXAMPLE)]
-    Create(Cluster),
+    Create(SourceArgs),
     /// Archive the log entries written since the last backup
     #[command(
         after_help = "Example:\n  pontoon backup archive --dir ./cluster --store ./archive \\\n      --master-key master.key"
     )]
     Archive {
         #[command(flatten)]
-        cluster: Cluster,
+        cluster: SourceArgs,
         /// Read the disks of the cluster with this id, which a restore in place replaced in --dir
         #[arg(long, value_name = "ID", requires = "dir")]
         #[arg(value_parser = pontoon_config::parse_cluster_id)]
@@ -88,7 +88,7 @@ enum Action {
         #[command(flatten)]
         place: ArchiveArgs,
         #[command(flatten)]
-        of: Of,
+        of: ArchiveSelection,
     },
     /// Verify a full backup: restore it and compare its checksum with the recorded one
     Verify(VerifyArgs),
@@ -100,7 +100,7 @@ enum Action {
         #[command(flatten)]
         place: ArchiveArgs,
         #[command(flatten)]
-        of: Of,
+        of: ArchiveSelection,
         /// Earliest point in time that must remain restorable, such as "7d ago" or
         /// "2026-11-12 00:00"; UTC unless a zone follows
         #[arg(long, value_name = "TIME")]
@@ -117,7 +117,7 @@ enum Action {
     Restore(restore::RestoreArgs),
     /// Alias for `create`
     #[command(after_help = CREATE_EXAMPLE)]
-    Take(Cluster),
+    Take(SourceArgs),
     /// Alias for `keygen`
     Key(KeygenArgs),
     /// Alias for `verify`
@@ -150,7 +150,7 @@ struct VerifyArgs {
     #[command(flatten)]
     place: ArchiveArgs,
     #[command(flatten)]
-    of: Of,
+    of: ArchiveSelection,
     /// Manifest number of the backup [default: the newest full backup]
     #[arg(long, value_name = "N")]
     number: Option<u64>,
@@ -190,7 +190,7 @@ struct ArchiveArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct Of {
+struct ArchiveSelection {
     /// Cluster id that names the archive [default: the only archive in the store]
     #[arg(long, value_name = "ID", value_parser = crate::cli::lenient::trimmed)]
     service: Option<String>,
@@ -207,7 +207,7 @@ struct Of {
         .conflicts_with(clap::builder::Resettable::Reset)
         .help("Cluster directory; takes precedence over --addr"))
 )]
-struct Cluster {
+struct SourceArgs {
     #[command(flatten)]
     place: ArchiveArgs,
     #[command(flatten)]
@@ -218,7 +218,8 @@ struct Cluster {
     take_over: bool,
 }
 
-/// Where archives are: a folder, or the URL of an object store. One that was typed wrong is not taken for a folder.
+/// Validates a backup store: a directory or an object store's URL. A mistyped URL is rejected
+/// rather than treated as a directory.
 pub fn parse_store(text: &str) -> Result<String, String> {
     let text = input::trim_path(text);
     let is_store = match text.split_once(':') {
@@ -248,13 +249,12 @@ fn parse_time(text: &str) -> anyhow::Result<Moment> {
     Ok(moment)
 }
 
-/// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
-    pontoon_term::runtime(2)?.block_on(act(args.action))?;
+    pontoon_term::runtime(2)?.block_on(run_action(args.action))?;
     Ok(ExitStatus::Yes)
 }
 
-async fn act(action: Action) -> anyhow::Result<()> {
+async fn run_action(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Keygen(args) | Action::Key(args) => {
             let out = args.out;
@@ -263,6 +263,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 "{} already exists; refusing to overwrite a master key",
                 out.display()
             );
+
             let key: [u8; 32] = rand::random();
             secret::write(&out, &hex::encode(key)).with_context(|| out.display().to_string())?;
             eprintln!(
@@ -274,21 +275,24 @@ async fn act(action: Action) -> anyhow::Result<()> {
             place,
             new_master_key,
         } => {
-            place.ensure_there()?;
-            let old = place.master()?;
-            let new = master_of(&new_master_key)?;
+            place.ensure_exists()?;
+            let old = place.load_master_key()?;
+            let new = read_master_key(&new_master_key)?;
+
             let mut count = 0;
             let mut all = Repository::services(&place.store).await?;
             all.push(backup::CONSOLE.into());
             for service in &all {
                 count += u64::from(Repository::rewrap(&place.store, service, &old, &new).await?);
             }
-            // Who hears that all went well may throw the old key away.
+            // Success must not be reported for the wrong store: the user may then delete the old
+            // key.
             ensure!(
                 count > 0,
                 "{} has no archive; nothing was changed",
                 place.store
             );
+
             let file = new_master_key.display();
             print(
                 place.output,
@@ -302,10 +306,12 @@ async fn act(action: Action) -> anyhow::Result<()> {
             );
         }
         Action::Create(cluster) | Action::Take(cluster) => {
-            let (vault, mut clients) = cluster.open().await?;
+            let (repository, mut clients) = cluster.open().await?;
             eprintln!("backup: creating a full backup");
-            let made = backup::base(&vault, clients.swap_remove(0)).await?;
-            cluster.place.tell(&vault, std::slice::from_ref(&made));
+            let created = backup::base(&repository, clients.swap_remove(0)).await?;
+            cluster
+                .place
+                .print_manifests(&repository, std::slice::from_ref(&created));
         }
         Action::Archive {
             cluster,
@@ -314,14 +320,16 @@ async fn act(action: Action) -> anyhow::Result<()> {
             replaced::archive(&cluster, &id).await?;
         }
         Action::Archive { cluster, .. } => {
-            let (vault, clients) = cluster.open().await?;
-            let made = backup::archive(&vault, &clients).await?;
-            cluster.place.tell(&vault, made.as_slice());
+            let (repository, clients) = cluster.open().await?;
+            let created = backup::archive(&repository, &clients).await?;
+            cluster
+                .place
+                .print_manifests(&repository, created.as_slice());
         }
         Action::List { place, of } => {
-            let vault = place.vault(of.service, false).await?;
-            let chain = vault.chain(of.seen).await?;
-            place.tell(&vault, &chain);
+            let repository = place.open_repository(of.service, false).await?;
+            let chain = repository.chain(of.seen).await?;
+            place.print_manifests(&repository, &chain);
         }
         Action::Verify(args) | Action::Prove(args) => {
             let VerifyArgs {
@@ -330,13 +338,14 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 number,
                 scratch,
             } = args;
-            let vault = place.vault(of.service, false).await?;
+            let repository = place.open_repository(of.service, false).await?;
             let scratch = scratch.unwrap_or_else(backup::spool::default_dir);
             eprintln!("backup: reading the full backup to verify it");
-            let (base, keys) =
-                pontoon_node::verify::verify(&vault, of.seen, number, &scratch).await?;
-            let number = base.number;
-            let index = base.part.last.index;
+            let (manifest, keys) =
+                pontoon_node::verify::verify(&repository, of.seen, number, &scratch).await?;
+
+            let number = manifest.number;
+            let index = manifest.part.last.index;
             print(
                 place.output,
                 || {
@@ -345,7 +354,7 @@ async fn act(action: Action) -> anyhow::Result<()> {
                          checksum matches"
                     )
                 },
-                || json!({"number": number, "index": index, "keys": keys, "digest": base.part.digest}),
+                || json!({"number": number, "index": index, "keys": keys, "digest": manifest.part.digest}),
             );
         }
         Action::RestoreConsole(args) | Action::Console(args) => {
@@ -355,16 +364,20 @@ async fn act(action: Action) -> anyhow::Result<()> {
                 "{} already exists; choose another file",
                 to.display()
             );
-            let vault = place.vault(Some(backup::CONSOLE.into()), false).await?;
-            let kept = vault.kept_names("db-").await?;
-            let Some((name, at_ms)) = kept.get(usize::try_from(days)?) else {
+
+            let repository = place
+                .open_repository(Some(backup::CONSOLE.into()), false)
+                .await?;
+            let copies = repository.kept_names("db-").await?;
+            let Some((name, at_ms)) = copies.get(usize::try_from(days)?) else {
                 bail!(
                     "only {} copies of the console's database exist; lower --days",
-                    kept.len()
+                    copies.len()
                 );
             };
-            let plain = vault.kept(name).await?;
-            secret::write_new(&to, &plain).with_context(|| to.display().to_string())?;
+
+            let database = repository.kept(name).await?;
+            secret::write_new(&to, &database).with_context(|| to.display().to_string())?;
             let at = stamp(*at_ms);
             print(
                 place.output,
@@ -374,12 +387,12 @@ async fn act(action: Action) -> anyhow::Result<()> {
         }
         Action::Prune { place, of, before } => {
             let before = parse_time(&before)?.ms;
-            let vault = place.vault(of.service, false).await?;
-            let gone = vault.prune(of.seen, before).await?;
+            let repository = place.open_repository(of.service, false).await?;
+            let deleted = repository.prune(of.seen, before).await?;
             print(
                 place.output,
-                || format!("deleted {gone} backup files"),
-                || json!({"removed": gone}),
+                || format!("deleted {deleted} backup files"),
+                || json!({"removed": deleted}),
             );
         }
         Action::Restore(args) => restore::run(args).await?,
@@ -387,26 +400,28 @@ async fn act(action: Action) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes what came of a restore that failed. Why that was is what is to be said, also where something stays, such as a mount point.
+/// Removes temporary data, such as that of a failed restore. A failure to remove it, for example at
+/// a mount point, is only printed, so that it does not hide the original error.
 fn discard(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir) {
         eprintln!("backup: cannot remove {}: {error}", dir.display());
     }
 }
 
-fn master_of(file: &Path) -> anyhow::Result<MasterKey> {
+fn read_master_key(file: &Path) -> anyhow::Result<MasterKey> {
     let path = file.display().to_string();
     let text = input::read_text(file).with_context(|| path.clone())?;
     MasterKey::parse(&text).context(path)
 }
 
 impl ArchiveArgs {
-    fn master(&self) -> anyhow::Result<MasterKey> {
-        master_of(&self.master_key)
+    fn load_master_key(&self) -> anyhow::Result<MasterKey> {
+        read_master_key(&self.master_key)
     }
 
-    /// Makes sure that a folder of archives exists: for who reads it, none is made by a name that was typed wrong.
-    fn ensure_there(&self) -> anyhow::Result<()> {
+    /// Fails if the store is a missing directory, so that reading a mistyped path does not create
+    /// it.
+    fn ensure_exists(&self) -> anyhow::Result<()> {
         ensure!(
             self.store.contains("://") || Path::new(&self.store).is_dir(),
             "no such directory: {}",
@@ -415,10 +430,15 @@ impl ArchiveArgs {
         Ok(())
     }
 
-    async fn vault(&self, service: Option<String>, make: bool) -> anyhow::Result<Repository> {
-        if !make {
-            self.ensure_there()?;
+    async fn open_repository(
+        &self,
+        service: Option<String>,
+        create: bool,
+    ) -> anyhow::Result<Repository> {
+        if !create {
+            self.ensure_exists()?;
         }
+
         let service = match service {
             Some(service) => service,
             None => {
@@ -435,7 +455,9 @@ impl ArchiveArgs {
                 }
             }
         };
-        let opened = Repository::open(&self.store, &self.master()?, &service, make).await;
+
+        let opened =
+            Repository::open(&self.store, &self.load_master_key()?, &service, create).await;
         if let Err(error @ backup::Error::Reach(_)) = &opened {
             let all = Repository::services(&self.store).await.unwrap_or_default();
             if !all.is_empty() {
@@ -445,17 +467,18 @@ impl ArchiveArgs {
         Ok(opened?)
     }
 
-    fn tell(&self, vault: &Repository, parts: &[Manifest]) {
+    fn print_manifests(&self, repository: &Repository, manifests: &[Manifest]) {
         let text = || {
-            if parts.is_empty() {
-                return format!("no new backups of {}", vault.service());
+            if manifests.is_empty() {
+                return format!("no new backups of {}", repository.service());
             }
+
             let mut rows = vec![
                 ["manifest", "kind", "first", "last", "time", "bytes"]
                     .map(String::from)
                     .to_vec(),
             ];
-            for m in parts {
+            for m in manifests {
                 let kind = match m.part.kind {
                     Kind::Base => "full",
                     Kind::Log => "log",
@@ -471,26 +494,28 @@ impl ArchiveArgs {
                     m.part.len.to_string(),
                 ]);
             }
-            format!("service {}\n{}", vault.service(), table(&rows))
+            format!("service {}\n{}", repository.service(), table(&rows))
         };
-        let json = || json!({"service": vault.service(), "manifests": parts});
+
+        let json = || json!({"service": repository.service(), "manifests": manifests});
         print(self.output, text, json);
     }
 }
 
-impl Cluster {
-    /// The archive, and the nodes to fill it from, at least one: standbys that answer first.
+impl SourceArgs {
+    /// Opens the archive and connects to the nodes that can supply a backup, standbys first. Fails
+    /// if there is none.
     async fn open(&self) -> anyhow::Result<(Repository, Vec<Client>)> {
-        let answers = self.target.clone().open()?.ask_all().await;
+        let statuses = self.target.clone().open()?.query_all().await;
         let with_role = |role| {
-            answers
+            statuses
                 .nodes
                 .values()
                 .filter(move |n| n.status.role == role)
         };
         let sources: Vec<_> = with_role("standby").chain(with_role("primary")).collect();
         let Some(first) = sources.first() else {
-            bail!("no primary or standby is reachable: {}", answers.summary());
+            bail!("no primary or standby is reachable: {}", statuses.summary());
         };
 
         let cluster_id = first.status.cluster_id.clone();
@@ -500,7 +525,10 @@ impl Cluster {
 
     /// Opens an archive for writing. Only a cluster directory can be recognized as its writer.
     async fn open_archive(&self, cluster_id: &str) -> anyhow::Result<Repository> {
-        let repository = self.place.vault(Some(cluster_id.into()), true).await?;
+        let repository = self
+            .place
+            .open_repository(Some(cluster_id.into()), true)
+            .await?;
         match self.target.dir() {
             Some(dir) if self.take_over => writer::take_over(&repository, dir).await?,
             Some(dir) => writer::claim(&repository, dir).await?,
@@ -515,9 +543,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_that_was_typed_wrong_is_no_folder() {
-        for right in ["./archive", "a:b", "s3://b/p", "az://c/p", "gs://b/p"] {
-            assert_eq!(parse_store(right).unwrap(), right);
+    fn a_mistyped_store_url_is_rejected() {
+        for valid in ["./archive", "a:b", "s3://b/p", "az://c/p", "gs://b/p"] {
+            assert_eq!(parse_store(valid).unwrap(), valid);
         }
         for wrong in ["", "s3:/b/p", "s3:b", "s4://b/p"] {
             assert!(parse_store(wrong).is_err(), "{wrong}");
@@ -525,17 +553,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_master_key_that_opens_no_archive_is_none_to_rely_on() {
+    async fn rekey_fails_if_the_store_has_no_archive() {
         let dir = tempfile::tempdir().unwrap();
         let key = dir.path().join("key");
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         std::fs::create_dir(dir.path().join("archive")).unwrap();
-        for (folder, wrong) in [
+
+        for (store, expected) in [
             ("archive", "has no archive"),
             ("archiv", "no such directory"),
         ] {
             let place = ArchiveArgs {
-                store: dir.path().join(folder).display().to_string(),
+                store: dir.path().join(store).display().to_string(),
                 master_key: key.clone(),
                 output: Output::Text,
             };
@@ -544,8 +573,8 @@ mod tests {
                 place,
                 new_master_key,
             };
-            let error = act(rekey).await.unwrap_err().to_string();
-            assert!(error.contains(wrong), "{error}");
+            let error = run_action(rekey).await.unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
         assert!(!dir.path().join("archiv").exists());
     }

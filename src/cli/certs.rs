@@ -47,26 +47,26 @@ pub struct Args {
     output: Output,
 }
 
-/// What a certificate can be for: a host, all hosts of a domain (`*.`), an address.
+/// Validates a name for a certificate: a host name, a wildcard (`*.`) or an IP address.
 pub fn parse_name(text: &str) -> Result<String, String> {
     let text = input::trim(text);
     parse_host(text.strip_prefix("*.").unwrap_or(text))?;
     Ok(text.replace(['[', ']'], ""))
 }
 
-/// Runs the command.
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
-    // With certificates of another cluster no node would start again, and no operator be let in.
-    let whose = Identity::Admin.dns_name(&args.cluster_id);
+    // Issuing certificates for another cluster id would lock out all nodes and operators.
+    let admin_name = Identity::Admin.dns_name(&args.cluster_id);
     if let Ok(names) = files::names(&args.dir.join("admin.pem")) {
         ensure!(
-            names.contains(&whose),
+            names.contains(&admin_name),
             "the certificates in {} belong to another cluster ({}); pass its --cluster-id, or \
              delete admin.pem and node-*.pem first if the cluster's id has changed",
             args.dir.display(),
             names.join(", ")
         );
     }
+
     let mut nodes = args.nodes.clone();
     let mut renew = Renew::Ending;
     if args.renew {
@@ -80,17 +80,18 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         nodes.sort_unstable();
         nodes.dedup();
     }
-    let made = complete(&args.dir, &args.cluster_id, &nodes, &args.names, renew)?;
+
+    let created = complete(&args.dir, &args.cluster_id, &nodes, &args.names, renew)?;
     print(
         args.output,
         || {
-            if made.is_empty() {
+            if created.is_empty() {
                 "all files are up to date".to_string()
             } else {
-                format!("created {}", made.join(", "))
+                format!("created {}", created.join(", "))
             }
         },
-        || json!({ "dir": args.dir, "made": made }),
+        || json!({ "dir": args.dir, "made": created }),
     );
     Ok(ExitStatus::Yes)
 }
@@ -100,10 +101,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_certified_that_nobody_can_use() {
+    fn invalid_ids_and_names_are_rejected() {
         assert_eq!(parse_cluster_id("c-1").unwrap(), "c-1");
         let error = parse_cluster_id("Not One").unwrap_err();
         assert!(error.contains("use 1 to 40 lower-case letters"), "{error}");
+
         for (given, name) in [
             ("cache.example.com", "cache.example.com"),
             ("*.example.com", "*.example.com"),
@@ -128,6 +130,7 @@ mod tests {
             renew: true,
             output: Output::Text,
         };
+
         let before = std::fs::read(dir.path().join("node-1.pem")).unwrap();
         let error = run(&args("c-2")).unwrap_err().to_string();
         assert!(error.contains("admin.c-1.pontoon"), "{error}");

@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Subcommand;
@@ -13,11 +12,9 @@ use pontoon_supervisor::{
     Cluster, ClusterDir, Endpoint, ExternalCert, Plan, PlanChange, SpecOverrides, Status,
     StatusFile, check_start, default_dir, parse_host, parse_setting,
 };
+use pontoon_term::progress::waited;
 use pontoon_term::{ExitStatus, LogFormat, Output, print, runtime};
 use serde_json::json;
-
-/// How long an operation may run before a notice says that it is waiting.
-const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Run and manage a cluster without a console
 ///
@@ -296,7 +293,6 @@ impl Target {
     }
 }
 
-/// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     match args.command {
         Command::Start(start) => start.run(),
@@ -332,6 +328,7 @@ impl Start {
         if let Some(file) = &self.log_file {
             preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
         }
+
         if self.check {
             let warnings = check_start(&dir, &self.overrides())?;
             warnings.iter().for_each(|w| eprintln!("warning: {w}"));
@@ -348,10 +345,12 @@ impl Start {
             );
             return Ok(ExitStatus::Yes);
         }
+
         let cluster = ClusterDir::open(&dir, &self.overrides())?;
-        // Only now: a log file inside the directory would create it world-readable.
+        // Start logging only now: a log file inside the directory would create it world-readable.
         let log_file = self.log_file.as_deref();
         telemetry::start(self.log_format.into(), "info", log_file).map_err(|e| anyhow!(e))?;
+
         let dir = cluster.dir.clone();
         let output = self.output;
         let announce = move |primary: u64, file: &StatusFile| {
@@ -462,12 +461,7 @@ fn parse_percent(text: &str) -> Result<u64, String> {
 
 /// Awaits `operation`, and tells the user if it takes a while.
 async fn with_notice<T>(operation: impl Future<Output = T>) -> T {
-    tokio::pin!(operation);
-    if let Ok(result) = tokio::time::timeout(NOTICE_DELAY, &mut operation).await {
-        return result;
-    }
-    eprintln!("waiting for the cluster");
-    operation.await
+    waited("waiting for the cluster", operation).await
 }
 
 fn status_text(Status { supervisor, file }: &Status) -> String {
@@ -483,6 +477,7 @@ fn status_text(Status { supervisor, file }: &Status) -> String {
             n.id, n.role, n.client_addr, n.peer_addr
         ));
     }
+
     let containers = file.nodes.iter().filter(|n| !n.engine.is_empty());
     let warnings = sharing(containers.map(|n| (n.id, n.engine.as_str())));
     lines.extend(warnings.iter().map(|warning| format!("  {warning}")));
@@ -526,6 +521,7 @@ mod tests {
             disk_mib: Some(4096),
             engines: Some("-hosts.toml".into()),
         };
+
         for sent in [full, SpecOverrides::default()] {
             let words = std::iter::once("start".into()).chain(sent.to_args());
             let mut received = Line::try_parse_from(words).unwrap().start.overrides();

@@ -18,7 +18,6 @@ pub struct Args {
     shell: clap_complete::Shell,
 }
 
-/// Carries it out.
 pub fn run(args: &Args) -> ExitStatus {
     clap_complete::generate(
         args.shell,

@@ -225,19 +225,19 @@ impl AcmeArgs {
     }
 }
 
-/// How often the certificate's files are looked at for renewed ones.
+/// How often the certificate's files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
-/// How often it is looked whether the certificate ends soon: the console may run for years.
-const DAY: Duration = Duration::from_secs(86_400);
+/// How often the certificate's expiry is checked, because the console may run for years.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 
-/// Issues the console's certificate in `dir` where there is none, where it ends `within` that time, and where it is to have these
-/// `names`. One that ends soon keeps those that it has.
-fn certify(dir: &Path, names: &[String], within: Duration) -> anyhow::Result<()> {
+/// Issues the console's certificate if it is missing, expires `within` that time, or `names` are
+/// given. An expiring certificate keeps its existing names.
+fn ensure_certificate(dir: &Path, names: &[String], within: Duration) -> anyhow::Result<()> {
     let cert = dir.join("console.pem");
-    let ends = certs::ends_within(&cert, within);
-    if ends || !cert.exists() || !names.is_empty() {
+    let is_expiring = certs::ends_within(&cert, within);
+    if is_expiring || !cert.exists() || !names.is_empty() {
         let mut names = names.to_vec();
-        if ends {
+        if is_expiring {
             names.extend(files::names(&cert).unwrap_or_default());
         }
         let authority = Authority::open(dir)?;
@@ -254,10 +254,11 @@ fn certificate_files(dir: &Path) -> Pair {
     }
 }
 
-/// Where services listen unless they are told: they take clients from everywhere, and their allow-list says from where not. The names
-/// of a name server lead to nodes at addresses of their own, which they have in 127/8 alone.
-fn default_bind(has_names: bool) -> IpAddr {
-    let ip = if has_names {
+/// The default listening address of services. They normally accept clients from anywhere, subject
+/// to their allow-list. With a DNS server, each node needs its own address, which is available only
+/// in 127.0.0.0/8.
+fn default_bind(has_dns: bool) -> IpAddr {
+    let ip = if has_dns {
         Ipv4Addr::LOCALHOST
     } else {
         Ipv4Addr::UNSPECIFIED
@@ -265,7 +266,6 @@ fn default_bind(has_names: bool) -> IpAddr {
     ip.into()
 }
 
-/// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.check {
         // This validates PONTOON_LOG.
@@ -274,13 +274,15 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         eprintln!("the configuration of the console is valid");
         return Ok(ExitStatus::Yes);
     }
+
     check::required(&args)?;
-    // Before the log, which may be within it.
+    // Create the directory first, because the log file may be inside it.
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&args.dir)
         .with_context(|| format!("cannot create directory {}", args.dir.display()))?;
+
     // The console reports failed Kubernetes requests itself, and without credentials.
     let filter = "info,kube_client=off";
     telemetry::start(args.log_format.into(), filter, args.log_file.as_deref())
@@ -288,21 +290,25 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if let Err(error) = check::advisable(&args) {
         tracing::warn!("{error:#}");
     }
+
     let catalog = args.catalog_file();
     let engines = args.engines_file()?;
     let webhooks = args.webhook_options();
+
     let dir = args.dir.canonicalize()?;
     let path = dir.join("lock");
     let Some(_lock) = lock_file::take(&path).with_context(|| path.display().to_string())? else {
         bail!("a console is already running in {}", dir.display());
     };
+
     let authority = if dir.join(CA_CERT).exists() {
         Authority::open(&dir)?
     } else {
         Authority::create(&dir, "Pontoon console")?
     };
-    certify(&dir, &args.names, certs::RENEW_BEFORE)?;
+    ensure_certificate(&dir, &args.names, certs::RENEW_BEFORE)?;
     let certificate = Certificate::open(certificate_files(&dir))?;
+
     let key = match args.master_key {
         Some(path) => path,
         None => {
@@ -319,6 +325,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             path
         }
     };
+
     let archive = args
         .backup_store
         .unwrap_or_else(|| dir.join("archive").display().to_string());
@@ -331,23 +338,26 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             shared.display()
         )
     })?;
-    // Where bases were unpacked before, on this disk: a console that was killed may have left some.
+
+    // Earlier releases unpacked backups here, and may have left files behind when killed.
     let _ = std::fs::remove_dir_all(dir.join("scratch"));
     let mut archives = Archives::open(archive, key, scratch.clone())?;
     if args.scratch.is_none() {
         pontoon_console::backups::verify_in(&mut archives, dir.clone());
     }
-    let ended = pontoon_term::runtime(2)?.block_on(async {
+
+    let result = pontoon_term::runtime(2)?.block_on(async {
         let _renewal = files::watch(&certificate, RELOAD_INTERVAL);
-        let own = dir.clone();
+        let cert_dir = dir.clone();
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(DAY).await;
-                if let Err(error) = certify(&own, &[], certs::RENEW_BEFORE) {
+                tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+                if let Err(error) = ensure_certificate(&cert_dir, &[], certs::RENEW_BEFORE) {
                     tracing::error!("cannot renew the console's certificate: {error:#}");
                 }
             }
         });
+
         let listener =
             tokio::net::TcpListener::bind(pontoon_kube::launch::listen_addr(args.listen))
                 .await
@@ -361,16 +371,18 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         if let Err(error) = address::record(&dir, at) {
             tracing::warn!("cannot record the address; `pontoon service` needs --url: {error:#}");
         }
+
         let acme = args.acme.options(args.zone.as_ref())?;
-        let names = args.dns.zip(args.zone);
-        let has_names = args.dns.is_some();
-        let bind = args.bind.unwrap_or_else(|| default_bind(has_names));
+        let dns_options = args.dns.zip(args.zone);
+        let has_dns = args.dns.is_some();
+        let bind = args.bind.unwrap_or_else(|| default_bind(has_dns));
         let gateway = args.gateway_address.unwrap_or(bind);
-        let names = names.map(|(listen, zone)| dns::Options {
+        let dns_options = dns_options.map(|(listen, zone)| dns::Options {
             listen,
             zone,
             gateway: Some(gateway).filter(|ip| !ip.is_unspecified()),
         });
+
         let hooks = Hooks::start(&dir, &webhooks)?;
         let endpoint = match &acme {
             Some(options) => options.endpoint(&dir, &authority)?,
@@ -378,10 +390,11 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         };
         let provider = Arc::new(Local::new(dir.join("services"), bind, endpoint)?);
         let engines = engines.as_deref();
-        let dns = names.clone();
+        let dns = dns_options.clone();
         let console =
             Console::with_catalog(&dir, &catalog, archives, hooks, dns, engines, provider)?;
-        let dns = match &names {
+
+        let dns = match &dns_options {
             Some(options) => Some(Dns::start(options, &console).await?),
             None => None,
         };
@@ -394,6 +407,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             token = %dir.join(auth::TOKEN).display(),
             "console listening on https://localhost:{}", at.port()
         );
+
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = tokio::spawn(web::serve(
             console,
@@ -403,20 +417,22 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
                 drop(stopped.await);
             },
         ));
+
         shutdown_signal().await?;
         drop(stop);
-        // Pages that follow a service never end by themselves.
-        let patience = Duration::from_secs(1);
-        let _ = tokio::time::timeout(patience, serving).await;
+        // Live pages keep their connections open, so do not wait for them indefinitely.
+        let grace_period = Duration::from_secs(1);
+        let _ = tokio::time::timeout(grace_period, serving).await;
         if let Some(dns) = dns {
             dns.stop().await;
         }
         tracing::info!("console stopped; its services keep running");
         Ok(ExitStatus::Yes)
     });
-    // It stays where a proof still runs, and is emptied by the next console of this folder.
+
+    // This fails while a verification is running; the next start then empties the directory.
     let _ = std::fs::remove_dir(&scratch);
-    ended
+    result
 }
 
 #[cfg(test)]
@@ -426,23 +442,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_take_clients_from_everywhere_unless_names_lead_to_their_nodes() {
+    fn services_listen_on_all_addresses_unless_dns_is_on() {
         assert!(default_bind(false).is_unspecified());
         assert!(default_bind(true).is_loopback());
     }
 
     #[test]
-    fn a_certificate_that_ends_soon_is_issued_anew_for_the_same_names() {
+    fn an_expiring_certificate_is_renewed_with_the_same_names() {
         let dir = tempfile::tempdir().unwrap();
         Authority::create(dir.path(), "test").unwrap();
         let cert = dir.path().join("console.pem");
         let issued = |names: &[String], within| {
-            certify(dir.path(), names, within).unwrap();
+            ensure_certificate(dir.path(), names, within).unwrap();
             std::fs::read(&cert).unwrap()
         };
+
         let first = issued(&["console.test".into()], certs::RENEW_BEFORE);
         assert_eq!(issued(&[], certs::RENEW_BEFORE), first);
-        assert_ne!(issued(&[], LEAF_VALID + DAY), first);
+        assert_ne!(issued(&[], LEAF_VALID + EXPIRY_CHECK_INTERVAL), first);
         let names = files::names(&cert).unwrap();
         assert!(names.iter().any(|n| n == "console.test"), "{names:?}");
     }

@@ -32,7 +32,6 @@ pub struct Args {
     start: Start,
 }
 
-/// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     args.manage.map_or_else(|| args.start.run(), Manage::run)
 }

@@ -42,45 +42,44 @@ pub struct Args {
     output: Output,
 }
 
-/// Syncs that are measured.
+/// The number of syncs to measure.
 const SYNCS: usize = 64;
-/// A sync of one in a hundred beyond that is noted, and beyond the second is to be mended, microseconds.
+/// The p99 sync latencies above which the disk gets a note, and fails the check, in microseconds.
 const SYNC_SLOW_US: u64 = 10_000;
 const SYNC_BAD_US: u64 = 100_000;
 /// The listen backlog that a burst of reconnecting clients needs.
 const BACKLOG: u64 = 1024;
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Grade {
-    /// As it should be.
     Good,
-    /// It works, and could be better.
+    /// A node would work, but the host could be improved.
     Note,
-    /// It has to be mended.
+    /// The problem must be fixed.
     Bad,
 }
 
-/// A finding.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 struct Finding {
-    /// What was looked at.
+    /// The subject of the check.
     what: &'static str,
     grade: Grade,
-    /// How it is.
+    /// The observed state.
     found: String,
-    /// What mends it; empty where nothing has to be.
+    /// The suggested fix; empty if none is needed.
     fix: String,
 }
 
-/// What was seen of the host. `None` where it could not be told.
+/// The observed properties of the host. A field is `None` if it could not be determined.
 #[derive(Debug, Clone)]
 struct Facts {
     files: u64,
-    /// How long syncs took, microseconds, ascending; or why there are none.
+    /// Sync latencies in microseconds, in ascending order, or the error of the measurement.
     syncs: Result<Vec<u64>, String>,
-    /// The folder is in memory.
+    /// The data directory is on a memory file system.
     in_memory: bool,
     disk_free: Option<u64>,
     memory_available: Option<u64>,
@@ -93,19 +92,19 @@ struct Facts {
     backlog: Option<u64>,
     swappiness: Option<u64>,
     outgoing_ports: Option<(u16, u16)>,
-    /// Addresses, and why they cannot be listened on.
+    /// Each listening address, with the error if it cannot be bound.
     listens: Vec<(SocketAddr, Option<String>)>,
 }
 
-/// Carries it out.
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     let dir = args
         .data_dir
         .canonicalize()
         .with_context(|| format!("cannot use the data directory {}", args.data_dir.display()))?;
     eprintln!("doctor: timing {SYNCS} syncs in {}", dir.display());
-    let findings = judge(&look(&dir, &args.listens), args.memory);
+    let findings = evaluate(&inspect_host(&dir, &args.listens), args.memory);
     let worst = findings.iter().map(|f| f.grade).max();
+
     let text = || {
         let lines = findings.iter().map(|f| {
             let grade = match f.grade {
@@ -122,6 +121,7 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
         });
         lines.collect::<Vec<_>>().join("\n")
     };
+
     print(args.output, text, || json!(findings));
     Ok(match worst {
         Some(Grade::Bad) => ExitStatus::No,
@@ -129,22 +129,25 @@ pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     })
 }
 
-fn number<T: std::str::FromStr>(path: &str) -> Option<T> {
+fn read_number<T: std::str::FromStr>(path: &str) -> Option<T> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-fn look(dir: &Path, listens: &[SocketAddr]) -> Facts {
+fn inspect_host(dir: &Path, listens: &[SocketAddr]) -> Facts {
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let memory = |name: &str| {
         let line = meminfo.lines().find(|l| l.starts_with(name))?;
         let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
         Some(kib << 10)
     };
+
     let disk = rustix::fs::statvfs(dir).ok();
-    // TMPFS_MAGIC and RAMFS_MAGIC of linux/magic.h: what is in memory is synced at once and kept by nothing.
+    // Compared below with TMPFS_MAGIC and RAMFS_MAGIC of linux/magic.h. These file systems sync
+    // instantly, but are not durable.
     let kind = rustix::fs::statfs(dir)
         .map(|s| s.f_type as u64)
         .unwrap_or(0);
+
     let huge = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").ok();
     let chosen = |text: String| Some(text.split('[').nth(1)?.split(']').next()?.to_string());
     let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok();
@@ -152,9 +155,10 @@ fn look(dir: &Path, listens: &[SocketAddr]) -> Facts {
         let mut ends = text.split_whitespace().filter_map(|n| n.parse().ok());
         Some((ends.next()?, ends.next()?))
     };
+
     Facts {
         files: pontoon_common::rlimit::open_files_limit(),
-        syncs: measure(dir).map_err(|e| e.to_string()),
+        syncs: measure_syncs(dir).map_err(|e| e.to_string()),
         in_memory: [0x0102_1994, 0x8584_58f6].contains(&kind),
         disk_free: disk.map(|d| d.f_bavail * d.f_frsize),
         memory_available: memory("MemAvailable:"),
@@ -166,10 +170,10 @@ fn look(dir: &Path, listens: &[SocketAddr]) -> Facts {
         )
         .ok()
         .map(|t| t.trim().to_string()),
-        overcommit: number("/proc/sys/vm/overcommit_memory"),
+        overcommit: read_number("/proc/sys/vm/overcommit_memory"),
         huge_pages: huge.and_then(chosen),
-        backlog: number("/proc/sys/net/core/somaxconn"),
-        swappiness: number("/proc/sys/vm/swappiness"),
+        backlog: read_number("/proc/sys/net/core/somaxconn"),
+        swappiness: read_number("/proc/sys/vm/swappiness"),
         outgoing_ports: range.and_then(ports),
         listens: listens
             .iter()
@@ -178,41 +182,42 @@ fn look(dir: &Path, listens: &[SocketAddr]) -> Facts {
     }
 }
 
-/// Whether something keeps the clock right, by what the usual ones leave.
+/// Whether a common time synchronization daemon is running, or has left its marker file.
 fn clock_synchronized() -> Option<bool> {
     if Path::new("/run/systemd/timesync/synchronized").exists() {
         return Some(true);
     }
-    let keepers = ["chronyd", "ntpd", "systemd-timesyn", "ptp4l", "openntpd"];
+    let daemons = ["chronyd", "ntpd", "systemd-timesyn", "ptp4l", "openntpd"];
     let mut any = false;
     for entry in std::fs::read_dir("/proc").ok()?.flatten() {
         let name = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
-        any |= keepers.contains(&name.trim());
+        any |= daemons.contains(&name.trim());
     }
     Some(any)
 }
 
-/// How long syncs of appended blocks take, as the log does them.
-fn measure(dir: &Path) -> std::io::Result<Vec<u64>> {
+/// Measures the latency of syncing sequential writes, as the write-ahead log makes them.
+fn measure_syncs(dir: &Path) -> std::io::Result<Vec<u64>> {
     let path = dir.join(".pontoon-doctor");
-    let mut took = Vec::with_capacity(SYNCS);
+    let mut latencies = Vec::with_capacity(SYNCS);
     let mut write = || -> std::io::Result<()> {
         let mut file = File::create(&path)?;
         file.set_len(1 << 20)?;
         file.sync_all()?;
         for _ in 0..SYNCS {
             file.write_all(&[0; 4096])?;
-            let began = Instant::now();
+            let started = Instant::now();
             file.sync_data()?;
-            took.push(began.elapsed().as_micros() as u64);
+            latencies.push(started.elapsed().as_micros() as u64);
         }
         Ok(())
     };
-    let done = write();
+
+    let result = write();
     let _ = std::fs::remove_file(&path);
-    done?;
-    took.sort_unstable();
-    Ok(took)
+    result?;
+    latencies.sort_unstable();
+    Ok(latencies)
 }
 
 fn good(what: &'static str, found: impl Into<String>) -> Finding {
@@ -224,7 +229,7 @@ fn good(what: &'static str, found: impl Into<String>) -> Finding {
     }
 }
 
-fn wrong(
+fn problem(
     grade: Grade,
     what: &'static str,
     found: impl Into<String>,
@@ -238,10 +243,11 @@ fn wrong(
     }
 }
 
-/// What is to be said of a host, for a node of `memory_mib`.
-fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
+/// Evaluates the host for a node with `memory_mib` of memory.
+fn evaluate(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
     use Grade::{Bad, Note};
-    let mut all = Vec::new();
+    let mut findings = Vec::new();
+
     let clients = config::maxclients(memory_mib);
     let needed = clients + config::open_files::OWN_FILES;
     let relayed = needed + clients;
@@ -251,45 +257,47 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
              nofile in /etc/security/limits.conf"
         )
     };
-    all.push(match facts.files {
-        has if has < needed => wrong(
+    findings.push(match facts.files {
+        limit if limit < needed => problem(
             Bad,
             "open files",
-            format!("the limit is {has}, but the plan's clients need {needed}"),
+            format!("the limit is {limit}, but the plan's clients need {needed}"),
             raise(needed),
         ),
-        has if has < relayed => wrong(
+        limit if limit < relayed => problem(
             Note,
             "open files",
             format!(
-                "the limit is {has}, but a standby that forwards the plan's clients needs \
+                "the limit is {limit}, but a standby that forwards the plan's clients needs \
                  {relayed}"
             ),
             raise(relayed),
         ),
-        has => good(
+        limit => good(
             "open files",
-            format!("the limit is {has}; {relayed} needed"),
+            format!("the limit is {limit}; {relayed} needed"),
         ),
     });
-    all.push(disk(facts));
-    let room = (memory_mib << 20) * 3;
-    all.extend(facts.disk_free.map(|free| match free {
-        free if free < room => wrong(
+
+    findings.push(disk(facts));
+    let disk_needed = (memory_mib << 20).saturating_mul(3);
+    findings.extend(facts.disk_free.map(|free| match free {
+        free if free < disk_needed => problem(
             Note,
             "free disk",
             HumanBytes(free).to_string(),
             format!(
                 "the log, the store and compaction can use up to {} with this plan",
-                HumanBytes(room)
+                HumanBytes(disk_needed)
             ),
         ),
         free => good("free disk", HumanBytes(free).to_string()),
     }));
+
     if let (Some(available), Some(total)) = (facts.memory_available, facts.memory_total) {
         let wanted = memory_mib << 20;
-        all.push(match available {
-            _ if total < wanted => wrong(
+        findings.push(match available {
+            _ if total < wanted => problem(
                 Bad,
                 "memory",
                 HumanBytes(total).to_string(),
@@ -298,7 +306,7 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
                     HumanBytes(wanted)
                 ),
             ),
-            a if a < wanted => wrong(
+            a if a < wanted => problem(
                 Note,
                 "memory",
                 format!("{} of {} available", HumanBytes(a), HumanBytes(total)),
@@ -313,8 +321,9 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             ),
         });
     }
-    all.push(match facts.processors {
-        1 => wrong(
+
+    findings.push(match facts.processors {
+        1 => problem(
             Note,
             "processors",
             "1",
@@ -322,11 +331,12 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
         ),
         n => good("processors", n.to_string()),
     });
-    all.extend(facts.clock_synchronized.map(|kept| {
-        if kept {
+
+    findings.extend(facts.clock_synchronized.map(|is_synchronized| {
+        if is_synchronized {
             good("clock", "time synchronization is running")
         } else {
-            wrong(
+            problem(
                 Note,
                 "clock",
                 "no time synchronization detected",
@@ -335,8 +345,8 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
             )
         }
     }));
-    all.extend(facts.clock_source.as_deref().map(|source| match source {
-        "hpet" | "acpi_pm" | "jiffies" => wrong(
+    findings.extend(facts.clock_source.as_deref().map(|source| match source {
+        "hpet" | "acpi_pm" | "jiffies" => problem(
             Note,
             "clock source",
             source,
@@ -344,8 +354,9 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
         ),
         source => good("clock source", source),
     }));
-    all.extend(facts.overcommit.map(|mode| match mode {
-        2 => wrong(
+
+    findings.extend(facts.overcommit.map(|mode| match mode {
+        2 => problem(
             Note,
             "vm.overcommit_memory",
             "2",
@@ -354,8 +365,8 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
         ),
         mode => good("vm.overcommit_memory", mode.to_string()),
     }));
-    all.extend(facts.huge_pages.as_deref().map(|mode| match mode {
-        "always" => wrong(
+    findings.extend(facts.huge_pages.as_deref().map(|mode| match mode {
+        "always" => problem(
             Note,
             "transparent huge pages",
             "always",
@@ -364,74 +375,90 @@ fn judge(facts: &Facts, memory_mib: u64) -> Vec<Finding> {
         ),
         mode => good("transparent huge pages", mode),
     }));
-    all.extend(facts.backlog.map(|most| match most {
-        most if most < BACKLOG => wrong(
+
+    findings.extend(facts.backlog.map(|backlog| match backlog {
+        backlog if backlog < BACKLOG => problem(
             Note,
             "net.core.somaxconn",
-            most.to_string(),
+            backlog.to_string(),
             format!(
                 "run `sysctl net.core.somaxconn={BACKLOG}`, or connections are refused when many \
              clients reconnect at once"
             ),
         ),
-        most => good("net.core.somaxconn", most.to_string()),
+        backlog => good("net.core.somaxconn", backlog.to_string()),
     }));
-    all.extend(facts.swappiness.filter(|s| *s > 60).map(|s| {
-        wrong(
+    findings.extend(facts.swappiness.filter(|s| *s > 60).map(|s| {
+        problem(
             Note,
             "vm.swappiness",
             s.to_string(),
             "run `sysctl vm.swappiness=10`, or rarely used data is swapped to disk",
         )
     }));
-    for (at, refused) in &facts.listens {
+
+    for (addr, refused) in &facts.listens {
         let taken = facts
             .outgoing_ports
-            .filter(|(low, high)| (*low..=*high).contains(&at.port()));
-        all.push(match (refused, taken) {
-            (Some(why), _) => wrong(
+            .filter(|(low, high)| (*low..=*high).contains(&addr.port()));
+        findings.push(match (refused, taken) {
+            (Some(reason), _) => problem(
                 Bad,
                 "listening",
-                format!("{at}: {why}"),
+                format!("{addr}: {reason}"),
                 "stop the process that listens there, or choose another address",
             ),
-            (None, Some((low, high))) => wrong(
+            (None, Some((low, high))) => problem(
                 Note,
                 "listening",
-                format!("{at} is free, but in the ephemeral port range ({low} to {high})"),
+                format!("{addr} is free, but in the ephemeral port range ({low} to {high})"),
                 format!(
                     "run `sysctl net.ipv4.ip_local_reserved_ports={}` or choose another port: an \
                      outgoing connection could take this one during a restart",
-                    at.port()
+                    addr.port()
                 ),
             ),
-            (None, None) => good("listening", format!("{at} is free")),
+            (None, None) => good("listening", format!("{addr} is free")),
         });
     }
-    all
+    findings
 }
 
 fn disk(facts: &Facts) -> Finding {
     use Grade::{Bad, Note};
     if facts.in_memory {
         let fix = "choose a directory on a disk: synchronous writes must survive a power failure";
-        return wrong(Bad, "disk", "the directory is in memory (tmpfs)", fix);
+        return problem(Bad, "disk", "the directory is in memory (tmpfs)", fix);
     }
-    let took = match &facts.syncs {
-        Ok(took) if !took.is_empty() => took,
+
+    let latencies = match &facts.syncs {
+        Ok(latencies) if !latencies.is_empty() => latencies,
         Ok(_) => return good("disk", "not measured"),
-        Err(why) => return wrong(Bad, "disk", why.clone(), "the directory must be writable"),
+        Err(reason) => {
+            return problem(
+                Bad,
+                "disk",
+                reason.clone(),
+                "the directory must be writable",
+            );
+        }
     };
-    let at = |share: usize| Duration::from_micros(took[(took.len() - 1) * share / 100]);
-    let found = format!("sync latency is {:?} (median), {:?} (p99)", at(50), at(99));
-    match took[(took.len() - 1) * 99 / 100] {
-        us if us > SYNC_BAD_US => wrong(
+
+    let percentile =
+        |percent: usize| Duration::from_micros(latencies[(latencies.len() - 1) * percent / 100]);
+    let found = format!(
+        "sync latency is {:?} (median), {:?} (p99)",
+        percentile(50),
+        percentile(99)
+    );
+    match latencies[(latencies.len() - 1) * 99 / 100] {
+        us if us > SYNC_BAD_US => problem(
             Bad,
             "disk",
             found,
             "every write waits for a sync; use another disk, or move other workloads off this one",
         ),
-        us if us > SYNC_SLOW_US => wrong(
+        us if us > SYNC_SLOW_US => problem(
             Note,
             "disk",
             found,
@@ -445,7 +472,7 @@ fn disk(facts: &Facts) -> Finding {
 mod tests {
     use super::*;
 
-    fn sound() -> Facts {
+    fn healthy_host() -> Facts {
         Facts {
             files: 1 << 20,
             syncs: Ok(vec![300; SYNCS]),
@@ -465,23 +492,23 @@ mod tests {
         }
     }
 
-    fn of(facts: &Facts, what: &str) -> Finding {
-        let all = judge(facts, 1024);
+    fn finding_for(facts: &Facts, what: &str) -> Finding {
+        let all = evaluate(facts, 1024);
         all.into_iter().find(|f| f.what == what).unwrap()
     }
 
     #[test]
-    fn a_sound_host_has_no_findings() {
-        let all = judge(&sound(), 1024);
+    fn a_healthy_host_has_no_problems() {
+        let all = evaluate(&healthy_host(), 1024);
         assert!(all.iter().all(|f| f.grade == Grade::Good), "{all:?}");
         assert!(all.len() >= 11);
     }
 
-    /// Changes a sound host's facts, names the finding, and says how bad it is.
+    /// A change to a healthy host's facts, and the expected finding's subject, grade and fix.
     type Case = (fn(&mut Facts), &'static str, Grade, &'static str);
 
     #[test]
-    fn each_thing_that_is_wrong_is_found_with_what_mends_it() {
+    fn each_problem_is_reported_with_its_fix() {
         let cases: [Case; 17] = [
             (
                 |f| f.files = 1024,
@@ -581,20 +608,21 @@ mod tests {
                 "reserved_ports=40000",
             ),
         ];
+
         for (change, what, grade, fix) in cases {
-            let mut facts = sound();
+            let mut facts = healthy_host();
             change(&mut facts);
-            let finding = of(&facts, what);
+            let finding = finding_for(&facts, what);
             assert_eq!(finding.grade, grade, "{finding:?}");
             assert!(finding.fix.contains(fix), "{finding:?}");
         }
     }
 
     #[test]
-    fn this_host_is_looked_at_and_nothing_stays_behind() {
+    fn inspecting_the_host_leaves_no_files() {
         let dir = tempfile::tempdir().unwrap();
-        let held = TcpListener::bind("127.0.0.1:0").unwrap();
-        let facts = look(dir.path(), &[held.local_addr().unwrap()]);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let facts = inspect_host(dir.path(), &[listener.local_addr().unwrap()]);
         assert_eq!(facts.syncs.as_ref().map(Vec::len), Ok(SYNCS));
         assert!(facts.listens[0].1.is_some() && facts.files > 0);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -16,29 +16,31 @@ use super::redact;
 
 /// An error whose `code` a script can act on. Any other error has the code `failed`.
 #[derive(Debug)]
-struct Coded {
+struct CodedError {
     code: String,
     message: String,
 }
 
-impl fmt::Display for Coded {
+impl fmt::Display for CodedError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Coded {}
+impl std::error::Error for CodedError {}
 
 /// An error with a code.
 pub fn coded(code: &str, message: impl Into<String>) -> anyhow::Error {
     let code = code.into();
     let message = message.into();
-    Coded { code, message }.into()
+    CodedError { code, message }.into()
 }
 
 /// The code of an error.
 pub fn code_of(error: &anyhow::Error) -> &str {
-    error.downcast_ref::<Coded>().map_or("failed", |e| &e.code)
+    error
+        .downcast_ref::<CodedError>()
+        .map_or("failed", |e| &e.code)
 }
 
 /// The format that the arguments ask for. They are scanned, because they may not parse.
@@ -49,6 +51,7 @@ pub fn format(args: impl IntoIterator<Item = OsString>) -> Output {
     if args.iter().any(|arg| arg == "--attached") {
         return Output::Text;
     }
+
     let joined = args.iter().filter_map(|arg| arg.strip_prefix("--output="));
     let pairs = args.windows(2).filter(|pair| pair[0] == "--output");
     let mut values = joined.chain(pairs.map(|pair| pair[1].as_str()));

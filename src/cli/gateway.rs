@@ -99,6 +99,7 @@ fn parse_nodes(text: &str) -> Result<Nodes, String> {
         let peer = peer.to_string();
         is_valid.then_some((id, Address { client, peer }))
     };
+
     let spaced = text.replace('=', " = ");
     let nodes: Option<Vec<_>> = input::list(&spaced).chunks(4).map(node).collect();
     nodes
@@ -136,6 +137,7 @@ impl Args {
         if let Some(file) = &self.log_file {
             preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
         }
+
         check::certificate(&self.ca).context("--ca")?;
         let operator = self.operator_cert.as_ref().zip(self.operator_key.as_ref());
         let mut warnings = Vec::new();
@@ -148,6 +150,7 @@ impl Args {
             let pair = Pair { cert, key };
             check::pair(&pair).context(format!("--{prefix}key"))?;
             check::peer_issuer(&pair.cert, &self.ca).context(flag.clone())?;
+
             // A start only warns, because the certificate is reloaded once it is renewed.
             match check::validity(&pair.cert).context(flag) {
                 Err(error) if !self.check => warnings.push(format!("{error:#}")),
@@ -158,7 +161,6 @@ impl Args {
     }
 }
 
-/// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     let nodes = args.nodes()?;
     let warnings = args.preflight()?;
@@ -171,15 +173,18 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     };
     let credentials = Credentials::open(&cluster_id, files(args.cert, args.key))
         .context("--cert and --cluster-id")?;
+
     if args.check {
         eprintln!("the configuration of the gateway is valid");
         return Ok(ExitStatus::Yes);
     }
+
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
     for warning in warnings {
         tracing::warn!("{warning}");
     }
+
     let operator = args.operator_cert.zip(args.operator_key);
     let operator = operator.map(|(cert, key)| files(cert, key));
     let options = Options {
@@ -192,7 +197,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         cluster: Some(cluster_id),
     };
     let connections_max = options.connections_max;
-    // The bytes move on the gateway's own threads; this one accepts and watches.
+
+    // The gateway forwards data on its own threads. This runtime only accepts and watches the
+    // nodes.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -221,6 +228,7 @@ mod tests {
             (id, address.client.as_str(), address.peer.as_str()),
             (3, "db3:6379", "[::1]:7379")
         );
+
         for wrong in [
             "",
             "1",

@@ -35,6 +35,7 @@ fn restart_with_trimmed_variables() {
         let trimmed = is_ours.then(|| input::trim_path(text))?;
         (trimmed != text).then(|| (key.to_string(), trimmed.to_string()))
     };
+
     let changed: Vec<_> = std::env::vars_os().filter_map(trimmed).collect();
     if !changed.is_empty()
         && let Ok(binary) = std::env::current_exe()
@@ -68,6 +69,7 @@ fn trim_refused(words: &mut [OsString], error: &clap::Error) -> bool {
     if trimmed == refused {
         return false;
     }
+
     for word in words.iter_mut().take_while(|word| *word != "--") {
         let flag = word.to_str().and_then(|w| w.strip_suffix(refused.as_str()));
         if let Some(flag) = flag.filter(|f| f.is_empty() || f.starts_with("--") && f.ends_with('='))
@@ -92,6 +94,7 @@ fn any_case(arg: Arg) -> Arg {
     if arg.get_value_parser().type_id() != TypeId::of::<String>() {
         return arg;
     }
+
     // For a string, clap would return the choice as it was typed.
     let parser = PossibleValuesParser::new(choices.clone());
     arg.value_parser(parser.map(move |typed| {

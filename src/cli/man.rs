@@ -16,7 +16,6 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// Runs the command.
 pub fn run(args: &Args) -> anyhow::Result<ExitStatus> {
     std::fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot create {}", args.dir.display()))?;
@@ -32,12 +31,14 @@ fn write_pages(command: &Command, dir: &Path) -> anyhow::Result<()> {
         .manual("Pontoon Manual");
     let mut page = Vec::new();
     man.render(&mut page)?;
+
     // clap_mangen files the examples under EXTRA, and lets roff join their lines.
     let page = String::from_utf8(page)?
         .replace(".SH EXTRA\nExamples:\n", ".SH EXAMPLES\n.nf\n")
         .replace(".SH EXTRA\nExample:\n", ".SH EXAMPLES\n.nf\n");
     let path = dir.join(man.get_filename());
     std::fs::write(&path, page).with_context(|| format!("cannot write {}", path.display()))?;
+
     let mut visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
     visible.try_for_each(|sub| write_pages(sub, dir))
 }

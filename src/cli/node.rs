@@ -65,6 +65,7 @@ impl clap::Args for Overrides {
                 config::Kind::Tables => "TOML",
                 config::Kind::Text | config::Kind::Hidden => "VALUE",
             };
+
             let doc: Vec<&str> = key.doc.iter().map(|l| l.trim()).collect();
             command = command.arg(
                 Arg::new(key.name)
@@ -104,7 +105,6 @@ impl FromArgMatches for Overrides {
     }
 }
 
-/// Carries it out.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.print_config {
         pontoon_term::print(pontoon_term::Output::Text, config::documented, || {
@@ -112,40 +112,45 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         });
         return Ok(ExitStatus::Yes);
     }
+
     let variables = config::Node::variables();
     if args.config.is_none() && variables.is_empty() && args.overrides.0.is_empty() {
         return Err(anyhow!(
             "no configuration: pass --config FILE; `pontoon node --print-config` prints a template"
         ));
     }
+
     let source = config::Source::read(args.config.as_deref(), &variables, &args.overrides.0)?;
     let (config, extras) = config::load_with_extras(&source)?;
     if let Some(file) = &args.log_file {
         preflight::log_file(file).map_err(|e| anyhow!("--log-file: {e}"))?;
     }
+
     if args.check {
-        let found = inspect(&config, Purpose::Check);
-        for warning in found.warnings {
+        let findings = inspect(&config, Purpose::Check);
+        for warning in findings.warnings {
             eprintln!("warning: {}", source.locate(warning));
         }
-        ensure!(found.errors.is_empty(), source.error(found.errors));
+        ensure!(findings.errors.is_empty(), source.error(findings.errors));
         eprintln!("the configuration of node {} is valid", config.node_id);
         return Ok(ExitStatus::Yes);
     }
+
     telemetry::start(args.log_format.into(), "info", args.log_file.as_deref())
         .map_err(|e| anyhow!(e))?;
-    let found = inspect(&config, Purpose::Start);
-    for warning in found.warnings {
+    let findings = inspect(&config, Purpose::Start);
+    for warning in findings.warnings {
         tracing::warn!("{}", source.locate(warning));
     }
-    if !found.errors.is_empty() {
+    if !findings.errors.is_empty() {
         if args.log_file.is_some() {
-            for error in &found.errors {
+            for error in &findings.errors {
                 tracing::error!("node failed: {}", source.locate(error.clone()));
             }
         }
-        return Err(source.error(found.errors).into());
+        return Err(source.error(findings.errors).into());
     }
+
     node::process::prepare(&config)?;
     let id = config.node_id;
     let shutdown = async {
@@ -154,14 +159,14 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         }
     };
 
-    let ended = pontoon_term::runtime(config.raft_threads())?.block_on(async {
+    let result = pontoon_term::runtime(config.raft_threads())?.block_on(async {
         node::run_with_extras(&SystemEnv::default(), config, extras, shutdown).await
     });
-    match &ended {
+    match &result {
         Ok(()) => tracing::info!(id, "node stopped"),
         Err(error) => tracing::error!(id, "node failed: {error:#}"),
     }
-    ended.map(|()| ExitStatus::Yes)
+    result.map(|()| ExitStatus::Yes)
 }
 
 #[cfg(test)]

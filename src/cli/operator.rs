@@ -64,16 +64,17 @@ fn image(text: &str) -> Result<(String, String), String> {
     Ok((repository.into(), version.into()))
 }
 
-/// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     if args.print_crd {
         let yaml = || pontoon_kube::crd::yaml().trim_end().to_string();
         print(Output::Text, yaml, || serde_json::Value::Null);
         return Ok(ExitStatus::Yes);
     }
+
     // The controller's span would repeat the cache's name on every line.
     let filter = "info,kube_runtime::controller=warn";
     telemetry::start(args.log_format.into(), filter, None).map_err(|e| anyhow!(e))?;
+
     let (repository, tag) = args.image.context("--image is required")?;
     let random_name = || format!("operator-{:08x}", rand::random::<u32>());
     let options = Options {
@@ -88,6 +89,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
         openshift: args.openshift,
         default_deny: args.default_deny,
     };
+
     tracing::info!(version = super::VERSION, "operator starting");
     let runtime = pontoon_term::runtime(2)?;
     let result = runtime.block_on(async {

@@ -47,13 +47,14 @@ enum Action {
 /// Runs the command. A failure is also written to the container's termination message.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     telemetry::start(args.log_format.into(), "info", None).map_err(|e| anyhow!(e))?;
-    let ended = match args.action {
+    let result = match args.action {
         Action::Node => pontoon_pod::run_node(),
         Action::Verify => pontoon_pod::verify(),
     };
-    let Err(error) = ended else {
+    let Err(error) = result else {
         return Ok(ExitStatus::Yes);
     };
+
     let message = super::redact::error(&format!("{error:#}"));
     if let Err(error) = pontoon_pod::report(&message) {
         tracing::debug!(%error, "cannot write the termination message");

@@ -18,7 +18,7 @@ pub fn error(message: &str) -> String {
 pub fn exit_with_usage(error: &clap::Error) -> ExitCode {
     let plain = error.to_string();
     let masked = mask_inputs(&plain);
-    // A reader that went away is no error.
+    // A closed output stream is not an error.
     let _ = match (masked == plain, error.use_stderr()) {
         (true, _) => error.print(),
         (false, true) => write!(std::io::stderr(), "{masked}"),

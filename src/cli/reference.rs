@@ -9,7 +9,7 @@ mod commands;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::config;
+use pontoon_config as config;
 
 const LINE_WIDTH: usize = 100;
 
@@ -50,6 +50,7 @@ impl Page {
         if rows.is_empty() {
             return;
         }
+
         writeln!(
             self.0,
             "\n| {} |\n|{}",
@@ -95,6 +96,7 @@ fn configuration() -> Page {
          file.\n\n\
          A key is shown with its default. A key that is commented out is shown with an example.",
     );
+
     let printed = config::documented();
     for key in config::KEYS {
         let assignment = format!("{} = ", key.name);
@@ -102,6 +104,7 @@ fn configuration() -> Page {
             .split("\n\n")
             .filter_map(|block| block.lines().last());
         let line = last_lines.find(|line| line.trim_start_matches("# ").starts_with(&assignment));
+
         page.heading(2, &format!("`{}`", key.name));
         page.text(&escape(&key.doc.join("\n")));
         page.code("toml", line.expect("every key is printed"));
@@ -114,18 +117,23 @@ fn configuration() -> Page {
     page
 }
 
-#[test]
-#[cfg_attr(not(feature = "bench"), ignore = "the page includes `pontoon bench`")]
-fn the_command_line_page_is_current() {
-    commands::page().assert_is_checked_in("cli.md");
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-#[test]
-fn the_configuration_page_is_current() {
-    configuration().assert_is_checked_in("configuration.md");
-}
+    #[test]
+    #[cfg_attr(not(feature = "bench"), ignore = "the page includes `pontoon bench`")]
+    fn the_command_line_page_is_current() {
+        commands::page().assert_is_checked_in("cli.md");
+    }
 
-#[test]
-fn the_api_page_is_current() {
-    api::page(&crate::console::web::openapi()).assert_is_checked_in("api.md");
+    #[test]
+    fn the_configuration_page_is_current() {
+        configuration().assert_is_checked_in("configuration.md");
+    }
+
+    #[test]
+    fn the_api_page_is_current() {
+        api::page(&pontoon_console::web::openapi()).assert_is_checked_in("api.md");
+    }
 }

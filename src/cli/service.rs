@@ -12,11 +12,11 @@ mod catalog;
 mod client;
 mod connect;
 mod imports;
-mod inside;
 mod lifecycle;
 mod logs;
 mod lookup;
 mod maintenance;
+mod settings;
 mod text;
 mod wait;
 
@@ -54,14 +54,13 @@ enum Action {
     #[command(flatten)]
     Backups(backups::Action),
     #[command(flatten)]
-    Inside(inside::Action),
+    Settings(settings::Action),
     #[command(flatten)]
     Imports(imports::Action),
     #[command(flatten)]
     Api(api::Action),
 }
 
-/// Runs the command.
 pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
     pontoon_term::runtime(1)?.block_on(async {
         match args.action {
@@ -72,7 +71,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitStatus> {
             Action::Logs(action) => logs::run(action).await?,
             Action::Catalog(action) => catalog::run(action).await?,
             Action::Maintenance(action) => maintenance::run(action).await?,
-            Action::Inside(action) => inside::run(action).await?,
+            Action::Settings(action) => settings::run(action).await?,
             Action::Imports(action) => imports::run(action).await?,
         }
         Ok(ExitStatus::Yes)

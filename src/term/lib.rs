@@ -1,4 +1,4 @@
-//! What every command shares: output formats, exit status, tables, progress, the shutdown signal.
+//! Output formats, exit status, tables, progress and the shutdown signal, shared by all commands.
 //!
 //! A command's result goes to standard output, and everything else to standard error.
 
@@ -54,11 +54,11 @@ pub fn print(
     json: impl FnOnce() -> serde_json::Value,
 ) {
     use std::io::Write;
-    let answer = match output {
+    let result = match output {
         Output::Text => text(),
         Output::Json => json().to_string(),
     };
-    let _ = writeln!(std::io::stdout(), "{}", answer.trim_end());
+    let _ = writeln!(std::io::stdout(), "{}", result.trim_end());
 }
 
 /// A runtime with `threads` threads.
@@ -70,13 +70,14 @@ pub fn runtime(threads: usize) -> anyhow::Result<tokio::runtime::Runtime> {
         .build()?)
 }
 
-/// Completes at SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under nohup). From this call
-/// on, those signals no longer terminate the process.
+/// Completes at SIGTERM, SIGINT or SIGHUP (unless SIGHUP is ignored, as under nohup). From this
+/// call on, those signals no longer terminate the process.
 pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
     use tokio::signal::unix::{SignalKind, signal};
     let term = signal(SignalKind::terminate());
     let int = signal(SignalKind::interrupt());
     let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
+
     async move {
         let mut term = term?;
         let mut int = int?;
@@ -86,6 +87,7 @@ pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
                 _ => std::future::pending().await,
             }
         };
+
         tokio::select! {
             _ = term.recv() => tracing::info!("shutting down (SIGTERM)"),
             _ = int.recv() => tracing::info!("shutting down (SIGINT)"),
@@ -95,7 +97,7 @@ pub fn shutdown_signal() -> impl Future<Output = anyhow::Result<()>> {
     }
 }
 
-/// Whether SIGHUP was set to be ignored before this process began, as nohup does.
+/// Whether SIGHUP was set to be ignored before this process started, as nohup does.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|l| l.strip_prefix("SigIgn:"));

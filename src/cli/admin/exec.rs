@@ -20,7 +20,7 @@ pub struct Command {
     words: Vec<String>,
 }
 
-/// Runs it; a refusal is an error.
+/// Runs the Redis command. An error reply makes it fail.
 pub async fn command(
     cluster: &Cluster,
     command: &Command,
@@ -30,22 +30,25 @@ pub async fn command(
         Some(id) => cluster.node(id).await?,
         None => cluster.leader().await?,
     };
-    let mut talk = cluster.talk(&node).await?;
-    // The source's changes that were lost on the way are lost for good at this cut-over.
+    let mut session = cluster.open_session(&node).await?;
+
+    // After a cut-over, changes that replication failed to apply can no longer be recovered.
     let is_cut_over = matches!(
         &command.words.join(" ").to_ascii_lowercase()[..],
         "replicaof no one" | "slaveof no one"
     );
     let before = if is_cut_over {
-        Modes::ask(&mut talk).await?
+        Modes::ask(&mut session).await?
     } else {
         Modes::default()
     };
-    let reply = talk.ask(&command.words).await?;
+
+    let reply = session.ask(&command.words).await?;
     if let Value::Error(text) = &reply {
         bail!("{text}");
     }
-    print(output, || text(&reply, 0), || json_of(&reply));
+    print(output, || text(&reply, 0), || to_json(&reply));
+
     if let Some(loss) = before.replication_loss() {
         eprintln!("pontoon: the service no longer follows its source, but {loss}");
         return Ok(ExitStatus::No);
@@ -69,6 +72,7 @@ fn text(value: &Value, depth: usize) -> String {
             .collect();
         lines.join("\n")
     };
+
     match value {
         Value::Simple(text) => text.clone(),
         Value::Error(text) => format!("(error) {text}"),
@@ -89,25 +93,25 @@ fn text(value: &Value, depth: usize) -> String {
         Value::Double(n) => n.to_string(),
         Value::Bool(b) => b.to_string(),
         Value::BigNumber(digits) => digits.clone(),
-        Value::Attribute(_, of) => text(of, depth),
+        Value::Attribute(_, inner) => text(inner, depth),
     }
 }
 
-fn json_of(value: &Value) -> Json {
+fn to_json(value: &Value) -> Json {
     match value {
         Value::Simple(text) | Value::BigNumber(text) => json!(text),
         Value::Error(text) => json!({ "error": text }),
         Value::Int(n) => json!(n),
         Value::Bulk(bytes) | Value::Verbatim(_, bytes) => json!(String::from_utf8_lossy(bytes)),
         Value::Null | Value::NullArray => Json::Null,
-        Value::Array(v) | Value::Set(v) | Value::Push(v) => v.iter().map(json_of).collect(),
+        Value::Array(v) | Value::Set(v) | Value::Push(v) => v.iter().map(to_json).collect(),
         Value::Map(pairs) => pairs
             .iter()
-            .map(|(k, v)| (text(k, 0), json_of(v)))
+            .map(|(k, v)| (text(k, 0), to_json(v)))
             .collect::<serde_json::Map<String, Json>>()
             .into(),
         Value::Double(n) => json!(n),
         Value::Bool(b) => json!(b),
-        Value::Attribute(_, of) => json_of(of),
+        Value::Attribute(_, inner) => to_json(inner),
     }
 }

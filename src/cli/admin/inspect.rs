@@ -16,9 +16,9 @@ use pontoon_term::{ExitStatus, Output, print};
 use super::modes::Modes;
 use super::target::{Cluster, Node};
 
-/// A node, or the command's usual choice.
+/// Selects a node; each command has its own default.
 #[derive(Debug, clap::Args)]
-pub struct Which {
+pub struct NodeSelection {
     /// Node id
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
@@ -36,7 +36,7 @@ fn row<const N: usize>(cells: [&dyn ToString; N]) -> Vec<String> {
     cells.iter().map(|c| c.to_string()).collect()
 }
 
-fn none_or(id: u64) -> String {
+fn id_or_dash(id: u64) -> String {
     if id == 0 {
         "-".to_string()
     } else {
@@ -44,7 +44,7 @@ fn none_or(id: u64) -> String {
     }
 }
 
-/// A status as JSON, every field of the protocol.
+/// Converts a node's status to JSON.
 fn status_json(s: &StatusReply, addr: &str) -> Value {
     json!({
         "id": s.id, "addr": addr, "cluster_id": s.cluster_id, "role": s.role, "state": s.state, "term": s.term,
@@ -63,35 +63,36 @@ fn member_json(m: &Member) -> Value {
     })
 }
 
-/// Which voters share a host, by the addresses that they have for one another; for people. At addresses of this machine alone, as
-/// those of `pontoon dev`, all do so by design.
-fn shared(members: &[Member]) -> Vec<String> {
+/// Warns about voters that share a host, judging by their peer addresses. Loopback addresses are
+/// ignored, because a local cluster such as that of `pontoon dev` shares a host by design.
+fn colocation_warnings(members: &[Member]) -> Vec<String> {
     let is_local = |m: &Member| {
-        let at = m.peer_addr.parse::<SocketAddr>();
-        at.is_ok_and(|at| at.ip().is_loopback())
+        let addr = m.peer_addr.parse::<SocketAddr>();
+        addr.is_ok_and(|addr| addr.ip().is_loopback())
     };
     let voters = members.iter().filter(|m| m.voter && !is_local(m));
     sharing(voters.filter_map(|m| Some((m.id, m.peer_addr.rsplit_once(':')?.0))))
 }
 
-/// `status`.
 pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
-    let answers = cluster.ask_all().await;
-    if answers.nodes.is_empty() {
-        bail!("{}", answers.summary());
+    let statuses = cluster.query_all().await;
+    if statuses.nodes.is_empty() {
+        bail!("{}", statuses.summary());
     }
-    let serves = answers
+
+    let has_primary = statuses
         .nodes
         .values()
-        .any(|n| n.status.role == "primary" && n.status.serving);
-    // What lags behind says what was in force before.
-    let vocabulary = answers.nodes.values().map(|n| n.status.vocabulary);
-    let vocabulary = vocabulary.fold(1, u32::max);
-    let modes = Modes::of_primary(cluster, &answers).await;
+        .any(|node| node.status.role == "primary" && node.status.serving);
+    // A lagging node reports an older cluster version, so take the highest.
+    let cluster_version = statuses.nodes.values().map(|node| node.status.vocabulary);
+    let cluster_version = cluster_version.fold(1, u32::max);
+    let modes = Modes::of_primary(cluster, &statuses).await;
     let notices = modes
         .as_ref()
         .map_or_else(|e| vec![format!("{e:#}")], Modes::notices);
     let durability = modes.as_ref().ok().and_then(Modes::durability);
+
     print(
         output,
         || {
@@ -112,8 +113,8 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
                 &"up",
                 &"address",
             ])];
-            for n in answers.nodes.values() {
-                let s = &n.status;
+            for node in statuses.nodes.values() {
+                let s = &node.status;
                 let role = if s.role == "primary" && !s.serving {
                     "primary (not serving)"
                 } else {
@@ -124,7 +125,7 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
                     &role,
                     &s.state,
                     &s.term,
-                    &none_or(s.leader),
+                    &id_or_dash(s.leader),
                     &s.last_log,
                     &s.committed,
                     &s.applied,
@@ -134,53 +135,57 @@ pub async fn status(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSta
                     &s.keys,
                     &HumanBytes(s.used_memory),
                     &format!("{} s", s.uptime_s),
-                    &n.addr,
+                    &node.addr,
                 ]));
             }
+
             let mut text = table(&rows);
-            let known = answers.nodes.values().map(|n| &n.status);
+            let known = statuses.nodes.values().map(|node| &node.status);
             let known =
                 known.map(|s| format!("node {} supports {}", s.id, s.vocabulary_known.max(1)));
             let known = known.collect::<Vec<_>>().join(", ");
-            text.push_str(&format!("\ncluster version: {vocabulary} ({known})"));
+            text.push_str(&format!("\ncluster version: {cluster_version} ({known})"));
             if let Some(durability) = &durability {
                 text.push_str(&format!("\ndurability: {durability}"));
             }
-            let leader = answers.nodes.values().find(|n| n.status.serving);
-            for said in leader.map_or(Vec::new(), |n| shared(&n.status.members)) {
-                text.push_str(&format!("\n{said}"));
+
+            let leader = statuses.nodes.values().find(|node| node.status.serving);
+            for warning in
+                leader.map_or(Vec::new(), |node| colocation_warnings(&node.status.members))
+            {
+                text.push_str(&format!("\n{warning}"));
             }
-            for (addr, why) in &answers.silent {
-                text.push_str(&format!("\n{addr} is unreachable: {why}"));
+            for (addr, reason) in &statuses.unreachable {
+                text.push_str(&format!("\n{addr} is unreachable: {reason}"));
             }
             for notice in &notices {
                 text.push_str(&format!("\n{notice}"));
             }
-            if !serves {
+            if !has_primary {
                 text.push_str("\nno primary is available");
             }
             text
         },
         || {
             json!({
-                "serving": serves,
+                "serving": has_primary,
                 "modes": modes.as_ref().ok().map(Modes::names),
                 "notices": notices,
                 "durability": durability,
-                "vocabulary": vocabulary,
-                "nodes": answers.nodes.values().map(|n| status_json(&n.status, &n.addr)).collect::<Vec<_>>(),
-                "silent": answers.silent.iter().map(|(a, why)| json!({ "addr": a, "reason": why })).collect::<Vec<_>>(),
+                "vocabulary": cluster_version,
+                "nodes": statuses.nodes.values().map(|node| status_json(&node.status, &node.addr)).collect::<Vec<_>>(),
+                "silent": statuses.unreachable.iter().map(|(a, reason)| json!({ "addr": a, "reason": reason })).collect::<Vec<_>>(),
             })
         },
     );
-    Ok(if serves {
+
+    Ok(if has_primary {
         ExitStatus::Yes
     } else {
         ExitStatus::No
     })
 }
 
-/// `members`.
 pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitStatus> {
     let leader = cluster.leader().await?;
     let last = leader.status.last_log;
@@ -202,10 +207,10 @@ pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSt
                 rows.push(row([
                     &m.id,
                     &m.role,
-                    &yes(m.voter),
+                    &yes_no(m.voter),
                     &m.matched,
                     &last.saturating_sub(m.matched),
-                    &yes(m.reachable),
+                    &yes_no(m.reachable),
                     &m.peer_addr,
                     &m.client_addr,
                     &m.announced,
@@ -223,51 +228,55 @@ pub async fn members(cluster: &Cluster, output: Output) -> anyhow::Result<ExitSt
     Ok(ExitStatus::Yes)
 }
 
-fn yes(b: bool) -> &'static str {
+fn yes_no(b: bool) -> &'static str {
     if b { "yes" } else { "no" }
 }
 
-/// `digest`: the data nodes at one applied index. They answer where they are, and then all are asked for the highest
-/// index seen. A node that cannot tell any more, since writes go on, answers for a later one: asked again, visibly. The
-/// number of keys is that of now, and at the leader it counts what is not committed.
+/// Compares the digests of all data nodes at one applied index.
+///
+/// The first round returns each node's current index, and later rounds request the highest index
+/// seen. Under writes, a node may reply for a later index, which takes another round. The key
+/// counts are current ones, and on the primary include uncommitted keys.
 pub async fn digest(
     cluster: &Cluster,
     args: &Digest,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
-    let answers = cluster.ask_all().await;
+    let statuses = cluster.query_all().await;
     let leader = cluster.leader().await?;
-    let voters: Vec<u64> = leader
+    let data_members: Vec<u64> = leader
         .status
         .members
         .iter()
         .filter(|m| m.role != "witness")
         .map(|m| m.id)
         .collect();
-    let mut nodes: Vec<Node> = answers
+
+    let mut nodes: Vec<Node> = statuses
         .nodes
         .into_values()
-        .filter(|n| voters.contains(&n.status.id))
+        .filter(|node| data_members.contains(&node.status.id))
         .collect();
-    let absent: Vec<u64> = voters
+    let absent: Vec<u64> = data_members
         .iter()
         .copied()
-        .filter(|id| !nodes.iter().any(|n| n.status.id == *id))
+        .filter(|id| !nodes.iter().any(|node| node.status.id == *id))
         .collect();
     if !absent.is_empty() {
         bail!(
             "cannot compare digests: nodes {absent:?} are unreachable; start or remove them first"
         );
     }
+
     let timeout_ms = u64::try_from(cluster.timeout.as_millis())?;
     let mut at = 0;
     for round in 1..=args.rounds.max(1) {
         let request = DigestRequest { at, timeout_ms };
-        let replies = join_all(nodes.iter_mut().map(|n| {
-            let id = n.status.id;
+        let replies = join_all(nodes.iter_mut().map(|node| {
+            let id = node.status.id;
             async move {
                 let reply = cluster
-                    .call_within(cluster.timeout * 2, n.client.digest(request))
+                    .call_within(cluster.timeout * 2, node.client.digest(request))
                     .await;
                 reply
                     .with_context(|| format!("node {id}"))
@@ -277,6 +286,7 @@ pub async fn digest(
         .await
         .into_iter()
         .collect::<anyhow::Result<Vec<_>>>()?;
+
         let highest = replies.iter().map(|(_, r)| r.applied).max().unwrap_or(0);
         if replies.iter().all(|(_, r)| r.applied == highest) {
             let same = replies.windows(2).all(|w| w[0].1.digest == w[1].1.digest);
@@ -311,6 +321,7 @@ pub async fn digest(
                 ExitStatus::No
             });
         }
+
         eprintln!(
             "round {round}: nodes replied at different log indexes ({}); retrying",
             replies
@@ -321,6 +332,7 @@ pub async fn digest(
         );
         at = highest;
     }
+
     bail!(
         "the nodes were not at the same log index in any of {} rounds; pause writes or raise \
          --rounds",
@@ -328,16 +340,17 @@ pub async fn digest(
     )
 }
 
-/// `snapshot`: at a node, or at the leader.
+/// Creates a snapshot on the selected node, or on the primary.
 pub async fn snapshot(
     cluster: &Cluster,
-    which: &Which,
+    selection: &NodeSelection,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
-    let mut node = match which.node {
+    let mut node = match selection.node {
         Some(id) => cluster.node(id).await?,
         None => cluster.leader().await?,
     };
+
     let id = node.status.id;
     let reply = cluster
         .call_within(
@@ -346,16 +359,17 @@ pub async fn snapshot(
         )
         .await
         .with_context(|| format!("node {id}"))?;
+
     print(
         output,
         || {
-            let place = if reply.path.is_empty() {
+            let location = if reply.path.is_empty() {
                 String::new()
             } else {
                 format!(", in {}", reply.path)
             };
             format!(
-                "node {id}: snapshot at index {}, {}{place}",
+                "node {id}: snapshot at index {}, {}{location}",
                 reply.index,
                 HumanBytes(reply.bytes)
             )
@@ -365,21 +379,26 @@ pub async fn snapshot(
     Ok(ExitStatus::Yes)
 }
 
-/// `log`: of one node or of all.
-pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Result<ExitStatus> {
-    let mut nodes = match which.node {
+/// Shows the log statistics of the selected node, or of all nodes.
+pub async fn log(
+    cluster: &Cluster,
+    selection: &NodeSelection,
+    output: Output,
+) -> anyhow::Result<ExitStatus> {
+    let mut nodes = match selection.node {
         Some(id) => vec![cluster.node(id).await?],
         None => {
-            let answers = cluster.ask_all().await;
-            for (addr, why) in &answers.silent {
-                eprintln!("{addr} is unreachable: {why}");
+            let statuses = cluster.query_all().await;
+            for (addr, reason) in &statuses.unreachable {
+                eprintln!("{addr} is unreachable: {reason}");
             }
-            answers.nodes.into_values().collect()
+            statuses.nodes.into_values().collect()
         }
     };
     if nodes.is_empty() {
         bail!("no node is reachable");
     }
+
     let mut logs = Vec::new();
     for node in &mut nodes {
         let id = node.status.id;
@@ -389,6 +408,7 @@ pub async fn log(cluster: &Cluster, which: &Which, output: Output) -> anyhow::Re
             .with_context(|| format!("node {id}"))?;
         logs.push((id, reply));
     }
+
     print(
         output,
         || {
@@ -453,11 +473,20 @@ mod tests {
             member(3, "10.0.0.11:31000", true),
             member(4, "10.0.0.12:31000", false),
         ];
-        let said = "nodes 1 and 3 share the host 10.0.0.11: if it goes down, so do they";
-        assert_eq!(shared(&members), [said]);
+
+        let warning = "nodes 1 and 3 share the host 10.0.0.11: if it goes down, so do they";
+        assert_eq!(colocation_warnings(&members), [warning]);
+
         members.remove(0);
-        assert!(shared(&members).is_empty(), "one that does not vote");
+        assert!(
+            colocation_warnings(&members).is_empty(),
+            "a learner does not count"
+        );
+
         let local = [1, 2].map(|id| member(id, &format!("127.0.0.1:3100{id}"), true));
-        assert!(shared(&local).is_empty(), "`pontoon dev` has no other host");
+        assert!(
+            colocation_warnings(&local).is_empty(),
+            "`pontoon dev` has no other host"
+        );
     }
 }

@@ -15,7 +15,7 @@ use pontoon_term::{ExitStatus, Output, print};
 
 use super::target::{Cluster, Node};
 
-/// A node that is to join. It runs already, with an empty disk.
+/// A node to add. It must already be running, with an empty disk.
 #[derive(Debug, Clone, clap::Args)]
 pub struct NewNode {
     /// Id of the new node; it must not have been used in this cluster before
@@ -35,7 +35,7 @@ pub struct NewNode {
     role: Role,
 }
 
-/// What a node is for, as in its configuration.
+/// A node's role, which must match its configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
     /// Stores the log and the data
@@ -58,6 +58,7 @@ impl NewNode {
                 "invalid --{flag} {addr}: expected host:port"
             );
         }
+
         Ok(AddRequest {
             id: self.id,
             peer_addr: self.peer_addr,
@@ -70,13 +71,13 @@ impl NewNode {
 
 /// A member.
 #[derive(Debug, clap::Args)]
-pub struct One {
+pub struct MemberArgs {
     /// Node id
     #[arg(long, value_name = "ID")]
     pub id: u64,
 }
 
-/// A learner that is to vote.
+/// The learner to promote.
 #[derive(Debug, clap::Args)]
 pub struct Promote {
     /// Node id
@@ -87,7 +88,7 @@ pub struct Promote {
     lag_max: u64,
 }
 
-/// Who is to lead.
+/// The target of a switchover.
 #[derive(Debug, clap::Args)]
 pub struct Transfer {
     /// Id of the new primary [default: the most up-to-date standby]
@@ -95,7 +96,7 @@ pub struct Transfer {
     to: Option<u64>,
 }
 
-/// One node for another.
+/// The member to replace, and its replacement.
 #[derive(Debug, clap::Args)]
 pub struct Replace {
     /// Id of the member to remove
@@ -112,9 +113,9 @@ pub struct Replace {
 /// Changes of membership wait for a majority's disks, and a transfer for an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn done(output: Output, what: &str, reply: &ChangeReply) -> ExitStatus {
+fn print_change(output: Output, summary: &str, reply: &ChangeReply) -> ExitStatus {
     let text = if reply.text.is_empty() {
-        what
+        summary
     } else {
         &reply.text
     };
@@ -124,20 +125,19 @@ fn done(output: Output, what: &str, reply: &ChangeReply) -> ExitStatus {
             0 => text.to_string(),
             index => format!("{text} (log index {index})"),
         },
-        || json!({ "done": what, "log_index": reply.log_index, "text": reply.text }),
+        || json!({ "done": summary, "log_index": reply.log_index, "text": reply.text }),
     );
     ExitStatus::Yes
 }
 
-/// `add`.
 pub async fn add(cluster: &Cluster, node: NewNode, output: Output) -> anyhow::Result<ExitStatus> {
     let request = node.request()?;
-    let what = format!("node {} added as a learner", request.id);
-    let reply = ask_add(cluster, &mut cluster.leader().await?, request).await?;
-    Ok(done(output, &what, &reply))
+    let summary = format!("node {} added as a learner", request.id);
+    let reply = request_add(cluster, &mut cluster.leader().await?, request).await?;
+    Ok(print_change(output, &summary, &reply))
 }
 
-async fn ask_add(
+async fn request_add(
     cluster: &Cluster,
     leader: &mut Node,
     request: AddRequest,
@@ -150,21 +150,21 @@ async fn ask_add(
         .with_context(|| format!("cannot add node {id}"))
 }
 
-/// `promote`.
 pub async fn promote(
     cluster: &Cluster,
     args: &Promote,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
-    let reply = ask_promote(cluster, &mut cluster.leader().await?, args.id, args.lag_max).await?;
-    Ok(done(
+    let reply =
+        request_promote(cluster, &mut cluster.leader().await?, args.id, args.lag_max).await?;
+    Ok(print_change(
         output,
         &format!("node {} promoted to voter", args.id),
         &reply,
     ))
 }
 
-async fn ask_promote(
+async fn request_promote(
     cluster: &Cluster,
     leader: &mut Node,
     id: u64,
@@ -180,13 +180,16 @@ async fn ask_promote(
         .with_context(|| format!("cannot promote node {id}"))
 }
 
-/// `remove`.
 pub async fn remove(cluster: &Cluster, id: u64, output: Output) -> anyhow::Result<ExitStatus> {
-    let reply = ask_remove(cluster, &mut cluster.leader().await?, id).await?;
-    Ok(done(output, &format!("node {id} removed"), &reply))
+    let reply = request_remove(cluster, &mut cluster.leader().await?, id).await?;
+    Ok(print_change(output, &format!("node {id} removed"), &reply))
 }
 
-async fn ask_remove(cluster: &Cluster, leader: &mut Node, id: u64) -> anyhow::Result<ChangeReply> {
+async fn request_remove(
+    cluster: &Cluster,
+    leader: &mut Node,
+    id: u64,
+) -> anyhow::Result<ChangeReply> {
     let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     cluster
         .call_within(timeout, leader.client.remove(NodeRequest { id }))
@@ -194,14 +197,13 @@ async fn ask_remove(cluster: &Cluster, leader: &mut Node, id: u64) -> anyhow::Re
         .with_context(|| format!("cannot remove node {id}"))
 }
 
-/// `transfer`.
 pub async fn transfer(
     cluster: &Cluster,
     args: &Transfer,
     output: Output,
 ) -> anyhow::Result<ExitStatus> {
     let mut leader = cluster.leader().await?;
-    let own = leader.status.id;
+    let current = leader.status.id;
     let to = match args.to {
         Some(id) => id,
         None => {
@@ -209,34 +211,38 @@ pub async fn transfer(
                 .status
                 .members
                 .iter()
-                .filter(|m| m.voter && m.id != own && m.role != "witness");
+                .filter(|m| m.voter && m.id != current && m.role != "witness");
             match others.max_by_key(|m| m.matched) {
                 Some(member) => member.id,
-                None => bail!("cannot switch over: node {own} is the only voter that holds data"),
+                None => {
+                    bail!("cannot switch over: node {current} is the only voter that holds data")
+                }
             }
         }
     };
-    ensure!(to != own, "node {own} is already the primary");
+    ensure!(to != current, "node {current} is already the primary");
+
     let timeout = CHANGE_TIMEOUT.max(cluster.timeout);
     let reply = cluster
         .call_within(timeout, leader.client.transfer(NodeRequest { id: to }))
         .await
         .with_context(|| format!("switchover to node {to} failed"))?;
-    // A node of an earlier build names none, and refuses where it is another.
-    let leads = if reply.leader == 0 { to } else { reply.leader };
+
+    // Earlier releases do not report the new leader, and fail if another node was elected.
+    let elected = if reply.leader == 0 { to } else { reply.leader };
     ensure!(
-        args.to.is_none_or(|id| id == leads),
-        "node {leads} was elected instead of node {to}; try again"
+        args.to.is_none_or(|id| id == elected),
+        "node {elected} was elected instead of node {to}; try again"
     );
-    Ok(done(
+    Ok(print_change(
         output,
-        &format!("node {leads} is now the primary"),
+        &format!("node {elected} is now the primary"),
         &reply,
     ))
 }
 
-/// `replace`: the leader adds the new node, waits for it, and exchanges the two in one change, so that the group is
-/// never weaker than it was. Meanwhile it is shown how far the new one is.
+/// Replaces a member, and shows the new node's progress. The primary adds the new node, waits for
+/// it to catch up, and swaps the two in one change, so fault tolerance is never reduced.
 pub async fn replace(
     cluster: &Cluster,
     args: Replace,
@@ -248,6 +254,7 @@ pub async fn replace(
         new != args.old,
         "--id and --old are both {new}; the new node needs an unused id"
     );
+
     let mut leader = cluster.leader().await?;
     let limit = Duration::from_secs(args.timeout_s);
     let request = ReplaceRequest {
@@ -255,21 +262,24 @@ pub async fn replace(
         node: Some(node),
         timeout_ms: u64::try_from(limit.as_millis())?,
     };
-    let mut looked = leader.client.clone();
+
+    let mut status_client = leader.client.clone();
     let reply_timeout = match args.timeout_s {
         // The primary reports a stall, and keepalives detect a dead primary.
         0 => Duration::MAX,
-        _ => limit + CHANGE_TIMEOUT,
+        _ => limit.saturating_add(CHANGE_TIMEOUT),
     };
-    let asked = cluster.call_within(reply_timeout, leader.client.replace(request));
-    tokio::pin!(asked);
-    let mut said = None;
+    let replacement = cluster.call_within(reply_timeout, leader.client.replace(request));
+    tokio::pin!(replacement);
+
+    let mut last_shown = None;
     let reply = loop {
         tokio::select! {
-            reply = &mut asked => break reply,
+            reply = &mut replacement => break reply,
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
         }
-        let Ok(status) = cluster.call(looked.status(Empty {})).await else {
+
+        let Ok(status) = cluster.call(status_client.status(Empty {})).await else {
             continue;
         };
         let behind = status
@@ -277,13 +287,14 @@ pub async fn replace(
             .iter()
             .find(|m| m.id == new)
             .map(|m| status.last_log.saturating_sub(m.matched));
-        if let Some(entries) = behind.filter(|b| said != Some(*b)) {
+        if let Some(entries) = behind.filter(|b| last_shown != Some(*b)) {
             eprintln!("node {new} is {entries} entries behind");
-            said = behind;
+            last_shown = behind;
         }
     }
     .with_context(|| format!("cannot replace node {}", args.old))?;
-    Ok(done(
+
+    Ok(print_change(
         output,
         &format!("node {new} replaced node {}", args.old),
         &reply,

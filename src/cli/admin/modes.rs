@@ -10,9 +10,9 @@ use pontoon_admin_client::resp_client::AdminSession;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_resp::Value;
 
-use super::target::{Answers, Cluster};
+use super::target::{Cluster, ClusterStatus};
 
-/// How long `status` waits for INFO, which CLIENT PAUSE and long scripts hold back.
+/// How long `status` waits for INFO, which CLIENT PAUSE and long scripts can block.
 const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The text of the primary's `INFO pontoon persistence`.
@@ -20,8 +20,8 @@ const INFO_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Modes(String);
 
 impl Modes {
-    pub async fn ask(talk: &mut AdminSession) -> anyhow::Result<Modes> {
-        let reply = talk.ask(&["INFO", "pontoon", "persistence"]).await?;
+    pub async fn ask(session: &mut AdminSession) -> anyhow::Result<Modes> {
+        let reply = session.ask(&["INFO", "pontoon", "persistence"]).await?;
         if let Value::Error(error) = reply {
             bail!(error);
         }
@@ -30,15 +30,16 @@ impl Modes {
     }
 
     /// Asks the serving primary. Without one, no mode is in effect.
-    pub async fn of_primary(cluster: &Cluster, answers: &Answers) -> anyhow::Result<Modes> {
-        let mut nodes = answers.nodes.values();
+    pub async fn of_primary(cluster: &Cluster, statuses: &ClusterStatus) -> anyhow::Result<Modes> {
+        let mut nodes = statuses.nodes.values();
         let Some(primary) = nodes.find(|n| n.status.role == "primary" && n.status.serving) else {
             return Ok(Modes::default());
         };
-        let ask = async { Modes::ask(&mut cluster.talk(primary).await?).await };
-        let answer = tokio::time::timeout(INFO_TIMEOUT, ask).await.ok();
-        let answer = answer.context("INFO timed out; CLIENT PAUSE ALL may be in effect");
-        answer.and_then(|modes| modes).context("modes unknown")
+
+        let ask = async { Modes::ask(&mut cluster.open_session(primary).await?).await };
+        let result = tokio::time::timeout(INFO_TIMEOUT, ask).await.ok();
+        let result = result.context("INFO timed out; CLIENT PAUSE ALL may be in effect");
+        result.and_then(|modes| modes).context("modes unknown")
     }
 
     fn field(&self, name: &str) -> &str {
@@ -58,7 +59,7 @@ impl Modes {
         self.field("modes").split_terminator(',').collect()
     }
 
-    /// What the service lacks of the source that it follows by REPLICAOF.
+    /// Describes the changes of a REPLICAOF source that the service failed to apply, if any.
     pub fn replication_loss(&self) -> Option<String> {
         let count = self.count("source_unapplied_changes");
         let last = self.field("source_last_unapplied");
@@ -83,6 +84,7 @@ impl Modes {
             };
             format!("mode {name}: {effect}")
         };
+
         let mut notices: Vec<String> = names.iter().map(explain).collect();
         notices.extend(self.replication_loss());
         let skipped = self.count("import_unapplied_changes");

@@ -19,7 +19,7 @@ use pontoon_term::{ExitStatus, Output, print};
 
 use crate::cli::backup::rules;
 
-/// A majority is lost for good.
+/// The arguments of a forced recovery.
 #[derive(Debug, clap::Args)]
 pub struct Recover {
     /// Configuration file of the surviving node, which must be stopped. Its environment variables
@@ -41,9 +41,9 @@ pub struct Recover {
     confirm: Option<String>,
 }
 
-/// Carries it out. `dir` is the folder of a cluster of `pontoon dev`.
+/// Runs the recovery. `dir` is the cluster directory, if the cluster has a supervisor.
 pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::Result<ExitStatus> {
-    let held = match (dir, args.id) {
+    let locked = match (dir, args.id) {
         (Some(dir), Some(id)) => match args.port {
             Some(port) => Some((supervisor::hold_for_fork(dir, port)?, id)),
             None => Some((supervisor::hold(dir)?, id)),
@@ -51,19 +51,20 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         (Some(_), None) => bail!("--dir requires --id, the id of the surviving node"),
         _ => None,
     };
-    if let Some((folder, id)) = &held
+    if let Some((cluster_dir, id)) = &locked
         && args.port.is_none()
     {
-        // Of a container it is a copy: the volume stays as it is.
-        supervisor::fetch(&folder.dir, *id).await?;
+        // A container's data is copied out of its volume, which stays unchanged.
+        supervisor::fetch(&cluster_dir.dir, *id).await?;
     }
-    // As the node itself reads it: a container may have no file at all.
-    let variables = match held {
+
+    // Read the configuration as the node does: in a container, it may consist only of variables.
+    let variables = match locked {
         Some(_) => Vec::new(),
         None => config::Node::variables(),
     };
-    let path = match (&held, &args.config) {
-        (Some((folder, id)), _) => Some(folder.config_path(*id)),
+    let path = match (&locked, &args.config) {
+        (Some((cluster_dir, id)), _) => Some(cluster_dir.config_path(*id)),
         (None, Some(path)) => Some(path.clone()),
         (None, None) if variables.iter().any(|(key, _)| key == "data_dir") => None,
         (None, None) => {
@@ -71,27 +72,27 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         }
     };
     let mut node = config::Source::read(path.as_deref(), &variables, &[])?.load()?;
-    if let Some((folder, id)) = &held {
+    if let Some((cluster_dir, id)) = &locked {
         // In a copy of a cluster directory, the file still names the original's data.
-        node.data_dir = folder.node_dir(*id).join("data");
+        node.data_dir = cluster_dir.node_dir(*id).join("data");
     }
 
     let mut survivor = Survivor::open(&node.data_dir, node.node_id, node.log_segment_bytes as u32)?;
-    if let Some((supervisor::ClusterDir { spec, .. }, id)) = &held
-        && let Some(own) = spec.nodes.iter().find(|node| node.id == *id)
+    if let Some((supervisor::ClusterDir { spec, .. }, id)) = &locked
+        && let Some(node_spec) = spec.nodes.iter().find(|node| node.id == *id)
     {
         relocate(
             &mut survivor,
-            spec.peer_addr(own),
-            spec.client_addr(own),
-            spec.announced(own),
+            spec.peer_addr(node_spec),
+            spec.client_addr(node_spec),
+            spec.announced(node_spec),
         );
     }
 
     let needed = survivor.confirmation();
     match &args.confirm {
         None => {
-            show(&survivor, &node.cluster_id, output);
+            print_preview(&survivor, &node.cluster_id, output);
             return Ok(ExitStatus::No);
         }
         Some(given) => ensure!(
@@ -99,7 +100,8 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
             "--confirm {given} does not match this disk, which is at {needed}; nothing was changed"
         ),
     }
-    let new = args.new_cluster_id.clone().unwrap_or_else(|| {
+
+    let new_id = args.new_cluster_id.clone().unwrap_or_else(|| {
         let stem: String = node.cluster_id.chars().take(24).collect();
         format!(
             "{}-r{:08x}",
@@ -108,45 +110,51 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         )
     });
     ensure!(
-        new != node.cluster_id,
-        "--new-cluster-id {new} is the old cluster's id; choose another, so that the old nodes \
+        new_id != node.cluster_id,
+        "--new-cluster-id {new_id} is the old cluster's id; choose another, so that the old nodes \
          cannot connect"
     );
-    config::check_cluster_id(&new).map_err(|e| anyhow!("invalid --new-cluster-id {new}: {e}"))?;
-    say_loudly(&survivor, &new);
+    config::check_cluster_id(&new_id)
+        .map_err(|e| anyhow!("invalid --new-cluster-id {new_id}: {e}"))?;
+    warn_of_data_loss(&survivor, &new_id);
+
     // The console's copy of the rules may be newer than this disk.
-    let saved = held.as_ref().and_then(|(folder, _)| rules::saved(folder));
+    let saved = locked
+        .as_ref()
+        .and_then(|(cluster_dir, _)| rules::saved(cluster_dir));
     let current = saved.map_or_else(Replacement::default, |s| s.replacement(&node.cluster_id));
     let data_dir = node.data_dir.clone();
-    let cluster = new.clone();
+    let cluster = new_id.clone();
     let databases = u32::try_from(node.databases)?;
     let recover = move || survivor.recover_with(&data_dir, &cluster, databases, &current);
     let (last, installed) = tokio::task::spawn_blocking(recover).await??;
-    if let Some((folder, id)) = held {
-        let dir = folder.dir.clone();
-        folder.become_one(id, &new)?;
+
+    if let Some((cluster_dir, id)) = locked {
+        let dir = cluster_dir.dir.clone();
+        cluster_dir.become_one(id, &new_id)?;
         rules::save(
             &dir,
-            &SavedRules::installed(&new, last.term, last.index, &installed),
+            &SavedRules::installed(&new_id, last.term, last.index, &installed),
         );
     }
+
     let report = Report::of(&installed);
-    let by_folder = dir.is_some();
+    let is_supervised = dir.is_some();
     print(
         output,
         || {
-            let next = if by_folder {
+            let next = if is_supervised {
                 "start the cluster from the same directory".to_string()
             } else {
-                let place =
+                let location =
                     path.map_or("the node's environment".into(), |p| p.display().to_string());
                 format!(
-                    "issue certificates for cluster {new}, set cluster_id = \"{new}\" and \
-                     bootstrap = false in {place}, start the node"
+                    "issue certificates for cluster {new_id}, set cluster_id = \"{new_id}\" and \
+                     bootstrap = false in {location}, start the node"
                 )
             };
             format!(
-                "node {} is now the only member of the new cluster {new} (log id {}-{})\n\
+                "node {} is now the only member of the new cluster {new_id} (log id {}-{})\n\
                  {next}, then add nodes with new ids\n\
                  {}",
                 node.node_id,
@@ -157,7 +165,7 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
         },
         || {
             json!({
-                "recovered": true, "node": node.node_id, "old_cluster_id": node.cluster_id, "cluster_id": new,
+                "recovered": true, "node": node.node_id, "old_cluster_id": node.cluster_id, "cluster_id": new_id,
                 "last_log": { "term": last.term, "index": last.index }, "rules": report,
             })
         },
@@ -165,16 +173,16 @@ pub async fn run(args: &Recover, dir: Option<&Path>, output: Output) -> anyhow::
     Ok(ExitStatus::Yes)
 }
 
-fn say_loudly(survivor: &Survivor, new: &str) {
+fn warn_of_data_loss(survivor: &Survivor, new_id: &str) {
     eprintln!(
-        "FORCED RECOVERY: node {} is leaving its cluster of {} voters to form cluster {new}. \
+        "FORCED RECOVERY: node {} is leaving its cluster of {} voters to form cluster {new_id}. \
          Writes that reached only the other nodes will be lost.",
         survivor.id,
         survivor.voters.len()
     );
 }
 
-fn show(survivor: &Survivor, cluster: &str, output: Output) {
+fn print_preview(survivor: &Survivor, cluster: &str, output: Output) {
     let confirm = survivor.confirmation();
     let voters: Vec<u64> = survivor.voters.iter().copied().collect();
     print(

@@ -17,7 +17,7 @@ use pontoon_net::tls::peer::{Credentials, Files};
 use pontoon_proto::{Empty, StatusReply};
 use pontoon_supervisor as supervisor;
 
-/// Where the cluster is and who asks.
+/// The cluster's location and the admin credentials.
 #[derive(Debug, Clone, clap::Args)]
 pub struct TargetArgs {
     /// Cluster directory [default: pontoon/dev in the user's data directory, unless --addr is
@@ -52,7 +52,7 @@ pub struct TargetArgs {
 }
 
 impl TargetArgs {
-    /// The folder that was given.
+    /// The value of --dir.
     pub fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()
     }
@@ -77,6 +77,7 @@ impl TargetArgs {
                 timeout,
             });
         }
+
         let mut addrs = Vec::new();
         for list in &self.addr {
             let items = input::list(list);
@@ -89,6 +90,7 @@ impl TargetArgs {
         if addrs.is_empty() {
             bail!("--addr is empty; specify the host:port of a node's peer listener");
         }
+
         let missing =
             |flag: &str| anyhow!("--addr also requires --{flag}; see `pontoon admin --help`");
         let cluster_id = self.cluster_id.ok_or_else(|| missing("cluster-id"))?;
@@ -100,6 +102,7 @@ impl TargetArgs {
                 key: self.key.ok_or_else(|| missing("key"))?,
             },
         };
+
         let credentials = Credentials::open(&cluster_id, files)?;
         Ok(Cluster {
             credentials,
@@ -109,35 +112,33 @@ impl TargetArgs {
     }
 }
 
-/// A cluster that can be asked.
+/// The addresses and credentials for querying a cluster.
 pub struct Cluster {
     credentials: Arc<Credentials>,
     addrs: Vec<String>,
-    /// How long one answer may take.
+    /// The timeout for each request.
     pub timeout: Duration,
 }
 
-/// A node and what it said of itself.
+/// A connected node and its status.
 pub struct Node {
-    /// Its connection.
     pub client: Client,
-    /// What it said.
     pub status: StatusReply,
-    /// Where it was reached.
+    /// The peer address at which the node was reached.
     pub addr: String,
 }
 
-/// All that could be learnt: nodes that answered, by id, and those that did not, with why.
+/// The result of querying all nodes.
 #[derive(Default)]
-pub struct Answers {
-    /// By id.
+pub struct ClusterStatus {
+    /// The nodes that responded, by id.
     pub nodes: BTreeMap<u64, Node>,
-    /// Address and reason.
-    pub silent: Vec<(String, String)>,
+    /// The address and error of each node that did not respond.
+    pub unreachable: Vec<(String, String)>,
 }
 
 impl Cluster {
-    async fn ask(&self, addr: &str) -> Result<Node, String> {
+    async fn query(&self, addr: &str) -> Result<Node, String> {
         let mut client = grpc::connect(&self.credentials, addr, None, self.timeout)
             .await
             .map_err(|e| e.reason)?;
@@ -152,7 +153,7 @@ impl Cluster {
         })
     }
 
-    /// Waits for one answer, bounded in time, with what a node refused in its own words.
+    /// Awaits a request with the default timeout. A refusal keeps the node's message.
     pub async fn call<T>(
         &self,
         request: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -160,7 +161,7 @@ impl Cluster {
         self.call_within(self.timeout, request).await
     }
 
-    /// As `call`, with a bound of its own for what takes long by nature.
+    /// Like [`Cluster::call`], with a separate timeout for slow operations.
     pub async fn call_within<T>(
         &self,
         timeout: Duration,
@@ -184,64 +185,66 @@ impl Cluster {
         }
     }
 
-    /// Asks the nodes that are known, then the members that they name.
-    pub async fn ask_all(&self) -> Answers {
-        let mut answers = Answers::default();
-        let mut asked: Vec<String> = Vec::new();
+    /// Queries the known addresses, and then any other members that those nodes list.
+    pub async fn query_all(&self) -> ClusterStatus {
+        let mut statuses = ClusterStatus::default();
+        let mut queried: Vec<String> = Vec::new();
         let mut next: Vec<String> = self.addrs.clone();
         while !next.is_empty() {
-            let replies = join_all(next.iter().map(|addr| self.ask(addr))).await;
+            let replies = join_all(next.iter().map(|addr| self.query(addr))).await;
             for (addr, reply) in next.iter().zip(replies) {
                 match reply {
-                    Ok(node) => drop(answers.nodes.entry(node.status.id).or_insert(node)),
-                    Err(reason) => answers.silent.push((addr.clone(), reason)),
+                    Ok(node) => drop(statuses.nodes.entry(node.status.id).or_insert(node)),
+                    Err(reason) => statuses.unreachable.push((addr.clone(), reason)),
                 }
             }
-            asked.append(&mut next);
-            let known: Vec<&String> = answers.nodes.values().map(|n| &n.addr).collect();
-            for member in answers.nodes.values().flat_map(|n| &n.status.members) {
-                // A node may be known under another name of its host; its id tells.
+
+            queried.append(&mut next);
+            let known: Vec<&String> = statuses.nodes.values().map(|n| &n.addr).collect();
+            for member in statuses.nodes.values().flat_map(|n| &n.status.members) {
+                // A node may have been reached under another host name, so also compare its id.
                 let addr = &member.peer_addr;
-                let new = !asked.contains(addr) && !next.contains(addr) && !known.contains(&addr);
-                if new && !addr.is_empty() && !answers.nodes.contains_key(&member.id) {
+                let is_new =
+                    !queried.contains(addr) && !next.contains(addr) && !known.contains(&addr);
+                if is_new && !addr.is_empty() && !statuses.nodes.contains_key(&member.id) {
                     next.push(addr.clone());
                 }
             }
         }
-        answers
+        statuses
     }
 
-    /// The leader, which is the only one that changes anything.
+    /// Finds the leader, to which all changes must be sent.
     pub async fn leader(&self) -> anyhow::Result<Node> {
-        let mut answers = self.ask_all().await;
-        // Of several that believe it, the one of the highest term is right.
-        let leader = answers
+        let mut statuses = self.query_all().await;
+        // If several nodes claim to lead, the one with the highest term is current.
+        let leader = statuses
             .nodes
             .iter()
             .filter(|(id, n)| n.status.leader == **id)
             .max_by_key(|(_, n)| n.status.term)
             .map(|(id, _)| *id);
-        match leader.and_then(|id| answers.nodes.remove(&id)) {
+        match leader.and_then(|id| statuses.nodes.remove(&id)) {
             Some(node) => Ok(node),
-            None => Err(anyhow!("{}", answers.summary()))
+            None => Err(anyhow!("{}", statuses.summary()))
                 .context("this command needs a primary, and none was found"),
         }
     }
 
-    /// An operator's session at a node.
-    pub async fn talk(&self, node: &Node) -> anyhow::Result<AdminSession> {
+    /// Opens an admin session on a node.
+    pub async fn open_session(&self, node: &Node) -> anyhow::Result<AdminSession> {
         let id = node.status.id;
         Ok(AdminSession::open(&self.credentials, &node.addr, id, self.timeout).await?)
     }
 
-    /// Node `id`.
+    /// Finds the node with this id.
     pub async fn node(&self, id: u64) -> anyhow::Result<Node> {
-        let mut answers = self.ask_all().await;
-        answers.nodes.remove(&id).ok_or_else(|| {
-            let said = answers.nodes.values().flat_map(|n| &n.status.members);
-            let members: BTreeSet<u64> = said.map(|m| m.id).collect();
+        let mut statuses = self.query_all().await;
+        statuses.nodes.remove(&id).ok_or_else(|| {
+            let reported = statuses.nodes.values().flat_map(|n| &n.status.members);
+            let members: BTreeSet<u64> = reported.map(|m| m.id).collect();
             if members.is_empty() || members.contains(&id) {
-                anyhow!("node {id} is unreachable: {}", answers.summary())
+                anyhow!("node {id} is unreachable: {}", statuses.summary())
             } else {
                 anyhow!("node {id} is not a member; the members are {members:?}")
             }
@@ -249,10 +252,10 @@ impl Cluster {
     }
 }
 
-impl Answers {
-    /// One line with what each said.
+impl ClusterStatus {
+    /// Summarizes the state of every node in one line.
     pub fn summary(&self) -> String {
-        let said = self.nodes.iter().map(|(id, n)| {
+        let reported = self.nodes.iter().map(|(id, n)| {
             let leader = match n.status.leader {
                 0 => "no known primary".to_string(),
                 leader => format!("primary is node {leader}"),
@@ -262,11 +265,12 @@ impl Answers {
                 n.status.role, n.status.term
             )
         });
-        let silent = self
-            .silent
+
+        let unreachable = self
+            .unreachable
             .iter()
-            .map(|(addr, why)| format!("{addr} is unreachable ({why})"));
-        let all: Vec<String> = said.chain(silent).collect();
+            .map(|(addr, reason)| format!("{addr} is unreachable ({reason})"));
+        let all: Vec<String> = reported.chain(unreachable).collect();
         if all.is_empty() {
             "no node addresses are known".to_string()
         } else {

@@ -9,9 +9,9 @@ use anyhow::{Context, ensure};
 use pontoon_node::stopped::StoppedNode;
 use pontoon_supervisor::replaced::{self, ReplacedCluster};
 
-use super::Cluster;
+use super::SourceArgs;
 
-pub async fn archive(args: &Cluster, cluster_id: &str) -> anyhow::Result<()> {
+pub async fn archive(args: &SourceArgs, cluster_id: &str) -> anyhow::Result<()> {
     let dir = args.target.dir().context("--replaced requires --dir")?;
     let all = replaced::list(dir)?;
     let found = all.iter().find(|old| old.spec.cluster_id == cluster_id);
@@ -40,7 +40,7 @@ pub async fn archive(args: &Cluster, cluster_id: &str) -> anyhow::Result<()> {
     };
 
     ensure!(failures.is_empty(), "{}", failures.join("; "));
-    args.place.tell(&repository, &added);
+    args.place.print_manifests(&repository, &added);
     Ok(())
 }
 

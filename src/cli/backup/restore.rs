@@ -24,7 +24,7 @@ use pontoon_raft::types::Member;
 use pontoon_supervisor::{self as supervisor, ClusterDir, NodeSpec, SpecOverrides, replaced};
 use pontoon_term::{Output, print};
 
-use super::{ArchiveArgs, Of, discard, parse_time, rules};
+use super::{ArchiveArgs, ArchiveSelection, discard, parse_time, rules};
 
 /// How often the progress is written to the cluster directory.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub struct RestoreArgs {
     #[command(flatten)]
     place: ArchiveArgs,
     #[command(flatten)]
-    of: Of,
+    of: ArchiveSelection,
     /// Directory for the new cluster
     #[arg(long, value_name = "DIR", requires = "port")]
     to: Option<PathBuf>,
@@ -116,7 +116,7 @@ pub struct RestoreArgs {
     new_password: bool,
 }
 
-/// What to restore.
+/// The source and options of a restore.
 struct Job {
     repository: Repository,
     target: Target,
@@ -147,10 +147,10 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     let time = args.time.as_deref().map(parse_time).transpose()?;
     let time_ms = time.filter(|time| !time.is_now).map(|time| time.ms);
     let time_ms = time_ms.map(check_restore_time).transpose();
-    let time_ms = time_ms.map_err(|why| anyhow!(why))?;
+    let time_ms = time_ms.map_err(|reason| anyhow!(reason))?;
     let rules = args.rules.as_deref().map(rules::given).transpose()?;
 
-    let repository = args.place.vault(args.of.service, false).await?;
+    let repository = args.place.open_repository(args.of.service, false).await?;
     let chain = repository.chain(args.of.seen).await?;
     let target = match (args.index, time_ms) {
         (Some(index), _) => Target::Index(index),
@@ -158,6 +158,7 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
         _ if args.full_backup => Target::Index(newest_full_backup(&chain)?),
         _ => Target::Newest,
     };
+
     let job = Job {
         repository,
         target,
@@ -288,6 +289,7 @@ impl Job {
             "{} is not empty; choose a new directory",
             dir.display()
         );
+
         let mut cluster = ClusterDir::open(dir, overrides)?;
         let node = cluster.spec.nodes.first().cloned();
         let node = node.context("the cluster directory lists no node")?;
@@ -366,8 +368,8 @@ impl Job {
             }),
         };
 
-        // The node must never find half of a restore. Renaming an empty directory first shows,
-        // before the long part, that the last step is possible.
+        // Restore into a staging directory, so that the node never finds a partial restore.
+        // Renaming the empty directory first checks early that the final rename is possible.
         let staging = dir.with_added_extension("restoring");
         let unusable = || {
             format!(
@@ -477,43 +479,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restore_that_was_broken_off_leaves_no_cluster_that_begins_empty() {
+    fn an_interrupted_restore_does_not_leave_an_empty_cluster() {
         let top = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .max_blocking_threads(1)
             .build()
             .unwrap();
+
         let store = top.path().join("archive");
         let to = top.path().join("to");
         let master = MasterKey::parse(&"ab".repeat(32)).unwrap();
         let store = store.display().to_string();
-        let vault = runtime.block_on(Repository::open(&store, &master, "one", true));
-        let vault = vault.unwrap();
-        // What reads the archive waits behind this, so that the restore is under way when it ends.
-        let (end, held) = std::sync::mpsc::channel::<()>();
-        drop(runtime.spawn_blocking(move || held.recv()));
-        let wanted = supervisor::SpecOverrides {
+        let repository = runtime.block_on(Repository::open(&store, &master, "one", true));
+        let repository = repository.unwrap();
+
+        // Occupy the only blocking thread, so that the restore is still in progress when dropped.
+        let (release, blocked) = std::sync::mpsc::channel::<()>();
+        drop(runtime.spawn_blocking(move || blocked.recv()));
+        let overrides = supervisor::SpecOverrides {
             plan: Some(Plan::Hobbyist),
             port: supervisor::free_ports(1).unwrap().pop(),
             ..supervisor::SpecOverrides::default()
         };
+
         runtime.block_on(async {
             let job = Job {
-                repository: vault,
+                repository,
                 target: Target::Newest,
                 shift_expiry: false,
                 rules: None,
                 new_password: false,
                 source_memory_mib: None,
             };
-            let mut restore = pin!(job.create_cluster(&to, &wanted));
+            let mut restore = pin!(job.create_cluster(&to, &overrides));
             let polled = poll_fn(|cx| Poll::Ready(restore.as_mut().poll(cx))).await;
             assert!(polled.is_pending());
         });
-        drop(end);
-        let folder =
+        drop(release);
+
+        let cluster =
             supervisor::ClusterDir::open(&to, &supervisor::SpecOverrides::default()).unwrap();
-        assert_eq!(folder.lost("node 1")(), Some("its data is missing"));
+        assert_eq!(cluster.lost("node 1")(), Some("its data is missing"));
     }
 }

@@ -33,23 +33,25 @@ pub fn all(args: &Args) -> anyhow::Result<()> {
     advisable(args)
 }
 
-/// What the console cannot start without.
+/// Checks the prerequisites without which the console cannot start.
 pub fn required(args: &Args) -> anyhow::Result<()> {
     ensure_no_cluster(&args.dir)?;
     pontoon_supervisor::refuse_copies(&args.dir.join("services"))?;
-    of_flag("--dir", preflight::directory(&args.dir))?;
+    with_flag("--dir", preflight::directory(&args.dir))?;
     if let Some(path) = &args.log_file {
-        of_flag("--log-file", preflight::log_file(path))?;
+        with_flag("--log-file", preflight::log_file(path))?;
     }
+
     let scratch = args.scratch.as_deref().unwrap_or(super::MEMORY.as_ref());
     ensure!(
         scratch.is_dir() || scratch == args.dir,
         "--scratch {} is not a directory; choose one in memory or on an encrypted disk",
         scratch.display()
     );
-    of_flag("--scratch", preflight::directory(scratch))?;
+    with_flag("--scratch", preflight::directory(scratch))?;
+
     for (flag, addr) in listeners(args) {
-        of_flag(flag, preflight::listen_address(addr))?;
+        with_flag(flag, preflight::listen_address(addr))?;
     }
     ensure!(
         !args
@@ -89,13 +91,14 @@ pub fn required(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What some services need. A start only warns, because the console must still repair the others.
+/// Checks the prerequisites of individual services. A start only warns about these, because the
+/// console must still repair the other services.
 pub fn advisable(args: &Args) -> anyhow::Result<()> {
     if let Some(ip) = args.bind {
-        of_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
+        with_flag("--bind", preflight::listen_address(SocketAddr::new(ip, 0)))?;
     }
     if let Some(store) = args.backup_store.as_ref().filter(|s| !s.contains("://")) {
-        of_flag("--backup-store", preflight::directory(Path::new(store)))?;
+        with_flag("--backup-store", preflight::directory(Path::new(store)))?;
     }
     if let Endpoint::External(cert) = Endpoint::from(args.endpoint.clone()) {
         check::validity(&cert.cert).context("--service-cert")?;
@@ -104,7 +107,7 @@ pub fn advisable(args: &Args) -> anyhow::Result<()> {
     if let Some(acme) = args.acme.options(args.zone.as_ref())?
         && acme.zone.as_ref().is_none_or(|z| !acme.host.ends_with(z))
     {
-        of_flag("--acme-http", preflight::listen_address(acme.http))?;
+        with_flag("--acme-http", preflight::listen_address(acme.http))?;
     }
     Ok(())
 }
@@ -131,7 +134,7 @@ fn listeners(args: &Args) -> impl Iterator<Item = (&'static str, SocketAddr)> {
     std::iter::once(("--listen", args.listen)).chain(dns)
 }
 
-fn of_flag(flag: &'static str, result: Result<(), String>) -> anyhow::Result<()> {
+fn with_flag(flag: &'static str, result: Result<(), String>) -> anyhow::Result<()> {
     result.map_err(Error::msg).context(flag)
 }
 

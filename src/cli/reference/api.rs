@@ -20,6 +20,7 @@ pub fn page(document: &Value) -> Page {
             page.heading(3, &format!("`{} {path}`", method.to_uppercase()));
             page.text(&prose(&operation["summary"]));
             page.text(&description(operation));
+
             let mut rows: Vec<[String; 3]> = items(&operation["parameters"])
                 .filter(|parameter| {
                     parameter["in"] != "path" || parameter["description"].is_string()
@@ -29,6 +30,7 @@ pub fn page(document: &Value) -> Page {
             if let Some(body) = operation.get("requestBody") {
                 rows.push(["Request body".into(), body_type(body), description(body)]);
             }
+
             let mut failures = Vec::new();
             for (status, response) in entries(&operation["responses"]) {
                 let kind = body_type(response);
@@ -40,6 +42,7 @@ pub fn page(document: &Value) -> Page {
                     errors.push([status.clone(), kind, meaning]);
                 }
             }
+
             page.table(["Part", "Type", "Description"], &rows);
             if !failures.is_empty() {
                 page.text(&format!("[Errors](#errors): {}.", failures.join(", ")));
@@ -121,6 +124,7 @@ fn fields(schema: &Value) -> Vec<[String; 4]> {
             description(field),
         ]
     };
+
     let mut rows: Vec<_> = entries(&schema["properties"])
         .into_iter()
         .map(field)
@@ -144,6 +148,7 @@ fn type_of(schema: &Value) -> String {
     if let Some(name) = schema["$ref"].as_str().and_then(|to| to.rsplit('/').next()) {
         return format!("[{name}](#{})", name.to_lowercase());
     }
+
     let named = |kind: &Value| match kind.as_str() {
         Some("array") if schema["prefixItems"].is_array() => {
             let parts: Vec<String> = items(&schema["prefixItems"]).map(type_of).collect();
@@ -162,6 +167,7 @@ fn type_of(schema: &Value) -> String {
         }
         kind => kind.unwrap_or("any").to_string(),
     };
+
     let alternatives: Vec<String> = if let Some(values) = schema["enum"].as_array() {
         values.iter().map(|value| format!("`{value}`")).collect()
     } else if let Some(schemas) = schema["oneOf"].as_array() {

@@ -2,9 +2,10 @@
 
 use clap::{Arg, Command, CommandFactory};
 
+use pontoon_config as config;
+
 use super::{Page, escape};
 use crate::cli::Cli;
-use crate::config;
 
 /// An option's spelling and its description.
 type Row = [String; 2];
@@ -92,11 +93,13 @@ fn describe(arg: &Arg) -> String {
     if !arg.get_action().takes_values() {
         return text;
     }
+
     let mut note = |label: &str, values: Vec<String>| {
         if !values.is_empty() {
             text += &format!(" [{label}: `{}`]", values.join("`, `"));
         }
     };
+
     let values = arg.get_possible_values();
     let values = values.iter().filter(|value| !value.is_hide_set());
     note("values", values.map(|v| v.get_name().into()).collect());

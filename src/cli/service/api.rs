@@ -7,15 +7,15 @@ use serde_json::Value as Json;
 
 use pontoon_term::ExitStatus;
 
-use super::client::{Client, Where, encoded, needs_upgrade};
+use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
 use super::lookup::{choose, services_of};
-use super::text::{items, titled, word};
+use super::text::{items, str_field, titled_table};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Action {
     /// Send a test event to each of the console's webhooks; exit with 3 if a delivery fails
     #[command(after_help = "Example:\n  pontoon service test-webhooks --dir ./console")]
-    TestWebhooks(Where),
+    TestWebhooks(ConsoleArgs),
     /// Send a request to the console's REST API
     ///
     /// Use this for operations that have no subcommand, such as members, tokens, clients and slow
@@ -28,7 +28,7 @@ Examples:
       '{\"name\": \"build\", \"role\": \"operator\", \"days\": 90}' --dir ./console")]
     Api {
         #[command(flatten)]
-        place: Where,
+        place: ConsoleArgs,
         /// HTTP method
         #[arg(value_parser = ["GET", "POST", "PUT", "PATCH", "DELETE"])]
         method: String,
@@ -39,14 +39,13 @@ Examples:
     },
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::TestWebhooks(place) => {
             let console = place.open()?;
             let results = console.send(Method::POST, "webhooks/test", None).await;
             let results = results.map_err(needs_upgrade)?;
-            console.print(&results, &deliveries_of(&results));
+            console.print(&results, &format_deliveries(&results));
             if items(&results).any(|result| result["delivered"] != true) {
                 return Ok(ExitStatus::No);
             }
@@ -60,6 +59,7 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let method = Method::from_bytes(method.as_bytes())?;
             let body = body.as_deref().map(serde_json::from_str).transpose();
             let body = body.context("the request body is not valid JSON")?;
+
             let console = place.open()?;
             // The OpenAPI document lists paths with their prefix.
             let path = path.trim_start_matches('/');
@@ -76,15 +76,15 @@ async fn with_id(console: &Client, path: &str) -> anyhow::Result<String> {
     let Some(rest) = path.strip_prefix("services/") else {
         return Ok(path.into());
     };
-    let (wanted, below) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+    let (wanted, subpath) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let all = console.get("services").await?;
     Ok(match choose(&services_of(&all), wanted)? {
-        Some(service) => format!("services/{}{below}", encoded(word(service, "id"))),
+        Some(service) => format!("services/{}{subpath}", url_encode(str_field(service, "id"))),
         None => path.into(),
     })
 }
 
-fn deliveries_of(results: &Json) -> String {
+fn format_deliveries(results: &Json) -> String {
     let rows = items(results).map(|result| {
         let outcome = match result["delivered"].as_bool() {
             Some(true) => "delivered",
@@ -92,10 +92,10 @@ fn deliveries_of(results: &Json) -> String {
         };
         vec![
             result["number"].to_string(),
-            word(result, "host").into(),
-            word(result, "format").into(),
-            format!("{outcome}: {}", word(result, "message")),
+            str_field(result, "host").into(),
+            str_field(result, "format").into(),
+            format!("{outcome}: {}", str_field(result, "message")),
         ]
     });
-    titled(&["webhook", "host", "format", "result"], rows)
+    titled_table(&["webhook", "host", "format", "result"], rows)
 }

@@ -13,25 +13,25 @@ use pontoon_common::time::stamp;
 use pontoon_term::{ExitStatus, Output};
 
 use super::catalog;
-use super::client::{Client, Where, encoded, needs_upgrade};
-use super::lookup::{One, Service, choose, not_found};
-use super::text::{deleted_of, items, left_of, parts_of, rfc3339, titled, word};
+use super::client::{Client, ConsoleArgs, needs_upgrade, url_encode};
+use super::lookup::{DELETED, Service, ServiceSelector, choose, not_found};
+use super::text::{
+    format_backups, format_deleted, format_recovery_options, items, rfc3339, str_field,
+    titled_table,
+};
 use super::wait::{Goal, Wait};
 use crate::cli::failure::coded;
-
-/// The route that lists the deleted services that can still be restored.
-pub const DELETED: &str = "deleted-services";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Action {
     /// List a service's backups, and the states that can be restored
     #[command(after_help = "Example:\n  pontoon service backups sessions --dir ./console")]
-    Backups(One),
+    Backups(ServiceSelector),
     /// Back up a service now: the log since the last backup, or a full backup
     #[command(after_help = "Example:\n  pontoon service backup sessions --full --dir ./console")]
     Backup {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Create a full backup
         #[arg(long)]
         full: bool,
@@ -45,7 +45,7 @@ pub enum Action {
     )]
     BackupHour {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Hour in UTC, 0 to 23
         #[arg(long, value_name = "HOUR", value_parser = input::hour)]
         hour: u8,
@@ -62,7 +62,7 @@ Examples:
       --yes --dir ./console")]
     Restore {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         #[command(flatten)]
         point: Point,
         /// Confirm that later writes are discarded
@@ -78,7 +78,7 @@ Example:
       --time 2026-11-25T14:03:07Z --dir ./console")]
     Fork {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Name of the new service
         #[arg(long)]
         name: String,
@@ -100,7 +100,7 @@ Examples:
   pontoon service recover sessions --confirm node-3@1234 --wait --dir ./console")]
     Recover {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Option to recover from, as this command prints it without --confirm
         #[arg(long, value_name = "WHAT@INDEX")]
         confirm: Option<String>,
@@ -109,14 +109,14 @@ Examples:
     },
     /// List the deleted services that can still be restored
     #[command(after_help = "Example:\n  pontoon service deleted --dir ./console")]
-    Deleted(Where),
+    Deleted(ConsoleArgs),
     /// Restore a deleted service from its backups
     ///
     /// The service gets its data, users and settings back. Its id, URI, password and CA are new.
     #[command(after_help = "Example:\n  pontoon service undelete sessions --wait --dir ./console")]
     Undelete {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Name of the restored service [default: its previous name]
         #[arg(long)]
         name: Option<String>,
@@ -161,7 +161,7 @@ impl Point {
     fn resolve(&self, now_ms: u64) -> anyhow::Result<Target> {
         let parse = |text: &str| input::time(text, now_ms, &Zone::utc());
         let moment = self.time.as_deref().map(parse).transpose();
-        let moment = moment.map_err(|why| coded("invalid", why))?;
+        let moment = moment.map_err(|reason| coded("invalid", reason))?;
         let moment = moment.filter(|moment| !moment.is_now);
         let time = moment.as_ref().map(|moment| stamp(moment.ms));
 
@@ -206,14 +206,13 @@ impl Target {
     }
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::Backups(one) => {
             let service = one.find().await?;
             let all = service.get("/backups").await?;
             let options = restore_options(&service).await.unwrap_or_default();
-            let text = format!("{}\n\n{options}", parts_of(&all).trim_end());
+            let text = format!("{}\n\n{options}", format_backups(&all).trim_end());
             service.console.print(&all, text.trim_end());
         }
         Action::Backup { one, full, base } => {
@@ -222,15 +221,15 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let created = service.post("/backups", request).await?;
             let text = match items(&created).count() {
                 0 => format!("the log of {service} is already archived"),
-                _ => parts_of(&created),
+                _ => format_backups(&created),
             };
             service.console.print(&created, &text);
         }
         Action::BackupHour { one, hour } => {
             let service = one.find().await?;
-            let seen = service.change(json!({ "backup_hour": hour })).await?;
+            let overview = service.change(json!({ "backup_hour": hour })).await?;
             let text = format!("the daily full backup of {service} is now at {hour:02}:00 UTC");
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
         Action::Restore {
             one,
@@ -248,6 +247,7 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let target = point.resolve(Clock::system().wall_ms())?;
             let source = one.find().await?;
             target.announce(&source.console);
+
             let mut request = target.request.clone();
             request["name"] = json!(name);
             request["plan"] = json!(catalog::plan_id(&source.console, &plan).await?);
@@ -257,24 +257,27 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         Action::Recover { one, confirm, wait } => {
             let service = one.find().await?;
             let Some(confirm) = confirm else {
-                let seen = service.get("").await?;
-                service.console.print(&seen["left"], &left_of(&seen));
+                let overview = service.get("").await?;
+                service
+                    .console
+                    .print(&overview["left"], &format_recovery_options(&overview));
                 return Ok(ExitStatus::No);
             };
+
             let mark = wait.mark(&service).await?;
             let request = json!({ "confirm": confirm.trim().to_lowercase() });
-            let seen = service.post("/recover", request).await?;
-            let (seen, state) = match wait.until(&service, Goal::Restored, mark).await? {
-                Some(seen) => (seen, "was"),
-                None => (seen, "is being"),
+            let overview = service.post("/recover", request).await?;
+            let (overview, state) = match wait.until(&service, Goal::Restored, mark).await? {
+                Some(overview) => (overview, "was"),
+                None => (overview, "is being"),
             };
             let text = format!("{service} {state} recovered from {confirm}");
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
         Action::Deleted(place) => {
             let console = place.open()?;
             let all = console.get(DELETED).await.map_err(needs_upgrade)?;
-            console.print(&all, &deleted_of(&all));
+            console.print(&all, &format_deleted(&all));
         }
         Action::Undelete {
             one,
@@ -287,7 +290,8 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             let all: Vec<&Json> = items(&all).collect();
             let found = choose(&all, &one.id)?;
             let found = found.ok_or_else(|| not_found(&all, &one.id, "deleted"))?;
-            let path = format!("{DELETED}/{}/restore", encoded(word(found, "id")));
+
+            let path = format!("{DELETED}/{}/restore", url_encode(str_field(found, "id")));
             let request = json!({ "name": name, "plan": plan });
             let forked = console.send(Method::POST, &path, Some(request)).await?;
             finish_fork(console, forked, &wait, "; its URI, password and CA are new").await?;
@@ -310,7 +314,7 @@ async fn restore_options(service: &Service) -> Option<String> {
         let mut flags = Vec::new();
         let mut kept_until = "-".to_string();
         if let Some(ms) = option["kept_until_ms"].as_u64() {
-            flags.extend(["--timeline", word(option, "timeline")]);
+            flags.extend(["--timeline", str_field(option, "timeline")]);
             kept_until = stamp(ms - ms % 1000);
         }
         if option["full_backup"] == true {
@@ -320,15 +324,23 @@ async fn restore_options(service: &Service) -> Option<String> {
             flags.push("no flag");
         }
         vec![
-            word(option, "description").into(),
+            str_field(option, "description").into(),
             flags.join(" "),
             kept_until,
         ]
     });
-    Some(titled(&["to restore or fork", "pass", "kept until"], rows))
+    Some(titled_table(
+        &["to restore or fork", "pass", "kept until"],
+        rows,
+    ))
 }
 
-async fn restore(one: &One, point: &Point, yes: bool, wait: &Wait) -> anyhow::Result<()> {
+async fn restore(
+    one: &ServiceSelector,
+    point: &Point,
+    yes: bool,
+    wait: &Wait,
+) -> anyhow::Result<()> {
     let target = point.resolve(Clock::system().wall_ms())?;
     let service = one.find().await?;
     target.announce(&service.console);
@@ -352,19 +364,19 @@ async fn restore(one: &One, point: &Point, yes: bool, wait: &Wait) -> anyhow::Re
         ));
     }
 
-    let (mut seen, state) = match wait.until(&service, Goal::Restored, mark).await? {
-        Some(seen) => (seen, "was"),
+    let (mut overview, state) = match wait.until(&service, Goal::Restored, mark).await? {
+        Some(overview) => (overview, "was"),
         None => (accepted.clone(), "is being"),
     };
     let to = accepted["target"].as_str().unwrap_or(to);
-    seen["target"] = json!(to);
-    seen["warning"] = accepted["warning"].clone();
+    overview["target"] = json!(to);
+    overview["warning"] = accepted["warning"].clone();
 
     let text = format!(
         "{service} {state} restored to {to}; see `pontoon service events {}` for the exact point",
         service.id
     );
-    service.console.print(&target.annotate(seen), &text);
+    service.console.print(&target.annotate(overview), &text);
     Ok(())
 }
 
@@ -376,8 +388,8 @@ async fn finish_fork(
     remark: &str,
 ) -> anyhow::Result<()> {
     let service = Service::new(console, &forked["service"]);
-    if let Some(seen) = wait.until(&service, Goal::Running, 0).await? {
-        forked["overview"] = seen;
+    if let Some(overview) = wait.until(&service, Goal::Running, 0).await? {
+        forked["overview"] = overview;
     }
     let text = format!(
         "created {} with the data up to log index {} ({}){remark}",
@@ -414,6 +426,7 @@ mod tests {
             let zone = target.annotate(json!({}))["assumed_zone"].clone();
             json!([target.request["time"], zone])
         };
+
         assert_eq!(of("10m ago"), json!(["2026-12-26T14:50:00Z", null]));
         assert_eq!(
             of("2026-12-26 14:03"),

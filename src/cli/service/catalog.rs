@@ -7,8 +7,8 @@ use serde_json::{Value as Json, json};
 use pontoon_common::input;
 use pontoon_console::catalog::mib_text;
 
-use super::client::{Client, Where, needs_upgrade};
-use super::text::{items, titled, word};
+use super::client::{Client, ConsoleArgs, needs_upgrade};
+use super::text::{items, region_in, str_field, titled_table};
 use crate::cli::failure::coded;
 
 /// The route that says where each region's services run, and which plans it can hold.
@@ -23,13 +23,13 @@ Examples:
   pontoon service plans --region eu-central-1 --dir ./console")]
     Plans {
         #[command(flatten)]
-        place: Where,
+        place: ConsoleArgs,
         #[command(flatten)]
         location: Location,
     },
     /// List the regions, and where their services run
     #[command(after_help = "Example:\n  pontoon service regions --dir ./console")]
-    Regions(Where),
+    Regions(ConsoleArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -45,30 +45,33 @@ pub struct Location {
 impl Location {
     /// The ids of the cloud and the region, as the catalog spells them.
     pub async fn resolve(&self, console: &Client) -> anyhow::Result<(String, String)> {
-        self.among(&console.get("catalog").await?)
+        self.find_in(&console.get("catalog").await?)
     }
 
-    fn among(&self, catalog: &Json) -> anyhow::Result<(String, String)> {
+    fn find_in(&self, catalog: &Json) -> anyhow::Result<(String, String)> {
         let all = items(&catalog["cloud"]).flat_map(|cloud| {
             let regions = items(&cloud["region"]);
-            regions.map(move |region| (word(cloud, "id"), word(region, "id")))
+            regions.map(move |region| (str_field(cloud, "id"), str_field(region, "id")))
         });
         let all: Vec<(&str, &str)> = all.collect();
+
         let fits = |wanted: &Option<String>, id: &str| {
             wanted.as_ref().is_none_or(|wanted| input::same(wanted, id))
         };
         let mut found = all.clone();
         found.retain(|(cloud, region)| fits(&self.cloud, cloud) && fits(&self.region, region));
         let is_ambiguous = self.cloud.is_none() && self.region.is_some() && found.len() > 1;
+
         let flags = [("--cloud", &self.cloud), ("--region", &self.region)];
         let flags = flags.map(|(flag, value)| Some(format!("{flag} {:?}", value.as_ref()?)));
         let flags = flags.into_iter().flatten().collect::<Vec<_>>().join(" ");
-        let list = |places: &[(&str, &str)]| {
-            let places = places
+        let list = |locations: &[(&str, &str)]| {
+            let locations = locations
                 .iter()
                 .map(|(cloud, region)| format!("{cloud} {region}"));
-            places.collect::<Vec<_>>().join(", ")
+            locations.collect::<Vec<_>>().join(", ")
         };
+
         let message = match found.first() {
             Some((cloud, region)) if !is_ambiguous => {
                 return Ok((cloud.to_string(), region.to_string()));
@@ -83,45 +86,39 @@ impl Location {
 /// A plan's id as the catalog spells it. An unknown one is left for the console to reject.
 pub async fn plan_id(console: &Client, plan: &str) -> anyhow::Result<String> {
     let catalog = console.get("catalog").await?;
-    let ids = items(&catalog["plan"]).map(|plan| word(plan, "id"));
+    let ids = items(&catalog["plan"]).map(|plan| str_field(plan, "id"));
     Ok(input::find(plan, ids).unwrap_or(plan).to_string())
 }
 
-/// The entry of `regions` for a cloud and region; null if there is none.
-pub fn region_in<'a>(regions: &'a Json, cloud: &str, region: &str) -> &'a Json {
-    let found = items(regions).find(|r| r["cloud"] == cloud && r["region"] == region);
-    found.unwrap_or(&Json::Null)
-}
-
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Plans { place, location } => {
             let console = place.open()?;
             let catalog = console.get("catalog").await?;
-            let (cloud, region) = location.among(&catalog)?;
+            let (cloud, region) = location.find_in(&catalog)?;
             let regions = console.get_if_supported(REGIONS).await?.unwrap_or_default();
             let plans = plans_in(&catalog, region_in(&regions, &cloud, &region));
-            console.print(&plans, &plans_of(&plans));
+            console.print(&plans, &format_plans(&plans));
         }
         Action::Regions(place) => {
             let console = place.open()?;
             let regions = console.get(REGIONS).await.map_err(needs_upgrade)?;
-            console.print(&regions, &regions_of(&regions));
+            console.print(&regions, &format_regions(&regions));
         }
     }
     Ok(())
 }
 
-/// The catalog's plans by tier and size, with what `region` says about each.
+/// The catalog's plans by tier and size, with their limits, prices and availability in `region`.
 fn plans_in(catalog: &Json, region: &Json) -> Json {
     let all = || items(&catalog["plan"]);
-    let tier = |plan: &Json| word(plan, "id").split('-').next().map(String::from);
+    let tier = |plan: &Json| str_field(plan, "id").split('-').next().map(String::from);
     let mut plans: Vec<Json> = all().cloned().collect();
     plans.sort_by_key(|plan| {
         let rank = all().position(|other| tier(other) == tier(plan));
         (rank, plan["memory_mib"].as_u64())
     });
+
     for plan in &mut plans {
         let offer = items(&region["plans"]).find(|offer| offer["id"] == plan["id"]);
         for key in ["max_connections", "price", "unavailable"] {
@@ -131,7 +128,7 @@ fn plans_in(catalog: &Json, region: &Json) -> Json {
     json!(plans)
 }
 
-fn plans_of(plans: &Json) -> String {
+fn format_plans(plans: &Json) -> String {
     let limit = |value: &Json, text: fn(u64) -> String| match value.as_u64() {
         None | Some(0) => "-".to_string(),
         Some(value) => text(value),
@@ -140,6 +137,7 @@ fn plans_of(plans: &Json) -> String {
     let mut titles = vec!["plan", "memory", "cpus", "disk", "connections", "history"];
     titles.extend(has("price").then_some("price"));
     titles.push("nodes");
+
     let rows = items(plans).map(|plan| {
         let mark = if plan["unavailable"].is_string() {
             " *"
@@ -147,27 +145,28 @@ fn plans_of(plans: &Json) -> String {
             ""
         };
         let mut row = vec![
-            format!("{}{mark}", word(plan, "id")),
+            format!("{}{mark}", str_field(plan, "id")),
             limit(&plan["memory_mib"], mib_text),
             limit(&plan["cpu_percent"], |p| (p as f64 / 100.0).to_string()),
             limit(&plan["disk_mib"], mib_text),
             limit(&plan["max_connections"], |count| count.to_string()),
-            word(plan, "history").into(),
+            str_field(plan, "history").into(),
         ];
-        row.extend(has("price").then(|| word(plan, "price").to_string()));
-        row.push(word(plan, "nodes").into());
+        row.extend(has("price").then(|| str_field(plan, "price").to_string()));
+        row.push(str_field(plan, "nodes").into());
         row
     });
-    let table = titled(&titles, rows);
+
+    let table = titled_table(&titles, rows);
     match items(plans).find_map(|plan| plan["unavailable"].as_str()) {
         Some(reason) => format!("{table}\n\n* Not available here. For example: {reason}"),
         None => table,
     }
 }
 
-fn regions_of(regions: &Json) -> String {
+fn format_regions(regions: &Json) -> String {
     let rows = items(regions).enumerate().map(|(at, region)| {
-        let runs_on = match word(region, "runtime") {
+        let runs_on = match str_field(region, "runtime") {
             "local" => "the console's machine (the region is only a label)",
             "docker" => "Docker hosts",
             "kubernetes" => "Kubernetes",
@@ -175,14 +174,14 @@ fn regions_of(regions: &Json) -> String {
         };
         let default = if at == 0 { "yes" } else { "" };
         let cells = [
-            word(region, "cloud"),
-            word(region, "region"),
+            str_field(region, "cloud"),
+            str_field(region, "region"),
             default,
             runs_on,
         ];
         cells.map(String::from).to_vec()
     });
-    titled(&["cloud", "region", "default", "services run on"], rows)
+    titled_table(&["cloud", "region", "default", "services run on"], rows)
 }
 
 #[cfg(test)]
@@ -198,11 +197,12 @@ mod tests {
         let of = |cloud: Option<&str>, region: Option<&str>| {
             let cloud = cloud.map(String::from);
             let region = region.map(String::from);
-            match (Location { cloud, region }).among(&catalog) {
+            match (Location { cloud, region }).find_in(&catalog) {
                 Ok((cloud, region)) => format!("{cloud} {region}"),
                 Err(error) => error.to_string(),
             }
         };
+
         assert_eq!(of(None, None), "aws us-east-1");
         assert_eq!(of(Some("OWN"), None), "own rack-1");
         assert_eq!(of(None, Some("Rack-1")), "own rack-1");
@@ -226,7 +226,7 @@ mod tests {
             plan("startup-4", 4096),
         ];
         let catalog = json!({ "plan": plans });
-        let text = |offer: Json| plans_of(&plans_in(&catalog, &json!({ "plans": [offer] })));
+        let text = |offer: Json| format_plans(&plans_in(&catalog, &json!({ "plans": [offer] })));
 
         let local = text(json!({ "id": "startup-4", "price": null, "unavailable": "too large" }));
         let row = local.lines().nth(2).unwrap();

@@ -28,7 +28,7 @@ pub const UNREACHABLE: &str = "unreachable";
 pub const NO_ROUTE: &str = "no-path";
 
 #[derive(Debug, clap::Args)]
-pub struct Where {
+pub struct ConsoleArgs {
     /// Console URL [default: the address recorded in --dir, or else https://localhost:8443]
     #[arg(long, env = "PONTOON_CONSOLE", value_parser = parse_url)]
     url: Option<String>,
@@ -56,7 +56,7 @@ fn parse_url(text: &str) -> Result<String, String> {
     }
 }
 
-impl Where {
+impl ConsoleArgs {
     /// A client of the console. No request is sent yet.
     pub fn open(&self) -> anyhow::Result<Client> {
         let (token, token_file) = self.token()?;
@@ -67,6 +67,7 @@ impl Where {
             .https_only(true)
             .connect_timeout(CONNECT_TIMEOUT)
             .tcp_keepalive(CONNECT_TIMEOUT);
+
         let (url, shown) = match (&self.url, self.recorded_address()?) {
             (Some(url), _) => (url.clone(), url.clone()),
             (None, Some(addr)) => {
@@ -77,6 +78,7 @@ impl Where {
             }
             (None, None) => (DEFAULT_URL.into(), format!("{DEFAULT_URL} (the default)")),
         };
+
         Ok(Client {
             http: http.build()?,
             url,
@@ -108,14 +110,15 @@ impl Where {
     fn token(&self) -> anyhow::Result<(String, PathBuf)> {
         let file = self.file(self.token_file.as_deref(), "token")?;
         if let (None, Some(dir), Ok(false)) = (&self.token_file, &self.dir, file.try_exists()) {
-            let within = dir.join("console");
-            let fix = if within.join("token").exists() {
-                format!("this cluster's console uses {}", within.display())
+            let console_dir = dir.join("console");
+            let fix = if console_dir.join("token").exists() {
+                format!("this cluster's console uses {}", console_dir.display())
             } else {
                 "pass the same --dir as to `pontoon console`".into()
             };
             bail!("{} is not a console directory: {fix}", dir.display());
         }
+
         let text = input::read_text(&file).with_context(|| file.display().to_string())?;
         let token = input::trim(input::trim(&text).lines().next().unwrap_or_default());
         ensure!(
@@ -160,11 +163,12 @@ impl Client {
         body: Option<Json>,
     ) -> anyhow::Result<Json> {
         let url = format!("{}/api/v1/{path}", self.url);
-        let changes = !method.is_safe();
+        let is_mutation = !method.is_safe();
         let mut request = self.http.request(method, &url).bearer_auth(&self.token);
         if let Some(body) = body {
             request = request.json(&body);
         }
+
         let exchange = async {
             let response = request.send().await?;
             Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
@@ -173,14 +177,16 @@ impl Client {
             Output::Text => waited("waiting for the console...", exchange).await,
             Output::Json => exchange.await,
         };
+
         let (status, body) = response.map_err(|error| {
             let was_reached = !error.is_connect();
-            let why = anyhow::Error::from(error).root_cause().to_string();
+            let reason = anyhow::Error::from(error).root_cause().to_string();
             let at = &self.shown;
-            let fix = fix_for(&why, was_reached, changes);
-            let message = format!("no response from the console at {at}: {why}; {fix}");
+            let fix = fix_for(&reason, was_reached, is_mutation);
+            let message = format!("no response from the console at {at}: {reason}; {fix}");
             coded(UNREACHABLE, message)
         })?;
+
         let body: Json = if body.is_empty() {
             Json::Null
         } else {
@@ -194,13 +200,14 @@ impl Client {
         if status.is_success() {
             return Ok(body);
         }
+
         let code = body["code"].as_str().unwrap_or("failed");
-        let why = body["message"].as_str().unwrap_or(status.as_str());
+        let reason = body["message"].as_str().unwrap_or(status.as_str());
         Err(match status {
             StatusCode::UNAUTHORIZED => {
-                coded(code, format!("{}: {why}", self.token_file.display()))
+                coded(code, format!("{}: {reason}", self.token_file.display()))
             }
-            _ => coded(code, why),
+            _ => coded(code, reason),
         })
     }
 
@@ -219,7 +226,7 @@ impl Client {
 }
 
 /// Encodes text as one segment of a path, or as the value of a query parameter.
-pub fn encoded(text: &str) -> String {
+pub fn url_encode(text: &str) -> String {
     let form: String = url::form_urlencoded::byte_serialize(text.as_bytes()).collect();
     form.replace('+', "%20")
 }
@@ -233,10 +240,10 @@ pub fn needs_upgrade(error: anyhow::Error) -> anyhow::Error {
     coded(NO_ROUTE, message)
 }
 
-/// What the user can do about a console that does not respond.
-fn fix_for(why: &str, was_reached: bool, changes: bool) -> &'static str {
-    match (was_reached, changes) {
-        _ if why.contains("certificate") => {
+/// Suggests a fix for a console that does not respond.
+fn fix_for(reason: &str, was_reached: bool, is_mutation: bool) -> &'static str {
+    match (was_reached, is_mutation) {
+        _ if reason.contains("certificate") => {
             "use a --url that matches the console's certificate, and pass its CA with --dir or \
              --ca"
         }
@@ -251,8 +258,8 @@ fn fix_for(why: &str, was_reached: bool, changes: bool) -> &'static str {
 mod tests {
     use super::*;
 
-    fn in_dir(dir: &Path) -> Where {
-        Where {
+    fn in_dir(dir: &Path) -> ConsoleArgs {
+        ConsoleArgs {
             url: None,
             dir: Some(dir.into()),
             ca: None,
@@ -269,13 +276,17 @@ mod tests {
             error.contains("same --dir as to `pontoon console`"),
             "{error}"
         );
+
         // The layout of `pontoon dev --console`.
-        let own = dir.path().join("console");
-        std::fs::create_dir(&own).unwrap();
-        std::fs::write(own.join("token"), "secret\n").unwrap();
+        let console_dir = dir.path().join("console");
+        std::fs::create_dir(&console_dir).unwrap();
+        std::fs::write(console_dir.join("token"), "secret\n").unwrap();
         let error = in_dir(dir.path()).token().unwrap_err().to_string();
-        assert!(error.ends_with(&own.display().to_string()), "{error}");
-        assert_eq!(in_dir(&own).token().unwrap().0, "secret");
+        assert!(
+            error.ends_with(&console_dir.display().to_string()),
+            "{error}"
+        );
+        assert_eq!(in_dir(&console_dir).token().unwrap().0, "secret");
     }
 
     #[test]
@@ -298,12 +309,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         tls::ca::Authority::create(dir.path(), "test").unwrap();
         std::fs::write(dir.path().join("token"), "secret\n").unwrap();
-        let mut place = in_dir(dir.path());
-        assert_eq!(place.open().unwrap().url, DEFAULT_URL);
+        let mut args = in_dir(dir.path());
+        assert_eq!(args.open().unwrap().url, DEFAULT_URL);
         address::record(dir.path(), "127.0.0.2:9000".parse().unwrap()).unwrap();
-        assert_eq!(place.open().unwrap().shown, "https://127.0.0.2:9000");
-        place.url = Some("https://localhost:1".into());
-        assert_eq!(place.open().unwrap().url, "https://localhost:1");
+        assert_eq!(args.open().unwrap().shown, "https://127.0.0.2:9000");
+        args.url = Some("https://localhost:1".into());
+        assert_eq!(args.open().unwrap().url, "https://localhost:1");
     }
 
     #[test]
@@ -317,7 +328,7 @@ mod tests {
 
     #[test]
     fn text_cannot_leave_its_path_segment() {
-        assert_eq!(encoded("a+b c/?#"), "a%2Bb%20c%2F%3F%23");
+        assert_eq!(url_encode("a+b c/?#"), "a%2Bb%20c%2F%3F%23");
     }
 
     #[test]
@@ -326,7 +337,7 @@ mod tests {
         assert!(refused.starts_with("start the console"), "{refused}");
         let lost = fix_for("connection reset", true, true);
         assert!(lost.contains("check before you retry"), "{lost}");
-        let strange = fix_for("invalid peer certificate: UnknownIssuer", false, true);
-        assert!(strange.contains("--ca"), "{strange}");
+        let untrusted = fix_for("invalid peer certificate: UnknownIssuer", false, true);
+        assert!(untrusted.contains("--ca"), "{untrusted}");
     }
 }

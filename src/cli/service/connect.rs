@@ -15,8 +15,8 @@ use anyhow::{Context, bail, ensure};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::{Value as Json, json};
 
-use super::lookup::{One, Service};
-use super::text::word;
+use super::lookup::{Service, ServiceSelector};
+use super::text::str_field;
 use crate::cli::failure::coded;
 
 /// The clients to run, in order of preference.
@@ -35,7 +35,7 @@ Examples:
   pontoon service connect sessions --dir ./console -- --scan --pattern 'user:*'")]
     Connect {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Connect to the replica URI
         #[arg(long)]
         replica: bool,
@@ -47,7 +47,7 @@ Examples:
     #[command(
         after_help = "Example:\n  pontoon service ca sessions --dir ./console > sessions-ca.pem"
     )]
-    Ca(One),
+    Ca(ServiceSelector),
 }
 
 /// Runs the subcommand. `connect` returns only if it fails.
@@ -56,37 +56,38 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
         Action::Connect { one, replica, args } => connect(&one.find().await?, replica, &args).await,
         Action::Ca(one) => {
             let service = one.find().await?;
-            let seen = service.get("").await?;
-            let ca = word(connection(&service, &seen).await?, "ca");
+            let overview = service.get("").await?;
+            let ca = str_field(connection(&service, &overview).await?, "ca");
             service.console.print(&json!({ "ca": ca }), ca);
             Ok(())
         }
     }
 }
 
-/// The connection details in the overview `seen`, or the reason why it has none.
-async fn connection<'a>(service: &Service, seen: &'a Json) -> anyhow::Result<&'a Json> {
-    if seen["connection"].is_object() {
-        return Ok(&seen["connection"]);
+/// The connection details in `overview`, or the reason why it has none.
+async fn connection<'a>(service: &Service, overview: &'a Json) -> anyhow::Result<&'a Json> {
+    if overview["connection"].is_object() {
+        return Ok(&overview["connection"]);
     }
-    if word(&service.console.get("me").await?, "role") == "viewer" {
+    if str_field(&service.console.get("me").await?, "role") == "viewer" {
         let message = "a viewer cannot see connection details; use the token of an operator";
         return Err(coded("forbidden", message));
     }
-    let health = word(seen, "health");
+    let health = str_field(overview, "health");
     let message = format!("{service} has no connection details yet (it is {health})");
     Err(coded("conflict", message))
 }
 
 async fn connect(service: &Service, replica: bool, args: &[OsString]) -> anyhow::Result<()> {
-    let seen = service.get("").await?;
-    if word(&seen["service"], "wanted") == "off" {
+    let overview = service.get("").await?;
+    if str_field(&overview["service"], "wanted") == "off" {
         let fix = format!("pontoon service power {} on --wait", service.id);
         let message = format!("{service} is powered off; start it with `{fix}`");
         return Err(coded("conflict", message));
     }
-    let details = connection(service, &seen).await?;
-    let uri = word(details, if replica { "replica_uri" } else { "uri" });
+
+    let details = connection(service, &overview).await?;
+    let uri = str_field(details, if replica { "replica_uri" } else { "uri" });
     ensure!(!uri.is_empty(), "{service} has no replica URI");
     let (host, port) = host_and_port(uri).context("the console returned an invalid URI")?;
     let has_own_host = args.iter().any(|arg| arg == "-h");
@@ -97,16 +98,17 @@ async fn connect(service: &Service, replica: bool, args: &[OsString]) -> anyhow:
         );
     }
 
-    let mut options = options(&host, port, word(details, "user"));
+    let mut options = options(&host, port, str_field(details, "user"));
     // Without close-on-exec, so that the client inherits it.
     let ca = memfd_create("ca.pem", MemfdFlags::empty()).context("cannot pass on the CA")?;
     let mut ca = File::from(ca);
-    ca.write_all(word(details, "ca").as_bytes())?;
-    if !word(details, "ca").is_empty() {
+    ca.write_all(str_field(details, "ca").as_bytes())?;
+    if !str_field(details, "ca").is_empty() {
         options.push("--cacert".into());
         options.push(format!("/proc/self/fd/{}", ca.as_raw_fd()));
     }
-    let password = word(details, "password");
+
+    let password = str_field(details, "password");
     for client in CLIENTS {
         let error = Command::new(client)
             .args(&options)

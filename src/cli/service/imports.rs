@@ -5,8 +5,8 @@ use serde_json::json;
 
 use pontoon_psync::Uri;
 
-use super::lookup::One;
-use super::text::word;
+use super::lookup::ServiceSelector;
+use super::text::str_field;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Action {
@@ -19,7 +19,7 @@ Example:
   pontoon service cut-over sessions --dir ./console")]
     Import {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Source URI: redis://[user:password@]host:port, or rediss:// for TLS; also valkey:// and
         /// valkeys://
         #[arg(long, value_name = "URI")]
@@ -34,10 +34,9 @@ Example:
     },
     /// Finish an import: pause the source's writers, apply the last changes and compare
     #[command(after_help = "Example:\n  pontoon service cut-over sessions --dir ./console")]
-    CutOver(One),
+    CutOver(ServiceSelector),
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Import {
@@ -54,19 +53,19 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             let import = service.post("/import", request).await?;
             let text = format!(
                 "importing from {}; finish with `pontoon service cut-over {}`",
-                word(&import, "source"),
+                str_field(&import, "source"),
                 service.id
             );
             service.console.print(&import, &text);
         }
         Action::CutOver(one) => {
             let service = one.find().await?;
-            let done = service.send(Method::POST, "/import/cut-over", None).await?;
+            let response = service.send(Method::POST, "/import/cut-over", None).await?;
             let text = format!(
                 "cut-over of {service} requested; see `pontoon service events {}` for the result",
                 service.id
             );
-            service.console.print(&done, &text);
+            service.console.print(&response, &text);
         }
     }
     Ok(())

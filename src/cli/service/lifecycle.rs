@@ -8,9 +8,9 @@ use pontoon_control::workload::Workload;
 use pontoon_term::ExitStatus;
 
 use super::catalog::{self, Location, REGIONS};
-use super::client::{NO_ROUTE, Where};
-use super::lookup::{One, Service};
-use super::text::{rows_of, text_of, window_of, word};
+use super::client::{ConsoleArgs, NO_ROUTE};
+use super::lookup::{Service, ServiceSelector};
+use super::text::{format_service, format_services, format_window, str_field};
 use super::wait::{Goal, Wait};
 use crate::cli::failure::code_of;
 
@@ -18,11 +18,11 @@ use crate::cli::failure::code_of;
 pub enum Action {
     /// List all services
     #[command(after_help = "Example:\n  pontoon service list --dir ./console")]
-    List(Where),
+    List(ConsoleArgs),
     /// Show a service's connection details, recovery window and nodes; exit with 3 if it is
     /// unavailable
     #[command(after_help = "Example:\n  pontoon service show sessions --dir ./console")]
-    Show(One),
+    Show(ServiceSelector),
     /// Create a service
     #[command(after_help = "\
 Examples:
@@ -33,7 +33,7 @@ Examples:
       --dir ./console")]
     Create {
         #[command(flatten)]
-        place: Where,
+        place: ConsoleArgs,
         /// Display name
         #[arg(long)]
         name: String,
@@ -55,7 +55,7 @@ Examples:
     )]
     Rename {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// New name
         #[arg(long)]
         name: String,
@@ -64,7 +64,7 @@ Examples:
     #[command(after_help = "Example:\n  pontoon service power sessions off --wait --dir ./console")]
     Power {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Power state
         #[arg(value_parser = ["on", "off"])]
         power: String,
@@ -77,7 +77,7 @@ Examples:
     #[command(after_help = "Example:\n  pontoon service delete sessions --yes --dir ./console")]
     Delete {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Confirm that the data is deleted
         #[arg(long)]
         yes: bool,
@@ -86,14 +86,13 @@ Examples:
     },
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
     match action {
         Action::List(place) => {
             let console = place.open()?;
             let all = console.get("services").await?;
             let regions = console.get_if_supported(REGIONS).await?;
-            console.print(&all, &rows_of(&all, &regions.unwrap_or_default()));
+            console.print(&all, &format_services(&all, &regions.unwrap_or_default()));
         }
         Action::Show(one) => return show(&one.find().await?).await,
         Action::Create {
@@ -119,12 +118,15 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
             });
             let created = console.send(Method::POST, "services", Some(request));
             let created = created.await?;
+
             let service = Service::new(console, &created);
             match wait.until(&service, Goal::Running, 0).await? {
-                Some(mut seen) => {
+                Some(mut overview) => {
                     // Scripts find the id in the same place with and without --wait.
-                    seen["id"] = json!(service.id);
-                    service.console.print(&seen, &text_of(&seen, None));
+                    overview["id"] = json!(service.id);
+                    service
+                        .console
+                        .print(&overview, &format_service(&overview, None));
                 }
                 // Scripts take the first word as the id.
                 None => {
@@ -135,26 +137,26 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
         }
         Action::Rename { one, name } => {
             let service = one.find().await?;
-            let seen = service.change(json!({ "name": name })).await?;
+            let overview = service.change(json!({ "name": name })).await?;
             let text = format!(
                 "{service} was renamed to {}",
-                word(&seen["service"], "name")
+                str_field(&overview["service"], "name")
             );
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
         Action::Power { one, power, wait } => {
             let service = one.find().await?;
             let mark = wait.mark(&service).await?;
-            let seen = service.change(json!({ "power": power })).await?;
+            let overview = service.change(json!({ "power": power })).await?;
             let (goal, state) = match (power.as_str(), wait.wait) {
                 ("on", true) => (Goal::Running, "running"),
                 ("on", false) => (Goal::Running, "powering on"),
                 (_, true) => (Goal::Off, "powered off; its data and URI are kept"),
                 (_, false) => (Goal::Off, "powering off; its data and URI are kept"),
             };
-            let seen = wait.until(&service, goal, mark).await?.unwrap_or(seen);
+            let overview = wait.until(&service, goal, mark).await?.unwrap_or(overview);
             let text = format!("{service} is {state}");
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
         Action::Delete { one, yes, wait } => {
             let service = one.find().await?;
@@ -162,23 +164,23 @@ pub async fn run(action: Action) -> anyhow::Result<ExitStatus> {
                 bail!("this deletes service {service} and its data; pass --yes to confirm");
             }
             let mark = wait.mark(&service).await?;
-            let seen = service.send(Method::DELETE, "", None).await?;
+            let overview = service.send(Method::DELETE, "", None).await?;
             let text = match wait.until(&service, Goal::Deleted, mark).await? {
                 Some(_) => format!("{service} was deleted"),
                 None => format!("{service} is being deleted"),
             };
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
     }
     Ok(ExitStatus::Yes)
 }
 
 async fn show(service: &Service) -> anyhow::Result<ExitStatus> {
-    let mut seen = service.get("").await?;
+    let mut overview = service.get("").await?;
     // A backup store that cannot be read must not hide the connection details.
     let (window, text) = match service.get("/recovery-window").await {
         Ok(window) => {
-            let text = window_of(&window);
+            let text = format_window(&window);
             (window, text)
         }
         Err(error) if code_of(&error) == NO_ROUTE => {
@@ -187,9 +189,12 @@ async fn show(service: &Service) -> anyhow::Result<ExitStatus> {
         }
         Err(error) => (Json::Null, format!("unknown: {error:#}")),
     };
-    seen["recovery_window"] = window;
-    service.console.print(&seen, &text_of(&seen, Some(&text)));
-    Ok(match word(&seen, "health") {
+
+    overview["recovery_window"] = window;
+    service
+        .console
+        .print(&overview, &format_service(&overview, Some(&text)));
+    Ok(match str_field(&overview, "health") {
         "running" | "changing" | "degraded" => ExitStatus::Yes,
         _ => ExitStatus::No,
     })

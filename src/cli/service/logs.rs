@@ -12,10 +12,11 @@ use serde_json::{Value as Json, json};
 
 use pontoon_term::Output;
 
-use super::backups::DELETED;
-use super::client::{Client, UNREACHABLE, Where, encoded};
-use super::lookup::{NO_SERVICE, One, Service, choose, not_found, services_of};
-use super::text::{events_of, items, word};
+use super::client::{Client, ConsoleArgs, UNREACHABLE, url_encode};
+use super::lookup::{
+    DELETED, NO_SERVICE, Service, ServiceSelector, choose, not_found, services_of,
+};
+use super::text::{format_events, items, str_field};
 use crate::cli::failure::code_of;
 
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ Examples:
   pontoon service logs sessions --node 2 --follow --dir ./console")]
     Logs {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Node id [default: all nodes]
         #[arg(long, value_name = "ID")]
         node: Option<u64>,
@@ -47,14 +48,13 @@ Examples:
         #[arg(value_name = "SERVICE")]
         id: Option<String>,
         #[command(flatten)]
-        place: Where,
+        place: ConsoleArgs,
         /// Maximum number of events
         #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
         count: u16,
     },
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Logs {
@@ -66,7 +66,7 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             let service = one.find().await?;
             let logs = read(&service, node).await?;
             if follow {
-                return keep_printing(&service, node, lines, logs).await;
+                return follow_logs(&service, node, lines, logs).await;
             }
             print(&service, lines, logs)
         }
@@ -77,7 +77,7 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
                 Some(wanted) => events_about(&console, &path, &wanted).await?,
                 None => console.get(&path).await?,
             };
-            console.print(&all, &events_of(&all));
+            console.print(&all, &format_events(&all));
             Ok(())
         }
     }
@@ -85,17 +85,18 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
 
 /// The events of one service, which may have been deleted.
 async fn events_about(console: &Client, path: &str, wanted: &str) -> anyhow::Result<Json> {
-    let of = |id: &str| format!("{path}&service={}", encoded(id));
+    let path_for = |id: &str| format!("{path}&service={}", url_encode(id));
     let all = console.get("services").await?;
     let services = services_of(&all);
     if let Some(service) = choose(&services, wanted)? {
-        return console.get(&of(word(service, "id"))).await;
+        return console.get(&path_for(str_field(service, "id"))).await;
     }
+
     let deleted = console.get_if_supported(DELETED).await?.unwrap_or_default();
     let deleted: Vec<&Json> = items(&deleted).collect();
     // Events outlive the grace period, after which only the id finds them.
-    let id = choose(&deleted, wanted)?.map_or(wanted, |service| word(service, "id"));
-    match console.get(&of(id)).await {
+    let id = choose(&deleted, wanted)?.map_or(wanted, |service| str_field(service, "id"));
+    match console.get(&path_for(id)).await {
         Err(error) if code_of(&error) == NO_SERVICE => Err(not_found(&services, wanted, "list")),
         events => events,
     }
@@ -104,24 +105,19 @@ async fn events_about(console: &Client, path: &str, wanted: &str) -> anyhow::Res
 /// The end of each node's log, or why it cannot be read.
 type Logs = Vec<(u64, anyhow::Result<String>)>;
 
-/// The end of one node's log.
-pub async fn node_log(service: &Service, node: u64) -> anyhow::Result<String> {
-    let log = service.get(&format!("/nodes/{node}/log")).await?;
-    Ok(log.as_str().unwrap_or_default().to_string())
-}
-
 async fn read(service: &Service, node: Option<u64>) -> anyhow::Result<Logs> {
     let nodes: Vec<u64> = match node {
         Some(node) => vec![node],
         None => {
-            let seen = service.get("").await?;
-            let nodes = items(&seen["nodes"]);
+            let overview = service.get("").await?;
+            let nodes = items(&overview["nodes"]);
             nodes.filter_map(|node| node["id"].as_u64()).collect()
         }
     };
+
     let mut logs = Vec::new();
     for node in nodes {
-        logs.push((node, node_log(service, node).await));
+        logs.push((node, service.node_log(node).await));
     }
     Ok(logs)
 }
@@ -135,6 +131,7 @@ fn print(service: &Service, lines: usize, mut logs: Logs) -> anyhow::Result<()> 
     if logs.iter().all(|(_, log)| log.is_err()) {
         return logs.swap_remove(0).1.map(drop);
     }
+
     let mut json = Vec::new();
     let mut text = String::new();
     for (node, log) in &logs {
@@ -152,7 +149,7 @@ fn print(service: &Service, lines: usize, mut logs: Logs) -> anyhow::Result<()> 
 }
 
 /// Prints `logs`, and then new lines until standard output is closed.
-async fn keep_printing(
+async fn follow_logs(
     service: &Service,
     only: Option<u64>,
     lines: usize,
@@ -176,6 +173,7 @@ async fn keep_printing(
                     continue;
                 }
             };
+
             let new = match printed.get(&node) {
                 None => last_lines(&log, lines),
                 Some(last) => lines_after(&log, last).unwrap_or_else(|| {
@@ -184,6 +182,7 @@ async fn keep_printing(
                     last_lines(&log, usize::MAX)
                 }),
             };
+
             for line in new {
                 let line = match service.console.output {
                     Output::Text => format!("node {node} | {line}"),
@@ -193,11 +192,13 @@ async fn keep_printing(
                     return Ok(());
                 }
             }
+
             match last_lines(&log, 1).pop() {
                 Some(last) => printed.insert(node, last.into()),
                 None => printed.remove(&node),
             };
         }
+
         tokio::time::sleep(FOLLOW_INTERVAL).await;
         logs = read(service, only).await?;
     }

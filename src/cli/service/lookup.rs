@@ -11,23 +11,25 @@ use serde_json::Value as Json;
 use pontoon_common::input;
 use pontoon_common::suggest::nearest;
 
-use super::client::{Client, Where, encoded};
-use super::text::{items, word};
+use super::client::{Client, ConsoleArgs, url_encode};
+use super::text::{items, str_field};
 use crate::cli::failure::coded;
 
-/// The error code for an unknown service, as the console has it.
+/// The console's error code for an unknown service.
 pub const NO_SERVICE: &str = "no-service";
+/// The route that lists the deleted services that can still be restored.
+pub const DELETED: &str = "deleted-services";
 
 #[derive(Debug, clap::Args)]
-pub struct One {
+pub struct ServiceSelector {
     /// Service name or id
     #[arg(value_name = "SERVICE")]
     pub id: String,
     #[command(flatten)]
-    pub place: Where,
+    pub place: ConsoleArgs,
 }
 
-impl One {
+impl ServiceSelector {
     /// Finds the service.
     pub async fn find(&self) -> anyhow::Result<Service> {
         let console = self.place.open()?;
@@ -51,19 +53,19 @@ impl Service {
     pub fn new(console: Client, service: &Json) -> Service {
         Service {
             console,
-            id: word(service, "id").into(),
-            name: word(service, "name").into(),
+            id: str_field(service, "id").into(),
+            name: str_field(service, "name").into(),
         }
     }
 
-    /// Reads the service's overview, or the path `below` it.
-    pub async fn get(&self, below: &str) -> anyhow::Result<Json> {
-        self.send(Method::GET, below, None).await
+    /// Reads a subpath of the service, or its overview if the subpath is empty.
+    pub async fn get(&self, subpath: &str) -> anyhow::Result<Json> {
+        self.send(Method::GET, subpath, None).await
     }
 
-    /// Posts to a path `below` the service.
-    pub async fn post(&self, below: &str, body: Json) -> anyhow::Result<Json> {
-        self.send(Method::POST, below, Some(body)).await
+    /// Posts to a subpath of the service.
+    pub async fn post(&self, subpath: &str, body: Json) -> anyhow::Result<Json> {
+        self.send(Method::POST, subpath, Some(body)).await
     }
 
     /// Changes the service and returns its overview.
@@ -71,14 +73,20 @@ impl Service {
         self.send(Method::PATCH, "", Some(change)).await
     }
 
-    /// Sends a request to the service's path, or to a path `below` it.
+    /// Reads the end of one node's log.
+    pub async fn node_log(&self, node: u64) -> anyhow::Result<String> {
+        let log = self.get(&format!("/nodes/{node}/log")).await?;
+        Ok(log.as_str().unwrap_or_default().to_string())
+    }
+
+    /// Sends a request to the service's path, with `subpath` appended.
     pub async fn send(
         &self,
         method: Method,
-        below: &str,
+        subpath: &str,
         body: Option<Json>,
     ) -> anyhow::Result<Json> {
-        let path = format!("services/{}{below}", encoded(&self.id));
+        let path = format!("services/{}{subpath}", url_encode(&self.id));
         self.console.send(method, &path, body).await
     }
 }
@@ -91,10 +99,12 @@ impl fmt::Display for Service {
 
 /// The `service` objects of a list of overviews.
 pub fn services_of(overviews: &Json) -> Vec<&Json> {
-    items(overviews).map(|seen| &seen["service"]).collect()
+    items(overviews)
+        .map(|overview| &overview["service"])
+        .collect()
 }
 
-/// The one of `services` that has the id or name `wanted`, in any letter case.
+/// Finds the service that has the id or name `wanted`, in any letter case.
 ///
 /// # Errors
 /// When several have that name.
@@ -103,19 +113,21 @@ pub fn choose<'a>(services: &[&'a Json], wanted: &str) -> anyhow::Result<Option<
     let lowercase = wanted.to_lowercase();
     let with = |key: &str| -> Vec<&'a Json> {
         let mut found = services.to_vec();
-        found.retain(|service| word(service, key).to_lowercase() == lowercase);
+        found.retain(|service| str_field(service, key).to_lowercase() == lowercase);
         found
     };
     if let Some(service) = with("id").first() {
         return Ok(Some(*service));
     }
+
     let mut named = with("name");
-    prefer(&mut named, |service| word(service, "wanted") != "gone");
-    prefer(&mut named, |service| word(service, "name") == wanted);
+    prefer(&mut named, |service| str_field(service, "wanted") != "gone");
+    prefer(&mut named, |service| str_field(service, "name") == wanted);
     if named.len() <= 1 {
         return Ok(named.pop());
     }
-    let describe = |s: &&Json| format!("{} ({})", word(s, "id"), word(s, "plan"));
+
+    let describe = |s: &&Json| format!("{} ({})", str_field(s, "id"), str_field(s, "plan"));
     let ids: Vec<String> = named.iter().map(describe).collect();
     let count = ids.len();
     let ids = ids.join(", ");
@@ -134,7 +146,7 @@ fn prefer(services: &mut Vec<&Json>, is_preferred: impl Fn(&Json) -> bool) {
 /// them.
 pub fn not_found(services: &[&Json], wanted: &str, listing: &str) -> anyhow::Error {
     let known = services.iter();
-    let known = known.flat_map(|service| [word(service, "name"), word(service, "id")]);
+    let known = known.flat_map(|service| [str_field(service, "name"), str_field(service, "id")]);
     let hint = match nearest(wanted, known) {
         Some(meant) => format!("did you mean {meant}?"),
         None => format!("see `pontoon service {listing}`"),
@@ -164,8 +176,9 @@ mod tests {
             |(id, name, on)| json!({ "id": id, "name": name, "wanted": on, "plan": "startup" }),
         );
         let all: Vec<&Json> = all.iter().collect();
+
         match choose(&all, wanted) {
-            Ok(Some(service)) => Ok(word(service, "id").into()),
+            Ok(Some(service)) => Ok(str_field(service, "id").into()),
             Ok(None) => Err(not_found(&all, wanted, "list").to_string()),
             Err(error) => Err(error.to_string()),
         }

@@ -6,9 +6,9 @@ use serde_json::{Value as Json, json};
 use pontoon_common::input;
 
 use super::catalog;
-use super::client::encoded;
-use super::lookup::One;
-use super::text::{items, word};
+use super::client::url_encode;
+use super::lookup::ServiceSelector;
+use super::text::{items, str_field};
 use super::wait::{Goal, Wait};
 use crate::cli::failure::coded;
 
@@ -21,7 +21,7 @@ Examples:
   pontoon service plan sessions --to premium-16 --wait --dir ./console")]
     Plan {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Plan and size, such as hobbyist, business or premium-16; see `pontoon service plans`
         #[arg(long, value_name = "PLAN")]
         to: String,
@@ -36,7 +36,7 @@ Example:
   pontoon service upgrade sessions --to 0.2.0 --now --wait --dir ./console")]
     Upgrade {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Release from the catalog
         #[arg(long, value_name = "RELEASE")]
         to: String,
@@ -52,7 +52,7 @@ Example:
   pontoon service window sessions --day sunday --hour 3 --dir ./console")]
     Window {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Day of the week, such as Sunday or sun
         #[arg(long, value_name = "DAY")]
         day: String,
@@ -66,7 +66,7 @@ Example:
     )]
     RestartNode {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Node id
         #[arg(long, value_name = "ID")]
         node: u64,
@@ -81,13 +81,12 @@ Example:
 #[command(after_help = "Example:\n  pontoon service switchover sessions --dir ./console")]
 pub struct Switchover {
     #[command(flatten)]
-    one: One,
+    one: ServiceSelector,
     /// Id of the new primary [default: the standby with the least lag]
     #[arg(long, value_name = "ID")]
     node: Option<u64>,
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Plan { one, to, wait } => {
@@ -95,71 +94,76 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             let console = &service.console;
             let plan = catalog::plan_id(console, &to).await?;
             // The change reports an invalid plan itself, and older consoles have no preview.
-            let preview = format!("/plan-change?plan={}", encoded(&plan));
+            let preview = format!("/plan-change?plan={}", url_encode(&plan));
             let preview = service.get(&preview).await.unwrap_or_default();
+
             let mark = wait.mark(&service).await?;
-            let seen = service.change(json!({ "plan": plan })).await?;
+            let overview = service.change(json!({ "plan": plan })).await?;
             if preview["is_downgrade"] == true {
                 for consequence in items(&preview["consequences"]).filter_map(Json::as_str) {
                     console.progress(&format!("note: {consequence}"));
                 }
             }
+
             match wait.until(&service, Goal::Running, mark).await? {
-                Some(seen) => console.print(&seen, &format!("{service} now has plan {plan}")),
-                None => console.print(&seen, &format!("{service} is changing to plan {plan}")),
+                Some(overview) => {
+                    console.print(&overview, &format!("{service} now has plan {plan}"))
+                }
+                None => console.print(&overview, &format!("{service} is changing to plan {plan}")),
             }
         }
         Action::Upgrade { one, to, now, wait } => {
             let service = one.find().await?;
             let mark = wait.mark(&service).await?;
             let change = json!({ "upgrade": { "release": to, "now": now } });
-            let seen = service.change(change).await?;
-            let seen = wait
+            let overview = service.change(change).await?;
+            let overview = wait
                 .until(&service, Goal::Running, mark)
                 .await?
-                .unwrap_or(seen);
-            let release = word(&seen["service"], "release");
-            let text = match word(&seen["service"], "next_release") {
+                .unwrap_or(overview);
+
+            let release = str_field(&overview["service"], "release");
+            let text = match str_field(&overview["service"], "next_release") {
                 "" if wait.wait => format!("{service} now runs release {release}"),
                 "" if now => format!("{service} is being upgraded to release {release}"),
                 "" => format!("{service} stays on release {release}"),
                 next => format!(
                     "{service} will be upgraded to release {next} in its maintenance window, {}",
-                    maintenance_window(&seen)
+                    maintenance_window(&overview)
                 ),
             };
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
         Action::Window { one, day, hour } => {
-            let day = input::weekday(&day).map_err(|why| coded("invalid", why))?;
+            let day = input::weekday(&day).map_err(|reason| coded("invalid", reason))?;
             let service = one.find().await?;
             let change = json!({ "window": { "day": input::WEEKDAYS[day], "hour": hour } });
-            let seen = service.change(change).await?;
-            let window = maintenance_window(&seen);
+            let overview = service.change(change).await?;
+            let window = maintenance_window(&overview);
             let text = format!("the maintenance window of {service} is now {window}");
-            service.console.print(&seen, &text);
+            service.console.print(&overview, &text);
         }
         Action::RestartNode { one, node } => {
             let service = one.find().await?;
             let path = format!("/nodes/{node}/restart");
-            let done = service.send(Method::POST, &path, None).await?;
+            let response = service.send(Method::POST, &path, None).await?;
             let text = format!("node {node} restarted");
-            service.console.print(&done, &text);
+            service.console.print(&response, &text);
         }
         Action::Switchover(Switchover { one, node })
         | Action::HandOver(Switchover { one, node }) => {
             let service = one.find().await?;
             // Consoles of every release serve this route; older ones lack `/switchover`.
-            let done = service.post("/hand-over", json!({ "node": node })).await?;
-            let text = format!("node {} is now the primary", done["node"]);
-            service.console.print(&done, &text);
+            let response = service.post("/hand-over", json!({ "node": node })).await?;
+            let text = format!("node {} is now the primary", response["node"]);
+            service.console.print(&response, &text);
         }
     }
     Ok(())
 }
 
-fn maintenance_window(seen: &Json) -> String {
-    let window = &seen["service"]["window"];
+fn maintenance_window(overview: &Json) -> String {
+    let window = &overview["service"]["window"];
     let hour = window["hour"].as_u64().unwrap_or(0);
-    format!("{} {hour:02}:00 UTC", word(window, "day"))
+    format!("{} {hour:02}:00 UTC", str_field(window, "day"))
 }

@@ -7,10 +7,8 @@ use pontoon_console::catalog::mib_text;
 use pontoon_control::durability::DurabilityStatus;
 use pontoon_term::table;
 
-use super::catalog::region_in;
-
 /// A string field; empty if there is none.
-pub fn word<'a>(json: &'a Json, key: &str) -> &'a str {
+pub fn str_field<'a>(json: &'a Json, key: &str) -> &'a str {
     json[key].as_str().unwrap_or("")
 }
 
@@ -19,56 +17,72 @@ pub fn items(json: &Json) -> std::slice::Iter<'_, Json> {
     json.as_array().map_or(&[][..], Vec::as_slice).iter()
 }
 
+/// The entry of `regions` for a cloud and region; null if there is none.
+pub fn region_in<'a>(regions: &'a Json, cloud: &str, region: &str) -> &'a Json {
+    let found = items(regions).find(|r| r["cloud"] == cloud && r["region"] == region);
+    found.unwrap_or(&Json::Null)
+}
+
 /// A table with a row of titles.
-pub fn titled(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+pub fn titled_table(titles: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut all: Vec<Vec<String>> = vec![titles.iter().map(ToString::to_string).collect()];
     all.extend(rows);
     table(&all)
 }
 
 /// All services, one per line. `regions` is null for a console that does not list them.
-pub fn rows_of(all: &Json, regions: &Json) -> String {
-    let rows = items(all).map(|seen| {
-        let s = &seen["service"];
-        let mut row = ["id", "name", "plan", "cloud", "region"].map(|key| word(s, key));
-        if is_local(seen, regions) {
+pub fn format_services(all: &Json, regions: &Json) -> String {
+    let rows = items(all).map(|overview| {
+        let service = &overview["service"];
+        let mut row = ["id", "name", "plan", "cloud", "region"].map(|key| str_field(service, key));
+        if is_local(overview, regions) {
             (row[3], row[4]) = ("local", "-");
         }
         let mut row = row.map(String::from).to_vec();
-        row.extend([s["port"].to_string(), word(seen, "health").to_string()]);
+        row.extend([
+            service["port"].to_string(),
+            str_field(overview, "health").to_string(),
+        ]);
         row
     });
     let titles = ["id", "name", "plan", "cloud", "region", "port", "health"];
-    titled(&titles, rows)
+    titled_table(&titles, rows)
 }
 
 /// Whether a service's nodes are processes on the console's machine, whatever its cloud is called.
-fn is_local(seen: &Json, regions: &Json) -> bool {
-    let service = &seen["service"];
-    let region = region_in(regions, word(service, "cloud"), word(service, "region"));
+fn is_local(overview: &Json, regions: &Json) -> bool {
+    let service = &overview["service"];
+    let region = region_in(
+        regions,
+        str_field(service, "cloud"),
+        str_field(service, "region"),
+    );
     // The nodes take precedence: a region may have gained or lost its Docker hosts since.
-    match (word(region, "runtime"), items(&seen["nodes"]).next()) {
+    match (
+        str_field(region, "runtime"),
+        items(&overview["nodes"]).next(),
+    ) {
         ("kubernetes", _) => false,
-        (_, Some(node)) => word(node, "host").is_empty(),
+        (_, Some(node)) => str_field(node, "host").is_empty(),
         (runtime, None) => runtime != "docker",
     }
 }
 
 /// The deleted services that can still be restored.
-pub fn deleted_of(all: &Json) -> String {
+pub fn format_deleted(all: &Json) -> String {
     let time = |ms: &Json| ms.as_u64().map_or("-".into(), to_the_second);
-    let rows = items(all).map(|s| {
+    let rows = items(all).map(|service| {
         let mut row = ["id", "name", "plan"]
-            .map(|key| word(s, key).to_string())
+            .map(|key| str_field(service, key).to_string())
             .to_vec();
-        row.extend([time(&s["deleted_ms"]), time(&s["until_ms"])]);
+        row.extend([time(&service["deleted_ms"]), time(&service["until_ms"])]);
         row
     });
-    titled(&["id", "name", "plan", "deleted", "kept until"], rows)
+    titled_table(&["id", "name", "plan", "deleted", "kept until"], rows)
 }
 
 /// The times to which a service can be restored.
-pub fn window_of(window: &Json) -> String {
+pub fn format_window(window: &Json) -> String {
     let (Some(from), Some(to)) = (window["from_ms"].as_u64(), window["to_ms"].as_u64()) else {
         return "none yet; it starts with the first full backup".into();
     };
@@ -78,6 +92,7 @@ pub fn window_of(window: &Json) -> String {
             to_the_second(to)
         );
     }
+
     // Both ends are rounded inwards, so that they can be pasted into --time.
     let from = to_the_second(from.next_multiple_of(1000).min(to));
     let text = format!("{from} to {}", to_the_second(to));
@@ -92,95 +107,107 @@ fn to_the_second(ms: u64) -> String {
 }
 
 /// One service: how to connect, its recovery `window`, its nodes, problems and current operation.
-pub fn text_of(seen: &Json, window: Option<&str>) -> String {
-    let s = &seen["service"];
-    let c = &seen["connection"];
+pub fn format_service(overview: &Json, window: Option<&str>) -> String {
+    let service = &overview["service"];
+    let connection = &overview["connection"];
     let mut rows = vec![
         ["node", "role", "state", "lag", "keys", "address"]
             .map(String::from)
             .to_vec(),
     ];
-    for n in items(&seen["nodes"]) {
-        let state = match (n["lost"].as_bool(), n["answers"].as_bool()) {
+    for node in items(&overview["nodes"]) {
+        let state = match (node["lost"].as_bool(), node["answers"].as_bool()) {
             (Some(true), _) => "disk lost",
             (_, Some(true)) => "reachable",
             _ => "unreachable",
         };
         rows.push(vec![
-            n["id"].to_string(),
-            word(n, "role").into(),
+            node["id"].to_string(),
+            str_field(node, "role").into(),
             state.into(),
-            n["lag"].to_string(),
-            n["keys"].to_string(),
-            match word(n, "host") {
-                "" => word(n, "client_addr").into(),
-                host => format!("{}, {host}", word(n, "client_addr")),
+            node["lag"].to_string(),
+            node["keys"].to_string(),
+            match str_field(node, "host") {
+                "" => str_field(node, "client_addr").into(),
+                host => format!("{}, {host}", str_field(node, "client_addr")),
             },
         ]);
     }
+
     let uris = [
         ("URI", "uri"),
         ("Replica URI", "replica_uri"),
         ("URI by name", "name_uri"),
         ("Replica by name", "replica_name_uri"),
     ];
-    let uris = uris.map(|(what, key)| (what, word(c, key)));
+    let uris = uris.map(|(what, key)| (what, str_field(connection, key)));
     let uris = uris.into_iter().filter(|(_, uri)| !uri.is_empty());
     let uris = uris.map(|(what, uri)| format!("{what}  {uri}\n"));
     let mut facts: String = uris.collect();
-    if c.is_object() {
-        let id = word(s, "id");
+
+    if connection.is_object() {
+        let id = str_field(service, "id");
         facts += &format!("CA  pontoon service ca {id} > {id}-ca.pem\n");
         facts += &format!("Connect  pontoon service connect {id}\n");
     }
-    if let Some(mib) = s["memory_mib"].as_u64() {
+    if let Some(mib) = service["memory_mib"].as_u64() {
         facts += &format!("Memory  {} per node\n", mib_text(mib));
     }
-    if let Ok(durability) = serde_json::from_value::<DurabilityStatus>(seen["durability"].clone()) {
+    if let Ok(durability) =
+        serde_json::from_value::<DurabilityStatus>(overview["durability"].clone())
+    {
         facts += &format!("Durability  {durability}\n");
     }
     if let Some(window) = window {
         facts += &format!("Recovery window  {window}\n");
     }
-    let troubles = items(&seen["nodes"]).flat_map(|n| {
-        let all = items(&n["troubles"]);
-        all.filter_map(move |t| Some(format!("\nnode {}: {}", n["id"], t.as_str()?)))
+
+    let problems = items(&overview["nodes"]).flat_map(|node| {
+        let all = items(&node["troubles"]);
+        all.filter_map(move |t| Some(format!("\nnode {}: {}", node["id"], t.as_str()?)))
     });
-    let limits = items(&seen["limits"]);
+    let limits = items(&overview["limits"]);
     let limits = limits.filter_map(|l| Some(format!("\n{}", l.as_str()?)));
-    let forks = items(&seen["forks"]);
+    let forks = items(&overview["forks"]);
     let forks = forks.map(|f| {
-        let name = word(f, "name");
-        let said = word(f, "said");
-        format!("\ncreating fork {name}: {said}")
+        let name = str_field(f, "name");
+        let progress = str_field(f, "said");
+        format!("\ncreating fork {name}: {progress}")
     });
+
     format!(
         "{} ({}): {}, {}\n{facts}{}{}{}\n{}{}",
-        word(s, "name"),
-        word(s, "id"),
-        word(s, "plan"),
-        word(seen, "health"),
+        str_field(service, "name"),
+        str_field(service, "id"),
+        str_field(service, "plan"),
+        str_field(overview, "health"),
         table(&rows),
-        troubles.collect::<String>(),
+        problems.collect::<String>(),
         limits.collect::<String>(),
-        word(seen, "doing"),
+        str_field(overview, "doing"),
         forks.collect::<String>(),
     )
 }
 
-/// What a service that lost a majority of its disks can go on with.
-pub fn left_of(seen: &Json) -> String {
-    let left: Vec<&Json> = items(&seen["left"]).collect();
-    if left.is_empty() {
+/// The recovery options of a service that has lost a majority of its disks.
+pub fn format_recovery_options(overview: &Json) -> String {
+    let options: Vec<&Json> = items(&overview["left"]).collect();
+    if options.is_empty() {
         return "no recovery options: either a majority of the disks is intact, or no disk or \
              archive is left"
             .into();
     }
+
     let mut rows = vec![["option", "last index", "time"].map(String::from).to_vec()];
-    for l in left {
+    for l in options {
         let time = l["time_ms"].as_u64().map_or(String::new(), stamp);
-        rows.push(vec![word(l, "confirm").into(), l["last"].to_string(), time]);
+        rows.push(vec![
+            str_field(l, "confirm").into(),
+            l["last"].to_string(),
+            time,
+        ]);
     }
+
     format!(
         "NOTHING WAS CHANGED. A majority of the service's disks is lost or unreachable. \
          Recovering from one of these options loses the writes that it does not contain:\n\
@@ -190,8 +217,8 @@ pub fn left_of(seen: &Json) -> String {
     )
 }
 
-/// What backups hold.
-pub fn parts_of(all: &Json) -> String {
+/// A table of backups.
+pub fn format_backups(all: &Json) -> String {
     let mut rows = vec![
         [
             "number", "kind", "first", "last", "time", "bytes", "timeline",
@@ -199,38 +226,38 @@ pub fn parts_of(all: &Json) -> String {
         .map(String::from)
         .to_vec(),
     ];
-    for b in items(all) {
+
+    for backup in items(all) {
         rows.push(vec![
-            b["number"].to_string(),
-            match word(b, "kind") {
+            backup["number"].to_string(),
+            match str_field(backup, "kind") {
                 "base" => "full".into(),
                 kind => kind.into(),
             },
-            b["first"].to_string(),
-            b["last"].to_string(),
-            rfc3339(&b["time_ms"]),
-            b["bytes"].to_string(),
-            word(b, "timeline").into(),
+            backup["first"].to_string(),
+            backup["last"].to_string(),
+            rfc3339(&backup["time_ms"]),
+            backup["bytes"].to_string(),
+            str_field(backup, "timeline").into(),
         ]);
     }
     table(&rows)
 }
 
-/// Unix milliseconds as people write a time.
+/// Formats Unix milliseconds as an RFC 3339 timestamp.
 pub fn rfc3339(ms: &Json) -> String {
     stamp(ms.as_u64().unwrap_or(0))
 }
 
-/// What happened.
-pub fn events_of(all: &Json) -> String {
+pub fn format_events(all: &Json) -> String {
     let rows: Vec<Vec<String>> = items(all)
-        .map(|e| {
+        .map(|event| {
             vec![
-                rfc3339(&e["at_ms"]),
-                word(e, "service").into(),
-                word(e, "kind").into(),
-                word(e, "text").into(),
-                word(e, "by").into(),
+                rfc3339(&event["at_ms"]),
+                str_field(event, "service").into(),
+                str_field(event, "kind").into(),
+                str_field(event, "text").into(),
+                str_field(event, "by").into(),
             ]
         })
         .collect();
@@ -246,7 +273,7 @@ mod tests {
     #[test]
     fn a_service_is_shown_with_how_to_connect_and_what_is_wrong() {
         let uri = "rediss://default:pw@localhost:7100";
-        let mut seen = json!({
+        let mut overview = json!({
             "service": { "name": "sessions", "id": "s-1", "plan": "business" },
             "health": "running",
             "connection": { "uri": uri, "replica_uri": format!("{uri}1"), "name_uri": null },
@@ -257,7 +284,8 @@ mod tests {
             }],
             "limits": ["Nodes 1 and 2 share the host rack-1."],
         });
-        let text = text_of(&seen, Some("none"));
+
+        let text = format_service(&overview, Some("none"));
         for part in [
             "sessions (s-1): business, running\nURI  rediss://default:pw@localhost:7100\n",
             "Replica URI  rediss://default:pw@localhost:71001\nCA  ",
@@ -270,9 +298,10 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("by name"), "{text}");
-        // As a viewer has it.
-        seen["connection"] = Json::Null;
-        assert!(!text_of(&seen, Some("none")).contains("URI"));
+
+        // A viewer receives no connection details.
+        overview["connection"] = Json::Null;
+        assert!(!format_service(&overview, Some("none")).contains("URI"));
     }
 
     #[test]
@@ -280,7 +309,7 @@ mod tests {
         let regions = json!([{ "cloud": "own", "region": "k8s", "runtime": "kubernetes" }]);
         let of = |cloud: &str, region: &str, nodes: Json| {
             let service = json!({ "cloud": cloud, "region": region });
-            rows_of(&json!([{ "service": service, "nodes": nodes }]), &regions)
+            format_services(&json!([{ "service": service, "nodes": nodes }]), &regions)
         };
         let local = of("aws", "us-east-1", json!([{ "host": "" }]));
         assert!(local.contains("local") && !local.contains("aws"), "{local}");
@@ -292,9 +321,9 @@ mod tests {
     fn the_ends_of_the_recovery_window_lie_within_it() {
         let mut window = json!({ "from_ms": 1200, "to_ms": 9800, "point_in_time": true });
         let expected = "1970-01-01T00:00:02Z to 1970-01-01T00:00:09Z";
-        assert_eq!(window_of(&window), expected);
+        assert_eq!(format_window(&window), expected);
         window["point_in_time"] = json!(false);
-        assert!(window_of(&window).starts_with("the latest state ("));
-        assert!(window_of(&json!({})).starts_with("none yet"));
+        assert!(format_window(&window).starts_with("the latest state ("));
+        assert!(format_window(&json!({})).starts_with("none yet"));
     }
 }

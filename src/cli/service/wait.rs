@@ -15,10 +15,9 @@ use pontoon_common::input;
 use pontoon_control::events::{Details, PROBLEM, Reason};
 use pontoon_term::progress::NOTICE_DELAY;
 
-use super::client::{UNREACHABLE, encoded};
-use super::logs::node_log;
+use super::client::{UNREACHABLE, url_encode};
 use super::lookup::{NO_SERVICE, Service};
-use super::text::{items, word};
+use super::text::{items, str_field};
 use crate::cli::failure::{code_of, coded};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,7 +30,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a service may make no progress for an unknown reason.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The same while nodes are changed one at a time: a restarted node loads all its data.
+/// The stall timeout while nodes are changed one at a time: a restarted node loads all its data.
 const CHANGE_STALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// How many states are remembered in order to tell progress from a loop.
 const STATES_MAX: usize = 1024;
@@ -66,18 +65,18 @@ impl Goal {
         }
     }
 
-    fn is_reached(self, seen: &Json) -> bool {
-        let health = word(seen, "health");
+    fn is_reached(self, overview: &Json) -> bool {
+        let health = str_field(overview, "health");
         match self {
-            Goal::Running | Goal::Restored => health == "running" && !is_restoring(seen),
-            Goal::Off => health == "off" && items(&seen["nodes"]).all(|n| n["running"] != true),
+            Goal::Running | Goal::Restored => health == "running" && !is_restoring(overview),
+            Goal::Off => health == "off" && items(&overview["nodes"]).all(|n| n["running"] != true),
             Goal::Deleted => false,
         }
     }
 
     /// Why the goal cannot be reached, if somebody has asked for the opposite.
-    fn obstacle(self, seen: &Json) -> Option<&'static str> {
-        match (self, word(&seen["service"], "wanted")) {
+    fn obstacle(self, overview: &Json) -> Option<&'static str> {
+        match (self, str_field(&overview["service"], "wanted")) {
             (Goal::Deleted, _) => None,
             (_, "gone") => Some("it is being deleted"),
             (Goal::Off, "on") => Some("it was powered on again"),
@@ -109,6 +108,7 @@ impl Wait {
         if !self.wait {
             return Ok(None);
         }
+
         let console = &service.console;
         let state = goal.name();
         console.progress(&format!(
@@ -116,29 +116,33 @@ impl Wait {
         ));
         let mut watch = Watch::new(mark, Instant::now());
         let failure =
-            |code: &str, why: &str| coded(code, format!("{service} is not {state}: {why}"));
+            |code: &str, reason: &str| coded(code, format!("{service} is not {state}: {reason}"));
         loop {
-            let seen = match poll(service).await {
+            let overview = match poll(service).await {
                 Err(error) if goal == Goal::Deleted && code_of(&error) == NO_SERVICE => {
-                    return Ok(Some(watch.seen));
+                    return Ok(Some(watch.overview));
                 }
-                seen => seen.map_err(|error| failure(code_of(&error), &format!("{error:#}")))?,
+                overview => {
+                    overview.map_err(|error| failure(code_of(&error), &format!("{error:#}")))?
+                }
             };
+
             let now = Instant::now();
-            let is_reached = goal.is_reached(&seen);
-            watch.observe(seen, now);
+            let is_reached = goal.is_reached(&overview);
+            watch.observe(overview, now);
             if is_reached && goal == Goal::Restored {
                 let recent = events(service, EVENTS_MAX).await?;
-                if let Some(why) = restore_failure(&recent, mark) {
-                    return Err(failure("failed", why));
+                if let Some(reason) = restore_failure(&recent, mark) {
+                    return Err(failure("failed", reason));
                 }
             }
             if is_reached {
-                return Ok(Some(watch.seen));
+                return Ok(Some(watch.overview));
             }
-            if let Some(why) = goal.obstacle(&watch.seen) {
-                return Err(failure("conflict", why));
+            if let Some(reason) = goal.obstacle(&watch.overview) {
+                return Err(failure("conflict", reason));
             }
+
             // If this request fails, so will the next poll, which reports the reason.
             if watch.events_are_due(now)
                 && let Ok(recent) = events(service, EVENTS_MAX).await
@@ -149,10 +153,11 @@ impl Wait {
             if let Some(status) = watch.status_line(now) {
                 console.progress(&format!("{service}: {status}"));
             }
+
             let elapsed = (now - watch.started).as_secs();
             let is_late = self.timeout.is_some_and(|timeout| elapsed >= timeout);
             if is_late || watch.is_stuck(now) {
-                let cause = watch.cause() + &logged_error(service, &watch.seen).await;
+                let cause = watch.cause() + &logged_error(service, &watch.overview).await;
                 let message = format!(
                     "{service} is not {state} after {elapsed} s: {cause}; the console keeps \
                      trying, see `pontoon service events {}`",
@@ -180,7 +185,7 @@ async fn poll(service: &Service) -> anyhow::Result<Json> {
                     return Err(error);
                 }
             }
-            seen => return seen,
+            overview => return overview,
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -188,32 +193,36 @@ async fn poll(service: &Service) -> anyhow::Result<Json> {
 
 /// The service's newest events, newest first.
 async fn events(service: &Service, count: usize) -> anyhow::Result<Json> {
-    let path = format!("events?count={count}&service={}", encoded(&service.id));
+    let path = format!("events?count={count}&service={}", url_encode(&service.id));
     service.console.get(&path).await
 }
 
 /// The last error in the log of a node that does not respond, as a clause; otherwise empty.
-async fn logged_error(service: &Service, seen: &Json) -> String {
-    let mut nodes = items(&seen["nodes"]);
-    let silent = nodes.find(|node| node["answers"] == false);
-    let Some(node) = silent.and_then(|node| node["id"].as_u64()) else {
+async fn logged_error(service: &Service, overview: &Json) -> String {
+    let mut nodes = items(&overview["nodes"]);
+    let unreachable = nodes.find(|node| node["answers"] == false);
+    let Some(node) = unreachable.and_then(|node| node["id"].as_u64()) else {
         return String::new();
     };
-    let log = node_log(service, node).await.unwrap_or_default();
+    let log = service.node_log(node).await.unwrap_or_default();
     let line = log.lines().rfind(|line| line.contains("ERROR"));
     line.map_or(String::new(), |line| {
         format!("; node {node} logged: {line}")
     })
 }
 
-fn is_restoring(seen: &Json) -> bool {
-    !word(&seen["service"], "restore").is_empty()
+fn is_restoring(overview: &Json) -> bool {
+    !str_field(&overview["service"], "restore").is_empty()
 }
 
 /// An event's classification, which a console of an earlier release does not send.
 fn details_of(event: &Json) -> Details {
     Details::deserialize(event).unwrap_or_else(|_| {
-        Details::of_earlier_release(word(event, "kind"), word(event, "by"), word(event, "text"))
+        Details::of_earlier_release(
+            str_field(event, "kind"),
+            str_field(event, "by"),
+            str_field(event, "text"),
+        )
     })
 }
 
@@ -225,8 +234,8 @@ fn is_problem(event: &Json) -> bool {
 
 /// Why the restore after the event `mark` failed. The service then runs with its previous data.
 fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
-    let is_restore = |event: &Json| word(event, "kind") == "restore";
-    let is_request = |event: &Json| is_restore(event) && !word(event, "by").is_empty();
+    let is_restore = |event: &Json| str_field(event, "kind") == "restore";
+    let is_request = |event: &Json| is_restore(event) && !str_field(event, "by").is_empty();
     let since_request: Vec<&Json> = items(events)
         .take_while(|event| event["id"].as_i64() > Some(mark) && !is_request(event))
         .collect();
@@ -237,17 +246,17 @@ fn restore_failure(events: &Json, mark: i64) -> Option<&str> {
         let is_implied = event.get("reason").is_none() && !was_performed && is_problem(event);
         is_implied || details_of(event).reason == Some(Reason::RestoreFailed)
     });
-    failure.map(|event| word(event, "text"))
+    failure.map(|event| str_field(event, "text"))
 }
 
-/// What has been observed during a wait, and when.
+/// The observations made during a wait, with their times.
 struct Watch {
     started: Instant,
     /// The newest overview.
-    seen: Json,
+    overview: Json,
     states: HashSet<String>,
     /// When the service last entered a state that it had not been in.
-    progressed: Instant,
+    last_progress: Instant,
     /// The id of the newest event that has been read.
     mark: i64,
     events_read: Option<Instant>,
@@ -261,9 +270,9 @@ impl Watch {
     fn new(mark: i64, now: Instant) -> Watch {
         Watch {
             started: now,
-            seen: Json::Null,
+            overview: Json::Null,
             states: HashSet::new(),
-            progressed: now,
+            last_progress: now,
             mark,
             events_read: None,
             problem: None,
@@ -271,21 +280,22 @@ impl Watch {
         }
     }
 
-    fn observe(&mut self, seen: Json, now: Instant) {
+    fn observe(&mut self, overview: Json, now: Instant) {
         // The keys of a voter change with its clients' writes, which are not progress.
         let node = |n: &Json| {
             let copied = (n["voter"] == false).then(|| &n["keys"]);
             json!([n["id"], n["role"], n["answers"], copied])
         };
-        let nodes: Vec<Json> = items(&seen["nodes"]).map(node).collect();
-        let state = json!([seen["health"], seen["doing"], nodes]).to_string();
+        let nodes: Vec<Json> = items(&overview["nodes"]).map(node).collect();
+        let state = json!([overview["health"], overview["doing"], nodes]).to_string();
+
         if self.states.len() >= STATES_MAX {
             self.states.clear();
         }
         if self.states.insert(state) {
-            self.progressed = now;
+            self.last_progress = now;
         }
-        self.seen = seen;
+        self.overview = overview;
     }
 
     fn events_are_due(&self, now: Instant) -> bool {
@@ -299,7 +309,7 @@ impl Watch {
         self.mark = events[0]["id"].as_i64().unwrap_or(mark);
         self.events_read = Some(now);
         // Alerts about nodes that respond, such as high memory usage, block nothing.
-        let responsive = items(&self.seen["nodes"]).filter(|node| node["answers"] == true);
+        let responsive = items(&self.overview["nodes"]).filter(|node| node["answers"] == true);
         let responsive: Vec<u64> = responsive.filter_map(|node| node["id"].as_u64()).collect();
         let may_block = |event: &Json| {
             let node = details_of(event).node;
@@ -307,11 +317,11 @@ impl Watch {
         };
 
         // A problem from before the change counts if the service is still blocked by it.
-        let doing = word(&self.seen, "doing");
+        let doing = str_field(&self.overview, "doing");
         let text = items(events)
             .filter(|event| may_block(event))
-            .find(|event| event["id"].as_i64() > Some(mark) || word(event, "text") == doing)
-            .map(|event| word(event, "text"))?;
+            .find(|event| event["id"].as_i64() > Some(mark) || str_field(event, "text") == doing)
+            .map(|event| str_field(event, "text"))?;
 
         let is_known = self.problem.as_ref().is_some_and(|(t, _)| t == text);
         if is_known && self.blocked_since().is_some() {
@@ -324,30 +334,31 @@ impl Watch {
     /// When the newest problem was noticed, unless there has been progress since.
     fn blocked_since(&self) -> Option<Instant> {
         let (_, since) = self.problem.as_ref()?;
-        (*since >= self.progressed).then_some(*since)
+        (*since >= self.last_progress).then_some(*since)
     }
 
     fn is_stuck(&self, now: Instant) -> bool {
         let is_catching_up = |node: &Json| node["answers"] == true && node["voter"] == false;
-        let is_copying = is_restoring(&self.seen) || items(&self.seen["nodes"]).any(is_catching_up);
-        let is_changing = word(&self.seen, "health") == "changing";
+        let is_copying =
+            is_restoring(&self.overview) || items(&self.overview["nodes"]).any(is_catching_up);
+        let is_changing = str_field(&self.overview, "health") == "changing";
         match self.blocked_since() {
             Some(since) if is_copying => now - since >= STALL_TIMEOUT,
             Some(since) => now - since >= PROBLEM_TIMEOUT,
             None if is_copying => false,
-            None if is_changing => now - self.progressed >= CHANGE_STALL_TIMEOUT,
-            None => now - self.progressed >= STALL_TIMEOUT,
+            None if is_changing => now - self.last_progress >= CHANGE_STALL_TIMEOUT,
+            None => now - self.last_progress >= STALL_TIMEOUT,
         }
     }
 
     fn status(&self) -> String {
-        let nodes = || items(&self.seen["nodes"]);
-        let mut status = word(&self.seen, "health").to_string();
+        let nodes = || items(&self.overview["nodes"]);
+        let mut status = str_field(&self.overview, "health").to_string();
         if nodes().count() > 0 {
             let up = nodes().filter(|node| node["answers"] == true).count();
             status += &format!(", {up} of {} nodes up", nodes().count());
         }
-        match word(&self.seen, "doing") {
+        match str_field(&self.overview, "doing") {
             "" => status,
             doing => format!("{status}, {doing}"),
         }
@@ -383,7 +394,7 @@ impl Watch {
 mod tests {
     use super::*;
 
-    fn overview(health: &str, doing: &str, node: Json) -> Json {
+    fn overview_with(health: &str, doing: &str, node: Json) -> Json {
         json!({ "service": { "restore": "" }, "health": health, "doing": doing, "nodes": [node] })
     }
 
@@ -400,16 +411,16 @@ mod tests {
         Json::Array(all)
     }
 
-    fn watching(mark: i64, seen: Json) -> (Watch, Instant) {
+    fn watching(mark: i64, overview: Json) -> (Watch, Instant) {
         let start = Instant::now();
         let mut watch = Watch::new(mark, start);
-        watch.observe(seen, start);
+        watch.observe(overview, start);
         (watch, start)
     }
 
     #[test]
     fn a_lasting_problem_ends_the_wait_with_its_text() {
-        let (mut watch, start) = watching(0, overview("starting", "", voter(false)));
+        let (mut watch, start) = watching(0, overview_with("starting", "", voter(false)));
         let events = history(&[("problem", "port 7100 is in use", "")]);
         assert!(watch.note_events(&events, start).is_some());
         assert_eq!(watch.note_events(&events, start), None);
@@ -418,11 +429,11 @@ mod tests {
         assert_eq!(watch.cause(), "port 7100 is in use");
 
         let later = start + PROBLEM_TIMEOUT;
-        watch.observe(overview("starting", "", voter(true)), later);
+        watch.observe(overview_with("starting", "", voter(true)), later);
         assert!(!watch.is_stuck(later + PROBLEM_TIMEOUT));
         // A node that keeps crashing only returns to earlier states.
         let end = later + STALL_TIMEOUT;
-        watch.observe(overview("starting", "", voter(false)), end);
+        watch.observe(overview_with("starting", "", voter(false)), end);
         assert!(watch.is_stuck(end));
         let cause = "it is starting, 0 of 1 nodes up; the last problem was: port 7100 is in use";
         assert_eq!(watch.cause(), cause);
@@ -435,29 +446,35 @@ mod tests {
             ("problem", "node 1: memory is full", ""),
             ("problem", "node 2: resolved: unreachable", ""),
         ]);
-        let (mut watch, start) = watching(1, overview("changing", "", voter(true)));
+        let (mut watch, start) = watching(1, overview_with("changing", "", voter(true)));
         assert_eq!(watch.note_events(&events, start), None);
         assert!(!watch.is_stuck(start + STALL_TIMEOUT));
-        watch.observe(overview("down", "no disk is left", voter(false)), start);
+        watch.observe(
+            overview_with("down", "no disk is left", voter(false)),
+            start,
+        );
         assert_eq!(watch.note_events(&events, start), Some("no disk is left"));
     }
 
     #[test]
     fn copying_data_has_no_time_limit() {
         let learner = json!({ "id": 2, "voter": false, "answers": true });
-        let (watch, start) = watching(0, overview("changing", "catching up", learner));
+        let (watch, start) = watching(0, overview_with("changing", "catching up", learner));
         assert!(!watch.is_stuck(start + 10 * CHANGE_STALL_TIMEOUT));
     }
 
     #[test]
     fn the_status_is_printed_when_it_changes_and_repeated_when_it_does_not() {
-        let (mut watch, start) = watching(0, overview("starting", "", voter(false)));
+        let (mut watch, start) = watching(0, overview_with("starting", "", voter(false)));
         let first = watch.status_line(start);
         assert_eq!(first.as_deref(), Some("starting, 0 of 1 nodes up (0 s)"));
         assert_eq!(watch.status_line(start + NOTICE_DELAY), None);
         assert!(watch.status_line(start + HEARTBEAT_INTERVAL).is_some());
         let later = start + HEARTBEAT_INTERVAL + NOTICE_DELAY;
-        watch.observe(overview("changing", "adding a node", voter(true)), later);
+        watch.observe(
+            overview_with("changing", "adding a node", voter(true)),
+            later,
+        );
         let line = watch.status_line(later).unwrap();
         assert_eq!(line, "changing, 1 of 1 nodes up, adding a node (12 s)");
     }

@@ -7,9 +7,9 @@ use serde_json::{Value as Json, json};
 
 use pontoon_common::input;
 
-use super::client::encoded;
-use super::lookup::One;
-use super::text::{items, titled, word};
+use super::client::url_encode;
+use super::lookup::ServiceSelector;
+use super::text::{items, str_field, titled_table};
 
 const DURABILITIES: [&str; 3] = ["sync", "async", "default"];
 
@@ -26,9 +26,9 @@ Examples:
       --set timeout=300 --dir ./console")]
     Settings {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// Setting to change; repeat for more
-        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = pair)]
+        #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
         set: Vec<(String, String)>,
         /// Confirm an allow-list that excludes your own address
         #[arg(long, requires = "set")]
@@ -40,14 +40,14 @@ Examples:
     )]
     Password {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// How long the old password stays valid, such as 1h, or a number of seconds [default: 1d]
         #[arg(long, value_name = "DURATION", value_parser = input::seconds)]
         overlap: Option<u64>,
     },
     /// List a service's users
     #[command(after_help = "Example:\n  pontoon service users sessions --dir ./console")]
-    Users(One),
+    Users(ServiceSelector),
     /// Create a user and print its password, which is shown only once
     #[command(after_help = "\
 Example:
@@ -55,7 +55,7 @@ Example:
       --dir ./console")]
     AddUser {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// User name: 1 to 64 letters, digits or the characters @ . _ + -
         #[arg(long)]
         name: String,
@@ -73,7 +73,7 @@ Example:
       --dir ./console")]
     ChangeUser {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// User name
         #[arg(long)]
         name: String,
@@ -87,20 +87,19 @@ Example:
   pontoon service remove-user sessions --name reports --dir ./console")]
     RemoveUser {
         #[command(flatten)]
-        one: One,
+        one: ServiceSelector,
         /// User name
         #[arg(long)]
         name: String,
     },
 }
 
-fn pair(text: &str) -> Result<(String, String), String> {
+fn parse_setting(text: &str) -> Result<(String, String), String> {
     let pair = text.split_once('=');
     let (name, value) = pair.ok_or_else(|| format!("expected NAME=VALUE, but got {text:?}"))?;
     Ok((name.trim().to_string(), value.to_string()))
 }
 
-/// Runs the subcommand.
 pub async fn run(action: Action) -> anyhow::Result<()> {
     match action {
         Action::Settings { one, set, confirm } => {
@@ -112,20 +111,20 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
                 let request = Some(json!({ "settings": settings, "confirm": confirm }));
                 service.send(Method::PATCH, "/settings", request).await?
             };
-            let text = rows_of(&all, ["name", "value"]);
+            let text = format_fields(&all, ["name", "value"]);
             service.console.print(&all, &text);
         }
         Action::Password { one, overlap } => {
             let service = one.find().await?;
             let request = json!({ "overlap_s": overlap });
-            let seen = service.post("/password", request).await?;
-            let uri = word(&seen["connection"], "uri");
-            service.console.print(&seen, uri);
+            let overview = service.post("/password", request).await?;
+            let uri = str_field(&overview["connection"], "uri");
+            service.console.print(&overview, uri);
         }
         Action::Users(one) => {
             let service = one.find().await?;
             let users = service.get("/users").await?;
-            let text = rows_of(&users, ["name", "rules"]);
+            let text = format_fields(&users, ["name", "rules"]);
             service.console.print(&users, &text);
         }
         Action::AddUser {
@@ -142,7 +141,7 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             }
 
             let user = service.post("/users", request).await?;
-            service.console.print(&user, word(&user, "password"));
+            service.console.print(&user, str_field(&user, "password"));
         }
         Action::ChangeUser {
             one,
@@ -150,7 +149,7 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
             durability,
         } => {
             let service = one.find().await?;
-            let path = format!("/users/{}", encoded(&name));
+            let path = format!("/users/{}", url_encode(&name));
             let request = Some(json!({ "durability": durability }));
             let user = service.send(Method::PATCH, &path, request).await?;
 
@@ -159,17 +158,21 @@ pub async fn run(action: Action) -> anyhow::Result<()> {
         }
         Action::RemoveUser { one, name } => {
             let service = one.find().await?;
-            let path = format!("/users/{}", encoded(&name));
-            let done = service.send(Method::DELETE, &path, None).await?;
+            let path = format!("/users/{}", url_encode(&name));
+            let response = service.send(Method::DELETE, &path, None).await?;
             let text = format!("user {name} removed");
-            service.console.print(&done, &text);
+            service.console.print(&response, &text);
         }
     }
     Ok(())
 }
 
 /// A list of objects, as a table of two of their fields.
-fn rows_of(all: &Json, fields: [&str; 2]) -> String {
-    let row = |one: &Json| fields.map(|name| word(one, name).to_string()).to_vec();
-    titled(&fields, items(all).map(row))
+fn format_fields(all: &Json, fields: [&str; 2]) -> String {
+    let row = |item: &Json| {
+        fields
+            .map(|name| str_field(item, name).to_string())
+            .to_vec()
+    };
+    titled_table(&fields, items(all).map(row))
 }
